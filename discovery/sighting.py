@@ -26,15 +26,22 @@ class Place:
         port: UDP port.
         interface: name of the interface that leads there; empty if the kernel selects it.
         index: the interface index; 0 if it is unknown.
+        relay: the hub that forwarded it, in which case it has no address; None for a UDP datagram.
     """
 
-    __slots__ = ("host", "index", "interface", "port")
+    __slots__ = ("host", "index", "interface", "port", "relay")
 
-    def __init__(self, host: str, port: int, interface: str, index: int) -> None:
+    def __init__(self, host: str, port: int, interface: str, index: int, relay: UUID | None = None) -> None:
+        self.relay = relay
         self.host = host
         self.port = port
         self.interface = interface
         self.index = index
+
+    @classmethod
+    def through(cls, hub: UUID) -> Place:
+        """Return the place of a node whose datagrams a hub forwards."""
+        return cls("", 0, "", 0, hub)
 
     def endpoint(self, port: int) -> str:
         """Return the TCP endpoint of a port there; a link-local address includes its interface."""

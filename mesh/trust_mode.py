@@ -14,7 +14,8 @@ from uuid import UUID
 from .medium import MediaCodecs
 
 if TYPE_CHECKING:
-    from covey.discovery.announce.announcer import AnnouncementListener, Announcer
+    from covey.discovery.announce.announcer import Announcer
+    from covey.discovery.announce.listener import AnnouncementListener
     from covey.security.curve.keys import CurveKeys
     from covey.security.mechanism import AuthenticationRequest, Security
     from covey.security.trust.certificate import Certificate

@@ -28,11 +28,13 @@ from covey.bounded import BoundedTable
 from covey.errors import ProtocolError
 
 from ..sighting import Place, announces
+from .listener import AnnouncementListener
 from .precautions import Challenge, DepartedNodes, ProvenNode, Quorum, RttEstimator, TokenBucket, Tokens
 from .wire import (
     BRIEF,
     KIND_ADVERTISEMENT,
     KIND_CALL,
+    KIND_GOODBYE,
     KIND_INDIRECT_ACK,
     KIND_INDIRECT_PROBE,
     KIND_REPORT,
@@ -67,47 +69,14 @@ _MAX_CHALLENGES = 1024
 _MAX_KNOWN = 20_000
 _MOVED = 1.0
 """Seconds of silence at a node's address before another of its addresses is considered."""
+_FORWARDED_DELAY = 4.0
+"""Extra seconds before a forwarded query is retried. It travels over TCP, so it is far more often late than lost."""
 _FOREIGN = 30.0
 """Seconds for which a node of another open mesh is ignored."""
 _HANDSHAKE_TIME = 5.0
 """Seconds after meeting a node in which its challenges may be retries, rather than a sign that it dropped us."""
 _REJOIN_LIMIT = (0.1, 1.0)
 """Rate per second and burst of `AnnouncementListener.rejoined`."""
-
-
-class AnnouncementListener:
-    """Receives events about other nodes. Methods run in the event loop's thread, and must not block or raise."""
-
-    def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:
-        """Handle a node that proved its presence; return False to reject it.
-
-        `partial` means that its headers and groups did not fit.
-        """
-        return True
-
-    def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
-        """Handle the new address of a known node."""
-
-    def relocated(self) -> None:
-        """Handle the loss of one of our addresses."""
-
-    def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None:
-        """Handle a datagram from a known node, and its advertisement if that changed."""
-
-    def handle_indirect_probe(self, member: UUID, status: MemberStatus) -> None:
-        """Handle a known node's indirect probe: have we heard another node?"""
-
-    def handle_indirect_ack(self, member: UUID, status: MemberStatus) -> None:
-        """Handle the reply to an indirect probe: when a known node last heard another one."""
-
-    def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
-        """Handle a known node's report that another one is suspect."""
-
-    def rejoined(self) -> None:
-        """Handle that several nodes had dropped this one, so it may have missed reports, and others may lack it."""
-
-    def called(self, caller: UUID, ticket: bytes, target: int) -> None:
-        """Handle a request for a reverse connection from a known node that cannot connect to this one."""
 
 
 class Announcer:
@@ -124,6 +93,7 @@ class Announcer:
         replayed: an optional callback that receives the source of each replayed datagram.
         on_heal: called with the time when several lost nodes are back, which suggests that a partition has healed.
         on_off_ring: called with the time when a node is met that is not on the ring.
+        forward: sends a datagram through hubs, given its recipient and the preferred hub.
     """
 
     def __init__(
@@ -143,6 +113,7 @@ class Announcer:
         self.replayed: Callable[[Place], None] | None = None
         self.on_heal: Callable[[float], None] = lambda _now: None
         self.on_off_ring: Callable[[float], None] = lambda _now: None
+        self.forward: Callable[[UUID, bytes, UUID], None] = lambda _uuid, _datagram, _hub: None
         self._returned, self._dropped_by = Quorum(), Quorum()
         self._rejoin_limit = TokenBucket(*_REJOIN_LIMIT)
         self._off_ring: set[UUID] = set()
@@ -218,8 +189,12 @@ class Announcer:
         return uuid in self._known and self._known[uuid].is_off_link
 
     def off_link_places(self) -> list[Place]:
-        """Return the addresses of the nodes that do not receive our broadcasts."""
-        return [known.place for known in self._known.values() if known.is_off_link]
+        """Return the UDP addresses of the nodes that do not receive our broadcasts."""
+        return [one.place for one in self._known.values() if one.is_off_link and one.place.relay is None]
+
+    def direct_place(self, uuid: UUID) -> Place | None:
+        """Return the last UDP address that a known node has proved; None if it has only been heard through hubs."""
+        return self._known[uuid].direct if uuid in self._known else None
 
     def update(self, advertisement: Advertisement) -> None:
         """Set the advertisement. Parts that do not fit are omitted, and flagged as such."""
@@ -244,6 +219,24 @@ class Announcer:
         if known is not None:
             self._send_advertisement(uuid, known.place, WANTS_REPLY | self._flags, NO_TOKEN, now)
 
+    def query(self, uuid: UUID, place: Place, now: float, key: bytes | None = None) -> None:
+        """Query a node by a new path, which is used from its reply on. `key` is as for `beacon_heard`."""
+        if uuid in self._known:
+            self._send_advertisement(uuid, place, WANTS_REPLY | self._flags, NO_TOKEN, now)
+        else:
+            self._send_challenge(uuid, place, NO_TOKEN, now)
+
+    def stop_forwarding(self, uuid: UUID) -> bool:
+        """Return to a node's last UDP address; return False if it has none."""
+        if (place := self.direct_place(uuid)) is not None:
+            self._reroute(self._known[uuid], place)
+        return place is not None
+
+    def forward_goodbyes(self, now: float) -> None:
+        """Say goodbye to the nodes that are reached through hubs, where no beacon arrives."""
+        for uuid in [one.uuid for one in self._known.values() if one.place.relay is not None]:
+            self._send_to_known(uuid, KIND_GOODBYE, b"", now)
+
     def send_indirect_probe(self, member: UUID, status: MemberStatus, now: float) -> None:
         """Send an indirect probe: ask a known node whether it has heard another one."""
         self._send_to_known(member, KIND_INDIRECT_PROBE, encode_member_status(status), now)
@@ -266,6 +259,10 @@ class Announcer:
         """Return `copies` datagrams for each queued report, and clear the queue. None looks like a replay."""
         reports, self._reports = self._reports, []
         return [[self._seal_report(content, now) for _ in range(copies)] for content in reports]
+
+    def sealed_report(self, uuid: UUID, suspicion: Suspicion, now: float) -> bytes:
+        """Return a report that any number of members can read, by any path."""
+        return self._seal_report(encode_report(uuid, suspicion), now)
 
     def _seal_report(self, content: bytes, now: float) -> bytes:
         return self._sealing.seal(self._body(KIND_REPORT, BRIEF, NO_TOKEN, content, now))
@@ -365,7 +362,7 @@ class Announcer:
             self.discarded += 1
             # This older datagram was either replayed or reordered in transit.
             is_past = known.is_past(notice.sequence) if known else not self._departed.is_ignored(uuid, now)
-            if is_past and self.replayed is not None:
+            if is_past and place.relay is None and self.replayed is not None:
                 self.replayed(place)
             return
         is_proven = notice.echo != NO_TOKEN and self._tokens.holds(notice.echo, now)
@@ -444,16 +441,30 @@ class Announcer:
         self, known: ProvenNode, notice: Notice, place: Place, now: float, *, is_proven: bool
     ) -> None:
         """Switch to a node's new address, if it has proved that address and gone silent at the old one."""
-        if place.host == known.place.host:
+        if known.is_at(place):
             known.seen_at = now
+            if is_proven or place.relay is not None:
+                self._reroute(known, place)
+            elif known.is_off_link and place.port != known.place.port and notice.flags & WANTS_REPLY:
+                self._ask_for_proof(notice, place, now)  # Its NAT has assigned another port.
+        elif place.relay is None and now - known.seen_at > _MOVED and notice.kind == KIND_ADVERTISEMENT:
             if is_proven:
-                known.place = place
-        elif now - known.seen_at > _MOVED and notice.kind == KIND_ADVERTISEMENT:
-            if is_proven:
-                known.place, known.seen_at = place, now
+                known.seen_at = now
+                self._reroute(known, place)
                 self._listener.moved(notice.uuid, decode_advertisement(notice.content), place)
-            elif self._query_limit.take(now):
-                self._send_advertisement(notice.uuid, place, WANTS_REPLY | self._flags, notice.token, now)
+            else:
+                self._ask_for_proof(notice, place, now)
+
+    def _ask_for_proof(self, notice: Notice, place: Place, now: float) -> None:
+        if self._query_limit.take(now):
+            self._send_advertisement(notice.uuid, place, WANTS_REPLY | self._flags, notice.token, now)
+
+    def _reroute(self, known: ProvenNode, place: Place) -> None:
+        former, known.place = known.place, place
+        if place.relay is None:
+            known.direct = place
+        if place.relay != former.relay:
+            self._listener.rerouted(known.uuid, place.relay)
 
     def _handle_known(self, known: ProvenNode, notice: Notice, now: float) -> None:
         listener, uuid = self._listener, notice.uuid
@@ -468,6 +479,9 @@ class Announcer:
             return
         if notice.kind == KIND_CALL:
             listener.called(uuid, *decode_call(notice.content))
+            return
+        if notice.kind == KIND_GOODBYE:
+            listener.said_goodbye(uuid)
             return
         if notice.kind == KIND_REPORT:
             listener.heard(uuid, None, partial=False)
@@ -489,7 +503,7 @@ class Announcer:
             return
         is_off_link = is_off_link or not place.interface
         self._challenges[uuid] = challenge = Challenge(
-            place, echo, now, self.rtt.delay(now), is_off_link=is_off_link
+            place, echo, now, self._retry_delay(place, now), is_off_link=is_off_link
         )
         self._due = min(self._due, challenge.due)
         self._send_advertisement(uuid, place, WANTS_REPLY | self._flags, echo, now)
@@ -497,8 +511,11 @@ class Announcer:
     def _retry_challenge(self, uuid: UUID, challenge: Challenge, now: float) -> None:
         if challenge.is_exhausted:
             del self._challenges[uuid]
-        elif challenge.retry(now, self.rtt.delay(now)) and self._query_limit.take(now):
+        elif challenge.retry(now, self._retry_delay(challenge.place, now)) and self._query_limit.take(now):
             self._send_advertisement(uuid, challenge.place, WANTS_REPLY | self._flags, challenge.echo, now)
+
+    def _retry_delay(self, place: Place, now: float) -> float:
+        return self.rtt.delay(now) + (0.0 if place.relay is None else _FORWARDED_DELAY)
 
     def _send_to_known(self, uuid: UUID, kind: int, content: bytes, now: float) -> bool:
         known = self._known.get(uuid)
@@ -509,57 +526,19 @@ class Announcer:
     def _send_advertisement(self, uuid: UUID, place: Place, flags: int, echo: bytes, now: float) -> None:
         self._post(uuid, place, self._body(KIND_ADVERTISEMENT, flags, echo, self._content, now))
 
-    def _post(self, _uuid: UUID, place: Place, body: bytes) -> None:
-        """Queue a datagram for one node."""
-        self._outgoing.append((place, self._sealing.seal(body)))
+    def _post(self, uuid: UUID, place: Place, body: bytes) -> None:
+        """Queue a datagram for one node, or pass it to a hub."""
+        if (datagram := self._seal_for(uuid, body)) is None:
+            return
+        if place.relay is None:
+            self._outgoing.append((place, datagram))
+        else:
+            self.forward(uuid, datagram, place.relay)
+
+    def _seal_for(self, _uuid: UUID, body: bytes) -> bytes | None:
+        return self._sealing.seal(body)
 
     def _body(self, kind: int, flags: int, echo: bytes, content: bytes, now: float) -> bytes:
         self._sequence += 1
         tokens = (self._tokens.current(now), echo)
         return encode_notice((kind, flags), self._raw, self._sequence, tokens, content)
-
-
-_REORDER_WINDOW = 256
-"""The reordering window: how many of a node's datagrams may still be in flight when a newer one arrives."""
-
-
-class OpenAnnouncer(Announcer):
-    """The announcer of a mesh without a secret, where any node can forge datagrams of any other.
-
-    An attacker that can read the datagrams sent to a node is indistinguishable from it. Any other attacker
-    cannot change a known node's record: a datagram from a different address is trusted only if it echoes one
-    of our tokens, and otherwise counts at most as a heartbeat.
-    """
-
-    def _handle_notice(self, notice: Notice, place: Place, now: float) -> None:
-        known = self._known.get(notice.uuid)
-        if known is not None:
-            is_proven = notice.echo != NO_TOKEN and self._tokens.holds(notice.echo, now)
-            if is_proven:
-                known.last_report = min(known.last_report, notice.sequence)  # It may have been forged.
-            elif notice.kind == KIND_REPORT and place.host != known.place.host:
-                return
-            if known.highest - notice.sequence > _REORDER_WINDOW:
-                # Someone may have forged a datagram with a sequence far in the future.
-                if is_proven:
-                    known.highest = notice.sequence - 1
-                else:
-                    self._answer(known, notice, place, now)
-            elif notice.sequence > known.highest and place.host != known.place.host and not is_proven:
-                self._handle_unverified(known, notice, place, now)
-                return
-        super()._handle_notice(notice, place, now)
-
-    def _answer(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
-        """Answer a query that looks stale, because its sender needs the reply to prove that it is not."""
-        if notice.flags & WANTS_REPLY and place.host == known.place.host and self._reply_limit.take(now):
-            self._send_advertisement(notice.uuid, known.place, self._flags, notice.token, now)
-
-    def _handle_unverified(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
-        """Handle an unverified datagram from a different address, and query the known address about any change."""
-        if notice.kind == KIND_ADVERTISEMENT and notice.content != known.content:
-            if self._reply_limit.take(now):
-                self.ping(notice.uuid, now)
-        else:
-            self._handle_known(known, notice, now)
-        self._follow(known, notice, place, now, is_proven=False)

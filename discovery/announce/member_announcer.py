@@ -27,7 +27,8 @@ from covey.errors import ProtocolError
 from covey.security.trust.node_ids import belongs_to
 
 from ..sighting import Place, announces
-from .announcer import AnnouncementListener, Announcer
+from .announcer import Announcer
+from .listener import AnnouncementListener
 from .precautions import ProvenNode
 from .wire import (
     BEHIND,
@@ -103,11 +104,15 @@ class MemberAnnouncer(Announcer):
         else:
             self._post(uuid, place, self._body(KIND_ADVERTISEMENT, flags | BRIEF, echo, self._brief, now))
 
-    def _post(self, uuid: UUID, place: Place, body: bytes) -> None:
+    def query(self, uuid: UUID, place: Place, now: float, key: bytes | None = None) -> None:
+        """Query a node by a new path. An unknown one needs its `key`."""
+        if key is not None:
+            self._keys[uuid] = key
+        super().query(uuid, place, now)
+
+    def _seal_for(self, uuid: UUID, body: bytes) -> bytes | None:
         key = self._keys.get(uuid)
-        datagram = self._members.seal_to(key, body) if key is not None else None
-        if datagram is not None:
-            self._outgoing.append((place, datagram))
+        return self._members.seal_to(key, body) if key is not None else None
 
     # -- receiving
 
@@ -164,7 +169,7 @@ class MemberAnnouncer(Announcer):
         reason = self._members.refusal_of(key, certificate)
         if reason:
             self.discarded += 1
-            self._refused(place.host, reason)
+            self._refused(place.host or "a seed", reason)
             return
         self._keys[notice.uuid] = key
         if sender is not None:

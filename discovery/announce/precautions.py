@@ -115,13 +115,19 @@ class TokenBucket:
 
 
 class ProvenNode:
-    """A node that proved its presence; `is_off_link` as in `Challenge`."""
+    """A node that proved its presence; `is_off_link` as in `Challenge`.
+
+    Attributes:
+        place: where datagrams to it are sent, which may be a hub.
+        direct: its last proven UDP address; None if it has only been heard through hubs.
+    """
 
     __slots__ = (
         "_marked_at",
         "_past",
         "_recent",
         "content",
+        "direct",
         "highest",
         "is_off_link",
         "last_report",
@@ -134,12 +140,19 @@ class ProvenNode:
     def __init__(self, uuid: UUID, place: Place, highest: int, content: bytes, now: float) -> None:
         self.uuid = uuid
         self.place = place
+        self.direct = place if place.relay is None else None
         self.met_at = self.seen_at = now
         self.is_off_link = False
         self.highest = self.last_report = highest
         self.content = content
         self._past = self._recent = -1
         self._marked_at = now
+
+    def is_at(self, place: Place) -> bool:
+        """Whether a datagram has come by an expected path. For a node beyond the link, that includes any hub."""
+        if place.relay is None:
+            return place.host == self.place.host
+        return self.is_off_link or self.place.relay is not None or place.relay == self.uuid
 
     def accept(self, sequence: int, now: float) -> None:
         """Store the sequence and time of its newest datagram."""

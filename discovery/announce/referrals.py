@@ -64,7 +64,7 @@ class Referrals:
 
     def take(self, sighting: Sighting, now: float) -> bool:
         """Handle the report of an unknown node; return False if we must connect to it."""
-        uuid, place = sighting.uuid, _place(sighting.endpoint)
+        uuid, place = sighting.uuid, udp_place(sighting.endpoint)
         if place is None or not announces(uuid):
             return False
         if self._announcer.knows(uuid, now) or uuid in self._waiting:
@@ -150,7 +150,7 @@ class Referrals:
         return True
 
 
-def _place(endpoint: str | None) -> Place | None:
+def udp_place(endpoint: str | None) -> Place | None:
     """Return the UDP address for a mailbox endpoint; None unless the endpoint has a numeric address."""
     if endpoint is None or not endpoint.startswith("tcp://"):
         return None

@@ -45,6 +45,7 @@ KIND_INDIRECT_PROBE = 2
 KIND_INDIRECT_ACK = 3
 KIND_CALL = 4
 KIND_REPORT = 5
+KIND_GOODBYE = 6
 
 WANTS_REPLY = 1
 """Flag: the sender wants its token echoed."""

@@ -12,6 +12,7 @@ import logging
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any
 
@@ -48,6 +49,8 @@ UPSTREAM = "X-covey-upstream"
 """Connection property of hubs that accept INTEREST. Its value is the concatenated process IDs of the hub's own hubs."""
 RELAY = "X-covey-relay"
 """Connection property of hubs that relay between mutually unreachable members. Its value is the hub's nonce."""
+FORWARDS = "X-covey-forwards"
+"""Connection property of hubs that also forward datagrams. Its value is empty."""
 ECHO, MAX_ECHO = b"CVE\x01", 8192
 """A hub echoes one frame with this prefix per connection, so that a client can test full-size packets."""
 _PING, _PONG = encode(ControlMessage.PING), encode(ControlMessage.PONG)
@@ -354,7 +357,7 @@ class HubConnections:
         link.process = metadata.get(PROCESS, b"")
         if self._relays is not None and RELAY in metadata:
             # This comes first, so that the node can be called as soon as others learn of it.
-            self._use_relay(link, self._relays, metadata[RELAY], tasks)
+            self._use_relay(link, self._relays, metadata, tasks)
         self._hub_connected()
         now = asyncio.get_running_loop().time()
         self._core.remote_connected(link.number, now, link.process, accepts_interest=UPSTREAM in metadata)
@@ -366,8 +369,15 @@ class HubConnections:
         with suppress(CoveyError):  # The connection has just ended, and the next one starts over.
             link.dealer.send_nowait(frame)
 
-    def _use_relay(self, link: _Link, relays: RelayClient, nonce: bytes, tasks: asyncio.TaskGroup) -> None:
+    def _use_relay(
+        self, link: _Link, relays: RelayClient, metadata: Mapping[str, bytes], tasks: asyncio.TaskGroup
+    ) -> None:
         """Register this node at a hub's relay, and again for as long as the hub does not know it as a member."""
+
+        def register() -> None:
+            self._try_send(link, relays.registration(hub))
+            if hub.send is not None:  # Other members may query this node before it has read the reply.
+                relays.datagrams.opt_in(hub.send)
 
         async def repeat() -> None:
             delay = _FIRST_DELAY
@@ -375,19 +385,22 @@ class HubConnections:
                 await asyncio.sleep(delay)
                 if hub.sees:
                     return
-                self._try_send(link, relays.registration(hub))
+                register()
                 delay = min(2 * delay, _MAX_DELAY)
 
         self._forget_relay(link)
-        hub = relays.add_hub(link.address, nonce if len(nonce) == NONCE_SIZE else UNKNOWN_NONCE)
+        nonce = metadata[RELAY] if len(metadata[RELAY]) == NONCE_SIZE else UNKNOWN_NONCE
+        hub = relays.add_hub(
+            link.address, nonce, partial(self._try_send, link) if FORWARDS in metadata else None
+        )
         link.relay = hub, tasks.create_task(repeat())
-        self._try_send(link, relays.registration(hub))
+        register()
 
     def _forget_relay(self, link: _Link) -> None:
         if link.relay is not None and self._relays is not None:
             (hub, registering), link.relay = link.relay, None
             registering.cancel()
-            self._relays.hubs.remove(hub)
+            self._relays.remove_hub(hub)
 
     def _is_redundant(self, link: _Link, metadata: Mapping[str, bytes]) -> bool:
         """Whether a connection leads to this node itself, or to tuples that it already receives."""

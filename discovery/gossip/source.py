@@ -26,7 +26,17 @@ from ..medium import Announcement, SightingSink
 from ..reach import check_host, own_address
 from ..relay.wire import MAGIC as RELAYED
 from .core import GossipCore
-from .hubs import CONNECTION_OPTIONS, ECHO, MAX_ECHO, PROCESS, RELAY, UPSTREAM, HubConnections, HubTimings
+from .hubs import (
+    CONNECTION_OPTIONS,
+    ECHO,
+    FORWARDS,
+    MAX_ECHO,
+    PROCESS,
+    RELAY,
+    UPSTREAM,
+    HubConnections,
+    HubTimings,
+)
 from .reporter import Reporter
 from .wire import HUB_ID_SIZE, GossipCodec, OpenTuples
 
@@ -249,7 +259,7 @@ class GossipSource:
         )
         metadata = {PROCESS: self._process, UPSTREAM: self._hubs.upstream}
         if relay is not None:
-            metadata[RELAY] = relay.nonce
+            metadata |= {RELAY: relay.nonce, FORWARDS: b""}
         router = Router(
             router_mandatory=True, router_notify=_NOTIFY_DISCONNECT, metadata=metadata, **CONNECTION_OPTIONS
         )

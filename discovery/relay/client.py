@@ -14,11 +14,24 @@ from covey.bounded import BoundedTable
 from covey.transports.lookup import SocketAddress, lookup
 
 from .answers import Answers
+from .datagrams import DatagramClient
 from .hub import Adopt, RelayHub
 from .sequences import ReplayWindow, SequenceNumbers
 from .sockets import abandon, connect, first_connected, read_exactly, send_request
 from .switchboard import RING_TIMEOUT
-from .wire import UNKNOWN_NONCE, CallAnswer, CallMember, HubSealing, Ring, Seen, Target, Wait, decode, encode
+from .wire import (
+    UNKNOWN_NONCE,
+    CallAnswer,
+    CallMember,
+    Forward,
+    HubSealing,
+    Ring,
+    Seen,
+    Target,
+    Wait,
+    decode,
+    encode,
+)
 
 _log = logging.getLogger(__name__)
 _CALL_BACK_TIMEOUT = 0.3
@@ -43,12 +56,14 @@ class Hub:
         nonce: the value that it expects in requests.
         uuid: its node's UUID, if known.
         sees: the `host:port` at which it sees this node; empty until it has confirmed the registration.
+        send: sends a frame on the gossip connection; None unless the hub forwards datagrams.
     """
 
     address: SocketAddress
     nonce: bytes = UNKNOWN_NONCE
     uuid: UUID | None = None
     sees: str = ""
+    send: Callable[[bytes], None] | None = None
 
     @property
     def host(self) -> str:
@@ -66,6 +81,7 @@ class RelayClient:
         adopt: takes ownership of the connections to callers.
         answers: matches the connections of callees that call back.
         is_peer: returns whether a member is a peer of this node now.
+        datagrams: exchanges announcements with other members through the hubs; by default this node opts out.
 
     Attributes:
         hubs: an entry for each gossip connection to a hub, and for each hub that this node runs.
@@ -79,7 +95,9 @@ class RelayClient:
         adopt: Adopt,
         answers: Answers,
         is_peer: Callable[[UUID], bool] = lambda _uuid: False,
+        datagrams: DatagramClient | None = None,
     ) -> None:
+        self.datagrams = datagrams or DatagramClient()
         self._is_peer = is_peer
         self.hubs: list[Hub] = []
         self._uuid = uuid
@@ -106,10 +124,18 @@ class RelayClient:
         """Bytes that the hubs of this node have forwarded between other members."""
         return sum(one.forwarded for one in self._own_hubs)
 
-    def add_hub(self, address: SocketAddress, nonce: bytes) -> Hub:
-        """Add and return the entry for a new gossip connection; remove it from `hubs` when that ends."""
-        self.hubs.append(hub := Hub(address, nonce))
+    def add_hub(
+        self, address: SocketAddress, nonce: bytes, send: Callable[[bytes], None] | None = None
+    ) -> Hub:
+        """Add and return the entry for a new gossip connection."""
+        self.hubs.append(hub := Hub(address, nonce, send=send))
         return hub
+
+    def remove_hub(self, hub: Hub) -> None:
+        """Remove the entry for a gossip connection that has ended."""
+        self.hubs.remove(hub)
+        if hub.send is not None:
+            self.datagrams.hubs.pop(hub.send, None)
 
     def registration(self, hub: Hub) -> bytes:
         """Return the message that registers this node with a hub, so that it can be called there."""
@@ -118,10 +144,14 @@ class RelayClient:
     def handle_message(self, hub: Hub, data: bytes) -> None:
         """Handle a message from a hub. Raises ProtocolError if it is malformed, or no member sent it."""
         message = decode(data, self._sealing)
+        if isinstance(message, Forward) and hub.uuid is not None:
+            self.datagrams.handle_forward(hub.uuid, message)
         if not isinstance(message, Seen | Ring) or not self._replay.accept(message.uuid, message.sequence):
             return
         if isinstance(message, Seen):
             hub.uuid, hub.sees = message.uuid, message.place
+            if hub.send is not None:
+                self.datagrams.add_hub(hub.uuid, hub.send)
         elif (key := (hub.address, message.ticket)) not in self._answering and len(
             self._answering
         ) < _MAX_ANSWERS:
@@ -139,6 +169,7 @@ class RelayClient:
             self._adopt,
             is_peer=self._is_peer,
             silence=silence,
+            node=self.datagrams,
         )
 
     def is_hub_of(self, member: UUID) -> bool:
@@ -153,6 +184,7 @@ class RelayClient:
     def add_own_hub(self, relay: RelayHub, address: SocketAddress) -> None:
         """Call the clients of a relay that this node runs through that relay."""
         self._own_hubs.append(relay)
+        self.datagrams.switches.append(relay.datagrams)
         self.hubs.append(Hub(address, relay.nonce, self._uuid))
 
     def close(self) -> None:

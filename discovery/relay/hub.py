@@ -17,6 +17,7 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 from covey.errors import CoveyError, ProtocolError
 
+from .datagrams import DatagramClient, DatagramSwitch
 from .invitations import Invitations
 from .passing import Splice, WorkShare
 from .sockets import Reception, send_answer, wait_closed
@@ -26,6 +27,7 @@ from .wire import (
     NONCE_SIZE,
     CallAnswer,
     CallMember,
+    Forward,
     HubSealing,
     Invite,
     JoinByCode,
@@ -64,8 +66,10 @@ class RelayHub:
         ring_timeout: seconds for which a call waits for its callee.
         is_peer: returns whether a member is a peer of this node now.
         silence: returns for how long a gossip client's host has been silent, if data to it is unacknowledged.
+        node: the datagram client of this hub's own node.
 
     Attributes:
+        datagrams: forwards announcements between members.
         nonce: identifies this run of the hub in requests.
     """
 
@@ -79,7 +83,9 @@ class RelayHub:
         ring_timeout: float = RING_TIMEOUT,
         is_peer: Callable[[UUID], bool] = lambda _uuid: False,
         silence: Callable[[bytes], float] = lambda _client: 0.0,
+        node: DatagramClient | None = None,
     ) -> None:
+        self.datagrams = DatagramSwitch(own, self._try_send, node or DatagramClient())
         self.nonce = os.urandom(NONCE_SIZE)
         self._own = own
         self._sealing = sealing
@@ -121,8 +127,12 @@ class RelayHub:
             ProtocolError: it is malformed, or not from the member that it names.
         """
         request = decode(message, self._sealing)
-        if isinstance(request, Wait) and self._admits(request):
+        if isinstance(request, Forward):
+            self.datagrams.handle_forward(place, request, self._loop.time())
+        elif isinstance(request, Wait) and self._admits(request):
             self._board.register(request.uuid, client, place)
+            if request.nonce is not None:  # Anyone can replay a request without one.
+                self.datagrams.register(request.uuid, client, place)
             self._send(client, encode(Seen(self._own, self._sequence(), place), self._sealing))
             self._ring_again(request.uuid)
 
@@ -130,6 +140,15 @@ class RelayHub:
         """Handle the end of the gossip connection from `place`."""
         for member in self._board.unregister(place):
             self._ring_again(member)
+        self.datagrams.unregister(place)
+
+    def _try_send(self, client: bytes, message: bytes) -> bool:
+        """Send a message to a gossip client; return False if it has just disconnected, or its queue is full."""
+        try:
+            self._send(client, message)
+        except CoveyError:
+            return False
+        return True
 
     def _admits(self, request: Request) -> bool:
         started_at = time.time() - (self._loop.time() - self._started)
@@ -145,9 +164,7 @@ class RelayHub:
         is_rung = False
         for client in self._board.clients_of(call.callee):
             ring = Ring(self._own, self._sequence(), call.ticket, call.target, call.uuid, call.port, address)
-            with suppress(CoveyError):  # The client has just disconnected.
-                self._send(client, encode(ring, self._sealing))
-                is_rung = True
+            is_rung |= self._try_send(client, encode(ring, self._sealing))
         if not is_rung:
             partner.set_result(None)
 

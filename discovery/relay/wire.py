@@ -11,9 +11,10 @@
     member → hub, on a new connection               INVITE  number (1)
     callee → caller or hub, on a new connection     ANSWER  ticket (16)
     new machine → hub, on a new connection          JOIN    number (1)
+    member ↔ hub, on its gossip connection          FORWARD recipient (8) attempt (1) returned (1) datagram
 
-All but the last two begin with the uuid (16) and sequence (8) of their sender, and are sealed. Requests (WAIT, CALL and
-INVITE) end with their kind (1) and the hub's nonce (16), so that they cannot be replayed as another kind or at
+All but the last three begin with the uuid (16) and sequence (8) of their sender, and are sealed. Requests (WAIT, CALL
+and INVITE) end with their kind (1) and the hub's nonce (16), so that they cannot be replayed as another kind or at
 another hub. Older members omit this trailer, and older hubs ignore it. No content of one kind is valid as another.
 
 Numbers are in network order. `port` is the caller's own mailbox, at the address where the hub sees it. The hub answers
@@ -25,6 +26,7 @@ from __future__ import annotations
 import enum
 import re
 from collections.abc import Callable
+from hashlib import blake2s
 from typing import Final, Protocol
 from uuid import UUID
 
@@ -40,6 +42,10 @@ TICKET_SIZE: Final = 16
 NONCE_SIZE: Final = 16
 UNKNOWN_NONCE: Final = bytes(NONCE_SIZE)
 """Stands in for the nonce of a hub that has not stated one. No hub that has a nonce accepts it."""
+_DIGEST_SIZE: Final = 8
+NOBODY: Final = bytes(_DIGEST_SIZE)
+"""The recipient of a FORWARD that is meant for the hub's relay itself."""
+_MAX_DATAGRAM: Final = 1472
 _MAX_ADDRESS: Final = 128
 _HOST: Final = r"(?:[0-9.]{7,15}|[0-9a-f.:]*:[0-9a-f.:]+(?:%[!-~]+)?)"
 _ADDRESS: Final = re.compile(_HOST.encode())
@@ -56,6 +62,7 @@ class HubMessage(enum.IntEnum):
     SEEN = 4
     INVITE = 5
     JOIN = 6
+    FORWARD = 7
 
 
 class Target(enum.IntEnum):
@@ -137,7 +144,27 @@ class JoinByCode(Value):
     number: int
 
 
+class Forward(Value):
+    """An announcement on its way through a hub. It is sealed end to end, so the message itself is not."""
+
+    recipient: bytes
+    """The result of `member_digest`."""
+    attempt: int
+    """The number of hubs that have returned it."""
+    datagram: bytes
+    is_returned: bool = False
+    """Whether the hub returns it to its sender, because it does not know the recipient."""
+
+
 Request = Wait | CallMember | Invite
+Message = Sealed | JoinByCode | Forward | bytes
+"""Any message; `bytes` stand for ANSWER with this ticket."""
+_UNSEALED: Final = frozenset({HubMessage.ANSWER, HubMessage.JOIN, HubMessage.FORWARD})
+
+
+def member_digest(uuid: UUID) -> bytes:
+    """Return the name of a member in FORWARD, which does not reveal its UUID to an eavesdropper."""
+    return blake2s(uuid.bytes, digest_size=_DIGEST_SIZE).digest()
 
 
 class HubSealing(Protocol):
@@ -164,10 +191,13 @@ class Unsealed:
         return data
 
 
-def encode(message: Sealed | JoinByCode | bytes, sealing: HubSealing | None = None) -> bytes:
-    """Return a message; `bytes` stand for ANSWER with this ticket. All but that and `JoinByCode` need `sealing`."""
+def encode(message: Message, sealing: HubSealing | None = None) -> bytes:
+    """Encode a message. A `Sealed` one needs `sealing`."""
     if isinstance(message, bytes):
         kind, content = HubMessage.ANSWER, message
+    elif isinstance(message, Forward):
+        kind = HubMessage.FORWARD
+        content = message.recipient + bytes((message.attempt, message.is_returned)) + message.datagram
     elif isinstance(message, JoinByCode):
         kind, content = HubMessage.JOIN, bytes((message.number,))
     else:
@@ -202,15 +232,15 @@ def content_size(head: bytes) -> int:
     return size
 
 
-def decode(data: bytes, sealing: HubSealing) -> Sealed | JoinByCode | bytes:
-    """Return a message; see `encode`. Raises ProtocolError if it is malformed, or its sender is not a member."""
+def decode(data: bytes, sealing: HubSealing) -> Message:
+    """Decode a message. Raises ProtocolError if it is malformed, or its sender is not a member."""
     size = content_size(data[:HEAD_SIZE])
     kind, content = data[4], data[HEAD_SIZE:]
     if len(content) != size:
         raise ProtocolError(f"a relay message has {len(content)} bytes, not {size}")
     if kind not in _READERS:
         raise ProtocolError(f"a relay message has the unknown kind {kind}")
-    opened = content if kind in (HubMessage.ANSWER, HubMessage.JOIN) else sealing.open(content)
+    opened = content if kind in _UNSEALED else sealing.open(content)
     if opened is None:
         raise ProtocolError("a relay message that is not from the member that it names")
     fields = Fields(opened, "a relay message")
@@ -232,7 +262,14 @@ def _read_ring(fields: Fields) -> Ring:
     return Ring(*sender, ticket, target, caller, port, _address(fields, _ADDRESS))
 
 
-_READERS: dict[int, Callable[[Fields], Sealed | JoinByCode | bytes]] = {
+def _read_forward(fields: Fields) -> Forward:
+    recipient, attempt, is_returned = fields.take(_DIGEST_SIZE), fields.number(1), bool(fields.number(1))
+    if fields.left > _MAX_DATAGRAM:
+        raise ProtocolError(f"a forwarded datagram has more than {_MAX_DATAGRAM} bytes")
+    return Forward(recipient, attempt, fields.take(fields.left), is_returned)
+
+
+_READERS: dict[int, Callable[[Fields], Message]] = {
     HubMessage.WAIT: lambda fields: Wait(*_sender(fields), _nonce(fields, HubMessage.WAIT)),
     HubMessage.CALL: _read_call,
     HubMessage.RING: _read_ring,
@@ -242,6 +279,7 @@ _READERS: dict[int, Callable[[Fields], Sealed | JoinByCode | bytes]] = {
         *_sender(fields), fields.number(1), _nonce(fields, HubMessage.INVITE)
     ),
     HubMessage.JOIN: lambda fields: JoinByCode(fields.number(1)),
+    HubMessage.FORWARD: _read_forward,
 }
 
 

@@ -225,12 +225,12 @@ class Catalog:
         links = self._links
         if (record := links.table.records.get(uuid)) is None:
             return ""
-        if links.relays is None or not links.is_open or links.routes.is_direct(uuid):
+        if links.relays is None or links.open().routes.is_direct(uuid):
             return record.endpoint
         # A seed knows a member behind NAT by its router's address, but one behind a firewall by its own.
         seen = _host_of(record.endpoint)
         is_behind_nat = record.via != "beacon" and record.headers.get(HEADER_ADDRESS, seen) != seen
-        return "" if is_behind_nat or links.routes.relay_name(uuid, self._config.uuid) else record.endpoint
+        return "" if is_behind_nat or links.relay_name(uuid) else record.endpoint
 
     def _describe(self, peer: Peer, address: str) -> Iterator[Instance]:
         """Yield the machine of a node, if it represents one, and its ports."""

@@ -3,11 +3,13 @@
 ::
 
     met        a node echoed our token ──► does it accept connections? (`ReachChecks`) ── yes ──► Entered
-                                                                                       └─ no ───► a connection
+                                                                                       └─ no ───► a hub
     sighted    etcd, a hub or mDNS names a node ──► ask it by datagram (`Referrals`) ── an answer ──► met
                                                                                      └─ none ───────► a connection
-               (without waiting for the answer if its TCP port is out of reach, too, and a hub can relay)
+               (a hub instead, and at once, if its TCP port is out of reach, too)
                a beacon of a plain ZRE node ──► a connection
+    a hub      forwards a query (`Forwarding`) ── an answer ──► met, Entered
+                                               └─ none ───────► a connection, reversed or relayed
 
 The announcer calls `met` and the methods after it; all other sightings arrive at `sighted`, through
 `Runtime`. A node on this machine needs no check. A node that gets a connection instead enters when its HELLO
@@ -19,6 +21,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -26,7 +29,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.bounded import BoundedTable
-from covey.discovery.announce.announcer import AnnouncementListener
+from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.announce.precautions import TokenBucket
 from covey.discovery.announce.wire import Advertisement, MemberStatus, Suspicion
 from covey.discovery.beacon.pace import phase_of
@@ -187,14 +190,30 @@ class FoundNodes(AnnouncementListener):
     def _on_port_checked(self, uuid: UUID, failure: OSError | None) -> None:
         """Handle the port check of a silent node. If it failed, the node needs a hub even if datagrams pass."""
         links, sighting = self.links, self._silent.pop(uuid, None)
-        if sighting is None or uuid in links.table.records or self._referrals is None:
+        if sighting is None or self._referrals is None:
             return
-        if failure is None:
+        if (record := links.table.records.get(uuid)) is not None:
+            if record.relay is not None:  # Its own query has arrived meanwhile.
+                self._on_reach_checked(uuid, failure)
+        elif failure is None:
             self._referrals.accepts_connections(sighting)
         elif links.relays is None or not links.relays.hubs:
             if isinstance(failure, ConnectionRefusedError):
                 links.arrivals.resolve(uuid)
-        elif not links.announcer.has_met(uuid):
+        elif not self._meet_through_hub(sighting, failure):
+            self._connect_through_hub(sighting, failure)
+
+    def _meet_through_hub(self, sighting: Sighting, failure: OSError) -> bool:
+        """Query a node through a hub; return False if that is not possible."""
+        forwarding, fallback = (
+            self.links.hubs.forwarding,
+            partial(self._connect_through_hub, sighting, failure),
+        )
+        return forwarding is not None and forwarding.meet(sighting.uuid, sighting.public_key, fallback)
+
+    def _connect_through_hub(self, sighting: Sighting, failure: OSError) -> None:
+        uuid = sighting.uuid
+        if not self.links.announcer.has_met(uuid):
             self._call(sighting, failure)
         elif self._may_query_hubs(uuid):
             task = asyncio.create_task(self._call_if_at_hub(sighting, failure), name="query of hubs")
@@ -229,10 +248,11 @@ class FoundNodes(AnnouncementListener):
 
     def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:
         """Handle a node that proved its presence; return False if it is refused."""
-        if not self._admits(uuid, advertisement.public_key):
+        links, now, hub = self.links, self._loop.time(), place.relay
+        address = place if hub is None else self._reported_place(uuid)
+        if address is None or not self._admits(uuid, advertisement.public_key):
             return False
-        links, now = self.links, self._loop.time()
-        table, where = links.table, _as_sighting(uuid, advertisement, place, self._found_by(uuid))
+        table, where = links.table, _as_sighting(uuid, advertisement, address, self._found_by(uuid))
         advertisement = self._permitted(advertisement, where)
         self._directory.sighted(where, now)
         record = table.records.get(uuid)
@@ -241,17 +261,33 @@ class FoundNodes(AnnouncementListener):
         elif partial:
             links.sighted(where)
         else:
-            is_reached = is_local_address(place.host)
-            if not table.met(uuid, advertisement, place, now, where.via, is_reached=is_reached).is_ready:
+            is_reached = hub is None and is_local_address(address.host)
+            if not table.met(uuid, advertisement, address, now, where.via, is_reached=is_reached).is_ready:
                 links.arrivals.announced(uuid)
-                self._reach_checks.check(uuid, place, advertisement.port)
+                if hub is None or not self._is_port_checked(uuid):
+                    self._reach_checks.check(uuid, address, advertisement.port)
         if (record := table.records.get(uuid)) is not None:
             record.place = where
             table.detector.advertised(record, advertisement, now)
             if not partial:
                 links.wifi.update(record, advertisement.headers)
+            if hub is not None:
+                self.rerouted(uuid, hub)
         links.process_actions()
         return True
+
+    def _reported_place(self, uuid: UUID) -> Place | None:
+        """Return the newest address that is known for a node, because a forwarded datagram has none."""
+        from covey.discovery.announce.referrals import udp_place
+
+        record = self._directory.directory.get(uuid)
+        places = (udp_place(one.endpoint) for one in reversed(record.endpoints if record else ()))
+        return next(filter(None, places), None)
+
+    def _is_port_checked(self, uuid: UUID) -> bool:
+        """Whether the check of a reported node's port is running, or has just failed."""
+        forwarding = self.links.hubs.forwarding
+        return uuid in self._silent or (forwarding is not None and forwarding.is_meeting(uuid))
 
     def _admits(self, uuid: UUID, public_key: bytes | None) -> bool:
         """Return whether to accept a node that has proved its presence: its key must match its UUID."""
@@ -270,15 +306,30 @@ class FoundNodes(AnnouncementListener):
 
     def _on_reach_checked(self, uuid: UUID, failure: OSError | None) -> None:
         """Handle the port check of a new node. If it failed, try a hub or a reverse connection."""
-        record = self.links.table.records.get(uuid)
+        links, forwarding = self.links, self.links.hubs.forwarding
+        record = links.table.records.get(uuid)
         if record is None or record.is_ready or record.is_connected:
             return
         if failure is None:
-            self.links.table.enter(record, self._loop.time())
-            self.links.process_actions()
-        else:
-            self.links.reach(uuid)
-            self.links.routes.not_reached(uuid, failure)
+            links.table.enter(record, self._loop.time())
+            links.process_actions()
+        elif forwarding is None or not forwarding.take_over(record, partial(self._connect, uuid, failure)):
+            self._connect(uuid, failure)
+
+    def _connect(self, uuid: UUID, failure: OSError) -> None:
+        self.links.reach(uuid)
+        self.links.open().routes.not_reached(uuid, failure)
+
+    def rerouted(self, uuid: UUID, hub: UUID | None) -> None:
+        """Handle a peer whose datagrams now travel through this hub, or directly again."""
+        record, forwarding = self.links.table.records.get(uuid), self.links.hubs.forwarding
+        if record is not None and forwarding is not None:
+            forwarding.rerouted(record, hub)
+
+    def said_goodbye(self, uuid: UUID) -> None:
+        """Handle a forwarded goodbye like that of a beacon."""
+        self._directory.sighted(sighting := Sighting(uuid, "beacon", None), self._loop.time())
+        self.sighted(sighting)
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Handle the new address of a peer."""

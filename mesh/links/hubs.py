@@ -6,14 +6,17 @@ import socket
 from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING
+from uuid import UUID
 
 from ..config import NodeConfig
-from ..peers.table import PeerTable
+from .driver import PeerDriver
 from .ports import Ports
 
 if TYPE_CHECKING:
     from covey.discovery.relay.answers import Answers
     from covey.discovery.relay.client import RelayClient
+
+    from .forwarding import Forwarding
 
 
 class HubAccess:
@@ -21,6 +24,7 @@ class HubAccess:
 
     Attributes:
         client: calls peers through hubs; None until a hub is used.
+        forwarding: exchanges datagrams with peers through hubs; None until a hub is used.
         adopt: takes ownership of a peer's connection, given its target and the peer's address.
     """
 
@@ -28,14 +32,17 @@ class HubAccess:
         self,
         config: NodeConfig,
         ports: Ports,
-        table: PeerTable,
+        driver: PeerDriver,
         adopt: Callable[[socket.socket, int, str], None],
+        reach: Callable[[UUID], None],
     ) -> None:
         self.client: RelayClient | None = None
+        self.forwarding: Forwarding | None = None
         self.adopt = adopt
         self._config = config
         self._ports = ports
-        self._table = table
+        self._driver = driver
+        self._reach = reach
 
     @cached_property
     def answers(self) -> Answers:
@@ -50,6 +57,9 @@ class HubAccess:
             from covey.discovery.relay.client import RelayClient
             from covey.discovery.relay.wire import Unsealed
 
+            from .forwarding import Forwarding
+
+            self.forwarding = forwarding = Forwarding(self._config.uuid, self._driver, self._reach)
             trust = self._config.trust
             self.client = RelayClient(
                 self._config.uuid,
@@ -57,6 +67,7 @@ class HubAccess:
                 lambda: self._ports.port,
                 self.adopt,
                 self.answers,
-                lambda uuid: uuid in self._table,
+                lambda uuid: uuid in self._driver.table,
+                forwarding.datagrams,
             )
         return self.client

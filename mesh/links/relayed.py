@@ -109,8 +109,11 @@ class RelayRoutes:
         return None if hub is None or hub.uuid == uuid else hub
 
     def is_direct(self, uuid: UUID) -> bool:
-        """Whether the mailbox connection to a peer is neither reversed nor relayed."""
-        return (uuid, Target.MAILBOX) not in self._indirect
+        """Whether the mailbox connection to a peer is neither reversed nor relayed, or would be if it existed."""
+        return (uuid, Target.MAILBOX) not in self._indirect and not self._needs_call(uuid)
+
+    def _needs_call(self, uuid: UUID) -> bool:
+        return (record := self._table.records.get(uuid)) is not None and record.needs_call
 
     def relay_name(self, uuid: UUID, own: UUID) -> str:
         """Return the name or address of a node other than `own` that forwards connections to a peer; else ""."""
@@ -201,6 +204,12 @@ class RelayRoutes:
         if (client := self._client()) is not None:
             client.not_reached(uuid)
 
+    def _has_failed(self, uuid: UUID) -> bool:
+        """Whether the direct path to a node is known not to work."""
+        client = self._client()
+        is_out_of_reach = client is not None and client.is_out_of_reach(uuid)
+        return is_out_of_reach or uuid in self.failures or self._needs_call(uuid)
+
     async def dial(
         self, uuid: UUID, target: Target, direct: _Dial, *, distrust_direct: bool
     ) -> tuple[socket.socket, bool]:
@@ -210,7 +219,7 @@ class RelayRoutes:
             distrust_direct: give the head start to the call instead.
         """
         client, direct_failed = self._client(), asyncio.Event()
-        if distrust_direct or uuid in self.failures or (client is not None and client.is_out_of_reach(uuid)):
+        if distrust_direct or self._has_failed(uuid):
             direct_failed.set()
 
         async def connect() -> tuple[socket.socket, tuple[bool, Hub | None]]:
@@ -243,11 +252,16 @@ class RelayRoutes:
             self.failures[uuid] = error
             self._arrivals.resolve(uuid)
             raise
-        self.failures.pop(uuid, None)
+        self._forget_failure(uuid, is_direct=is_direct)
         self._forget_path(uuid, target)
         if not is_direct and uuid in self._table.records:
             self._add_indirect(uuid, target, hub, direct)
         return sock, is_direct
+
+    def _forget_failure(self, uuid: UUID, *, is_direct: bool) -> None:
+        self.failures.pop(uuid, None)
+        if is_direct and (record := self._table.records.get(uuid)) is not None:
+            record.needs_call = False
 
     async def _wait_before_call(self, uuid: UUID) -> None:
         """Wait for the backoff, which ends early if the node is heard."""
@@ -271,7 +285,9 @@ class RelayRoutes:
         self._indirect[uuid, target] = hub
         self.called[uuid] = None
         if target is Target.MAILBOX and (client := self._client()) is not None and client.is_hub_of(uuid):
-            self._table.detector.monitor(self._table.records[uuid], asyncio.get_running_loop().time())
+            record = self._table.records[uuid]
+            record.needs_call = True
+            self._table.detector.monitor(record, asyncio.get_running_loop().time())
         if (client := self._client()) is not None and self.relay_of(uuid, target) is not None:
             client.not_reached(uuid)
             retrying = self._retry_direct(uuid, target, direct)
@@ -419,7 +435,8 @@ class RelayRoutes:
 
     def _counts_as_failed(self, record: PeerRecord) -> bool:
         """Whether an unconfirmed ring counts. TCP alone backs off too far under loss, so datagrams must agree."""
-        client, has_datagram_evidence = self._client(), record.is_on_ring or bool(record.reporters)
+        client = self._client()
+        has_datagram_evidence = (record.is_on_ring and record.relay is None) or bool(record.reporters)
         return (
             has_datagram_evidence and not record.is_open and client is not None and client.hubs_confirm_rings
         )

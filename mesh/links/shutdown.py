@@ -6,13 +6,17 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from math import inf
+from uuid import UUID
 
 from .links import Links
 
 _log = logging.getLogger(__name__)
 _QUIET_PERIOD = 0.1
 """Seconds without a new peer after which a leaving node stops waiting for further subscribers."""
+_CALL_TIME = 3.0
+"""Seconds that a leaving node allows for a connection through a hub, if whispers or shouts wait for it."""
 _FLUSH_RESERVE = 0.2
 """Seconds of `Timings.leaving` that are reserved for sending queued messages."""
 
@@ -48,11 +52,17 @@ class Shutdown:
 
     async def say_goodbye(self, links: Links, farewell: Callable[[], float]) -> None:
         """Wait for subscribers and queued messages, then send GOODBYE. Reserve `farewell()` seconds for discovery."""
+        try:
+            if links.is_open:
+                await self._finish_connections(links, farewell)
+        finally:
+            if links.hubs.forwarding is not None:
+                await links.hubs.forwarding.say_goodbye()
+
+    async def _finish_connections(self, links: Links, farewell: Callable[[], float]) -> None:
         clock = self._loop.time
-        if not links.is_open:
-            return
-        if not self._is_cancelled and links.topics.counters().published:
-            await self._wait_for_remote_subscribers(links)
+        if not self._is_cancelled:
+            await self._wait_for_remote_peers(links)
         with suppress(TimeoutError):
             async with asyncio.timeout_at(self._deadline - _FLUSH_RESERVE - farewell()):
                 await links.topics.wait_for_newcomers(
@@ -69,10 +79,19 @@ class Shutdown:
         finally:
             links.say_goodbye()
 
-    async def _wait_for_remote_subscribers(self, links: Links) -> None:
-        """Wait for nodes that are not reached yet, and for subscribers behind routers, on top of the usual limit."""
-        started_at = self._loop.time()
-        await links.arrivals.wait()
-        if any(record.is_remote for record in links.table.ready()):
-            await links.topics.wait_for_newcomers(lambda: False)
+    async def _wait_for_remote_peers(self, links: Links) -> None:
+        """Wait for nodes that are not reached yet, and for peers behind routers, on top of the usual limit."""
+        started_at, has_published = self._loop.time(), links.topics.counters().published
+        if has_published:
+            await links.arrivals.wait()
+        if any(one.is_remote or one.needs_call or one.relay for one in links.table.ready()):
+            if has_published:
+                await links.topics.wait_for_newcomers(lambda: False)
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(started_at + _CALL_TIME):
+                    await links.outgoing.wait_reached(partial(_is_being_called, links))
         self._deadline += self._loop.time() - started_at
+
+
+def _is_being_called(links: Links, uuid: UUID) -> bool:
+    return links.table.is_alive(uuid) and links.table.records[uuid].needs_call

@@ -13,7 +13,8 @@ if the process is merely stopped.
 
 Each node monitors only its neighbours on the ring (`ring.py`), and reports their failures to everyone
 (`reporter.py`). A report is never believed. It makes the receiver ping and probe at once, and each of up to two
-independent reporters replaces one of the three probes that must fail.
+independent reporters replaces one of the three probes that must fail (but see `mass_failure.py`). A hub monitors the
+members whose datagrams it forwards, on behalf of all that cannot reach them.
 
 Only unanswered pings remove a peer, never elapsed time alone, so a pause in this process causes no false
 positives. Plain ZRE nodes have fixed timeouts instead (`fixed_times.py`).
@@ -22,7 +23,7 @@ positives. Plain ZRE nodes have fixed timeouts instead (`fixed_times.py`).
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import Protocol
 from uuid import UUID
@@ -35,6 +36,7 @@ from ..peer import ExitReason, Timings
 from .actions import Action, Evidence, Probe, SendPing
 from .fixed_times import fixed_times, has_fixed_times
 from .goodbyes import GoodbyeChecks
+from .mass_failure import MassFailure
 from .ping_schedule import PING_AFTER, RETRY, SUSPECT_AFTER, OwnIntervals, PingSchedule
 from .pinger import PROBE_TIMEOUT, REPORTED_RETRY, Pinger
 from .record import LinkState, PeerRecord, PeerState
@@ -49,6 +51,8 @@ _REPORTED_PINGS = 4      # pings        the same, if another member has reported
 _PROBES = 3              # probes       that must fail, because a lossy link drops probes too
 _PINGS_PER_PROBE = 8     # pings        that must go unanswered for each of these probes
 _MAX_REPORTERS = 2       # members      whose reports each replace a probe
+_BRIEF_PINGS = 3         # pings        that must go unanswered in a brief check
+_BRIEF_CHECK = 1.0       # intervals    after which it becomes a full one, unless a second member has reported the peer
 _NEWER = 0.1             # intervals    by which another member must have heard the peer later than we did
 _AFTER_GREETING = 2.0    # intervals    until a peer that greeted is probed again, if it stays silent
 _BUSY_PROBE = 30.0       # seconds      at most between two probes of a busy peer with pending calls
@@ -88,6 +92,7 @@ class FailureDetector:
     Attributes:
         wake_at: when `handle_timeout` is due.
         has_calls: returns whether service calls to or from a peer are pending.
+        is_hub: returns whether a member forwards datagrams for this node.
     """
 
     def __init__(
@@ -100,6 +105,7 @@ class FailureDetector:
     ) -> None:
         self.wake_at = inf
         self.has_calls: Callable[[UUID], bool] = lambda _uuid: False
+        self.is_hub: Callable[[UUID], bool] = lambda _uuid: False
         self.ring = Ring(own)
         self._peers = peers
         self._timings = timings
@@ -108,6 +114,7 @@ class FailureDetector:
         self._reporter = Reporter(self.ring, self._schedule, peers.records, peers.actions)
         self._pinger = Pinger(self.ring, self._schedule, peers.records, peers.actions)
         self._goodbyes = GoodbyeChecks(self._schedule, peers.actions)
+        self._mass_failure = MassFailure()
         self._timers = TimerHeap()
         self._lost_neighbours: list[PeerRecord] = []
         self._early_goodbyes: deque[UUID] = deque(maxlen=_EARLY_GOODBYES)
@@ -133,9 +140,23 @@ class FailureDetector:
             self._plan_by(record, max(now, self._first_ping_at(record)))
 
     def monitor(self, record: PeerRecord, now: float) -> None:
-        """Make a peer behind NAT a neighbour of this node, its hub. Most other members get no datagram from it."""
-        self.ring.hub_clients[record] = None
+        """Make a peer a neighbour of this node, its hub, because other members cannot reach it directly."""
+        if record not in self.ring.hub_clients:
+            self.ring.hub_clients[record] = None
+            self._update_neighbours(now)
+
+    def stop_monitoring(self, record: PeerRecord, now: float) -> None:
+        """Undo `monitor`."""
+        self.ring.hub_clients.pop(record, None)
         self._update_neighbours(now)
+
+    def rerouted(self, record: PeerRecord, hub: UUID | None, now: float) -> None:
+        """Handle a peer whose datagrams now travel through this hub, or directly again."""
+        record.relay = hub
+        if record.is_on_ring:
+            self.ring.remove(record)
+            self.ring.add(record)
+            self._update_neighbours(now)
 
     def forget(self, record: PeerRecord) -> None:
         """Stop watching a node."""
@@ -170,6 +191,8 @@ class FailureDetector:
             return
         if record.pings and not record.is_evasive and not record.is_connected:
             self._rtt.answered(record.pinged_at, now)
+        if record.reporters:
+            self._mass_failure.refuted(now)
         record.clear_suspicion()
         if record.is_evasive:
             self._peers.recover(record)
@@ -211,8 +234,11 @@ class FailureDetector:
         Args:
             on_link: include the peers on the link.
         """
-        chosen = [one for one in self._peers.records.values() if on_link or one.is_off_link]
-        for number, record in enumerate(one for one in chosen if not one.is_connected):
+        self.ping((one for one in self._peers.records.values() if on_link or one.is_off_link), now)
+
+    def ping(self, records: Iterable[PeerRecord], now: float) -> None:
+        """Ping those of these peers that are not connected, in batches, until they answer."""
+        for number, record in enumerate(one for one in records if not one.is_connected):
             record.needs_ping = True
             self._plan_by(record, now + _BATCH_DELAY * (number // _BATCH_SIZE))
 
@@ -236,11 +262,20 @@ class FailureDetector:
             record.awaited_since = record.silent_since = max(record.silent_since, since)
             self._suspect(record, now)
 
+    def hung_up(self, record: PeerRecord, now: float) -> None:
+        """Check a member whose connection to this node's hub has ended, unless another one will break, too."""
+        if record in self.ring.hub_clients and not record.is_connected:
+            record.has_hung_up = True
+            record.silent_since = now  # That other members heard it earlier is no evidence.
+            self.reported(record.uuid, "hub", Suspicion.UNREACHABLE, now)
+
     def reported(self, uuid: UUID, reporter: UUID | str, suspicion: Suspicion, now: float) -> None:
         """Verify a report about a peer. The `reporter` is a member, or the name of a discovery backend."""
         record = self._peers.records.get(uuid)
         if record is None or has_fixed_times(record) or reporter in record.reporters:
             return
+        if record.is_left_to_hub and isinstance(reporter, UUID) and not self.is_hub(reporter):
+            return  # A stalled hub would make any such report look true.
         if record.report is None and not self._start_verification(record, reporter, suspicion, now):
             return
         if suspicion is Suspicion.UNREACHABLE and len(record.reporters) < _MAX_REPORTERS:
@@ -260,9 +295,12 @@ class FailureDetector:
             return False
         record.report, record.reported_at = suspicion, now
         interval = self._schedule.interval(record)
+        is_excess = suspicion is Suspicion.UNREACHABLE and self._mass_failure.count_report(now)
         if not record.is_evasive:
             record.silent_since = max(record.silent_since, now - SUSPECT_AFTER * interval)
-            record.probe_at = now + RETRY * interval  # A healthy peer answers the first ping before that.
+            record.is_check_brief = is_excess and not (record.is_neighbour or record.is_connected)
+            # A healthy peer answers the first ping before that.
+            record.probe_at = now + (_BRIEF_CHECK if record.is_check_brief else RETRY) * interval
         self._plan_by(record, now)
         return True
 
@@ -313,9 +351,12 @@ class FailureDetector:
             self._declare_dead(record, now)
             return
         # A process that was killed behind NAT refuses no connection; the only sign is the broken connection.
-        has_hung_up = record.link is LinkState.LOST and record in self.ring.hub_clients
-        if record.is_neighbour and (has_hung_up or record.failed_probes == _PROBES - 1):
-            self._reporter.unreachable(record, now)  # All nodes then make the last probe together.
+        has_hung_up = record.is_link_broken and record.relay is None and record in self.ring.hub_clients
+        is_awaited = bool(record.reporters) and self._mass_failure.is_ongoing(
+            now
+        )  # Brief checks need two reports.
+        if record.is_neighbour and (has_hung_up or is_awaited or record.failed_probes == _PROBES - 1):
+            self._report(record, now)  # All nodes then make the last probe together.
         self._pinger.probe(record)
         self._plan_by(record, now + REPORTED_RETRY * self._schedule.interval(record))
 
@@ -371,17 +412,22 @@ class FailureDetector:
         self._peers.suspect(record)
         if record.report is None:
             self._pinger.probe(record)
-        elif not record.is_left_to_neighbours:
+        elif not record.is_left_to_neighbours and not record.is_left_to_hub:
             self._pinger.probe_indirectly(record)  # Its probe has started already.
         if record.is_neighbour:
             self._update_neighbours(now)
 
     def _is_unreachable(self, record: PeerRecord, now: float) -> bool:
         """Whether enough probes and pings have failed. Only the time since a report counts towards its discount."""
-        if not record.failed_probes:
+        if not (record.failed_probes or record.reporters):
             return False
+        if record.is_check_brief and not record.is_left_to_hub:
+            return self._is_corroborated(record, now) and self._schedule.was_pinged(record, _BRIEF_PINGS)
         needed = _PROBES - len(record.reporters)
-        if now < record.reported_at + needed * PROBE_TIMEOUT * self._schedule.interval(record):
+        is_verified = now >= record.reported_at + needed * PROBE_TIMEOUT * self._schedule.interval(record)
+        if record.is_left_to_hub:
+            return is_verified and bool(record.reporters and record.pings)
+        if not is_verified:
             needed = _PROBES
         return record.failed_probes >= needed and self._schedule.was_pinged(record, needed * _PINGS_PER_PROBE)
 
@@ -398,11 +444,19 @@ class FailureDetector:
     def _declare_dead(self, record: PeerRecord, now: float) -> None:
         if not record.is_evasive:
             self._peers.suspect(record)  # Applications see `Evasive` before every failure.
-        is_lost = record.link is LinkState.LOST or record.evidence is Evidence.REFUSED
+        is_lost = record.is_link_broken or record.evidence is Evidence.REFUSED
+        self._report(record, now)
         self._peers.exit(record, "link lost" if is_lost else "expired")
-        self._reporter.unreachable(record, now)
         if record.is_neighbour:
             self._update_neighbours(now)
+
+    def _report(self, record: PeerRecord, now: float) -> None:
+        """Report a failed peer, unless others have done so in a mass failure. A hub's clients rely on it alone."""
+        if record in self.ring.hub_clients or not self._is_corroborated(record, now):
+            self._reporter.unreachable(record, now)
+
+    def _is_corroborated(self, record: PeerRecord, now: float) -> bool:
+        return len(record.reporters) == _MAX_REPORTERS and self._mass_failure.is_ongoing(now)
 
     # -- time
 
@@ -462,12 +516,13 @@ class FailureDetector:
 
     def _is_overdue(self, record: PeerRecord, now: float) -> bool:
         if record.report is not None:
-            return record.pings >= _REPORTED_PINGS
+            return record.relay is not None or record.pings >= _REPORTED_PINGS
         is_silent = now >= record.silent_since + SUSPECT_AFTER * self._schedule.interval(record)
         return is_silent and self._schedule.was_pinged(record, _SUSPECT_PINGS)
 
     def _retry(self, record: PeerRecord, now: float) -> None:
-        self._pinger.probe_if_due(record, now)
+        if not (record.is_check_brief and self._is_corroborated(record, now)):
+            self._pinger.probe_if_due(record, now)
         self._reporter.report_stall_if_due(record, now)
         self.plan(record, min(self._pinger.ping(record, now), record.report_stall_at))
 

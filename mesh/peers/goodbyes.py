@@ -50,4 +50,6 @@ class GoodbyeChecks:
 
     def _probe(self, record: PeerRecord) -> None:
         record.probe_at = inf
-        self._actions.append(Probe(record.uuid, record.endpoint, _TIMEOUT * self._schedule.interval(record)))
+        if not record.is_left_to_hub:
+            timeout = _TIMEOUT * self._schedule.interval(record)
+            self._actions.append(Probe(record.uuid, record.endpoint, timeout))

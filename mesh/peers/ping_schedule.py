@@ -29,6 +29,7 @@ RETRY = 0.05             # intervals    between pings, because datagrams get los
 _LATEST_TICK = 1.1       # intervals    of silence by which the tick must have pinged a neighbour
 _EARLIEST_IN_ROUND = 0.7 # rounds       of silence before an off-link peer is pinged. The two nodes of a pair
 #                                       pick different times up to PING_AFTER, so one ping serves both
+_RELAYED_ROUND = 4       # rounds       between pings through a hub, whose reports arrive over TCP
 _MIN_PING_SHARE = 1 / 3  # share        of the usual pings that suffices when slow round trips space them out
 # Peers that do not announce themselves: their interval is estimated.
 _MIN_ESTIMATE = 0.2      # evasive      is the minimum estimate: one second by default
@@ -88,7 +89,8 @@ class PingSchedule:
         """Return when to ping a peer if it stays silent."""
         interval, since = self.interval(record), record.silent_since
         if record.is_on_ring and record.is_off_link:
-            period = interval * len(self._ring.members)
+            rounds = 1 if record.relay is None else _RELAYED_ROUND
+            period = rounds * interval * (len(self._ring.members) + len(self._ring.relayed))
         else:
             period = self._announcement_interval(record)
         if record.is_neighbour and (record.is_off_link or period > interval):
@@ -103,12 +105,16 @@ class PingSchedule:
         due = self._tick(due, interval if period > interval else RETRY * interval, ceil)
         return min(due, record.awaited_since + PING_AFTER * interval + self.delay)
 
+    def retry_at(self, now: float, delay: float) -> float:
+        """Return when to repeat a ping, about `delay` from now. The retries for several peers share a wake-up."""
+        return self._tick(now + delay, delay, round)
+
     def _tick(self, time: float, step: float, rounded: Callable[[float], int]) -> float:
         return (rounded(time / step - self._phase) + self._phase) * step
 
     def was_pinged(self, record: PeerRecord, times: int) -> bool:
         """Whether a peer has ignored enough pings; one suffices over a connection, which is reliable."""
-        if record.interval is None and record.report is None:
+        if record.relay is not None or (record.interval is None and record.report is None):
             return record.pings > 0
         share = 1.0
         if self.delay and record.is_on_ring:

@@ -17,6 +17,8 @@ from .ring import Ring
 PROBE_TIMEOUT = 0.6      # intervals    until a probe fails and is retried
 REPORTED_RETRY = 0.075   # intervals    between pings to a reported peer, which all nodes send at once
 _FIRST_RETRY = 0.15      # intervals    after a routine ping, so that a slow round trip seldom costs a second one
+_BRIEF_RETRY = 0.2       # intervals    between the pings of a brief check
+_RELAYED_RETRY = 0.4     # intervals    between pings through a hub, which travel over TCP
 _MAX_FAST_PINGS = 100    # pings        after which a peer is pinged only once per interval
 _EARLY_PROBE_PINGS = 5   # pings        after which a neighbour's port is checked, to leave time for the report
 _EARLY_TIMEOUT = 0.2     # intervals    until that check ends; it only looks for a refusal
@@ -46,12 +48,21 @@ class Pinger:
                 due = max(due, record.silent_since + PING_AFTER * interval)
         record.pings += 1
         record.pinged_at, record.needs_ping = now, False
-        self._actions.append(SendPing(record.uuid))
-        return min(max(due, now + _retry_delay(record) * interval), record.deadline)
+        asks_hub = record.is_left_to_hub and record.is_evasive and not record.is_left_to_neighbours
+        if asks_hub:
+            self.probe_indirectly(record)
+        # The hub that reported a peer forwards nothing to it until it has heard it again.
+        if not (asks_hub and record.reporters and record.pings > 1):
+            self._actions.append(SendPing(record.uuid))
+        delay = _retry_delay(record) * interval
+        retry_at = self._schedule.retry_at(now, delay) if record.pings > 1 else now + delay
+        return min(max(due, retry_at), record.deadline)
 
     def probe(self, record: PeerRecord) -> None:
         """Probe a peer's port; if it is suspect, also probe it indirectly."""
-        record.probe_at = inf
+        record.probe_at, record.is_check_brief = inf, False
+        if record.is_left_to_hub:
+            return  # The hub is asked with each ping instead.
         if not record.is_on_tipc:
             timeout = max(PROBE_TIMEOUT * self._schedule.interval(record), self._schedule.delay)
             self._actions.append(Probe(record.uuid, record.endpoint, timeout))
@@ -73,6 +84,10 @@ class Pinger:
 
     def probe_indirectly(self, record: PeerRecord) -> None:
         """Ask a few members whether they hear a peer, preferably its neighbours, which monitor it."""
+        if record.relay is not None and not record.is_neighbour:
+            hubs = [one for one in record.reporters if isinstance(one, UUID)] or [record.relay]
+            self._actions.append(SendIndirectProbe(hubs[0], record.uuid))
+            return
         around = self._ring.around(record.uuid) if record.is_on_ring else []
         others = [one for one in around if not one.is_evasive][: _INDIRECT_PROBES + 1]
         if len(others) < _INDIRECT_PROBES:
@@ -89,6 +104,8 @@ def _retry_delay(record: PeerRecord) -> float:
     is_stalled = record.is_evasive and (record.is_open or record.is_left_to_neighbours)
     if is_stalled or record.pings >= _MAX_FAST_PINGS:
         return 1.0
+    if record.relay is not None:
+        return _RELAYED_RETRY
     if record.report is not None:
-        return REPORTED_RETRY
+        return _BRIEF_RETRY if record.is_check_brief else REPORTED_RETRY
     return _FIRST_RETRY if record.pings == 1 and record.is_on_ring else RETRY

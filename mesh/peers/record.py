@@ -81,6 +81,10 @@ class PeerRecord:
     """Seconds between the pings that it exchanges with its ring neighbours; 0 if it is not on the ring."""
     place: Sighting | None = None
     """The sighting with the source of its announcements."""
+    relay: UUID | None = None
+    """The hub that last forwarded a datagram from it; None if datagrams travel directly."""
+    needs_call = False
+    """Whether its port has been found unreachable, so that a connection must be requested through a hub."""
     is_silent = has_no_subscriptions = False
     """Whether it announced that it has published nothing so far, and that it subscribes to no topic."""
     subscriptions_unknown_since = inf
@@ -123,6 +127,10 @@ class PeerRecord:
     """What other members have reported about it."""
     reporters: tuple[UUID | str, ...] = ()
     was_reported_by_us = False
+    has_hung_up = False
+    """Whether its connections to the hubs have ended."""
+    is_check_brief = False
+    """Whether its port probe is postponed, because a second report would make it unnecessary."""
     deadline = probe_at = report_stall_at = leaving_since = inf
     indirect_ack_at = -inf
 
@@ -209,6 +217,16 @@ class PeerRecord:
         return self.evidence is Evidence.ACCEPTS or self.evidence is Evidence.GREETS
 
     @property
+    def is_link_broken(self) -> bool:
+        """Whether its connection to this node or to the hubs has broken."""
+        return self.link is LinkState.LOST or self.has_hung_up
+
+    @property
+    def is_left_to_hub(self) -> bool:
+        """Whether the hub that forwards its datagrams is the only source of evidence about it."""
+        return self.relay is not None and not self.is_neighbour and not self.is_connected
+
+    @property
     def is_left_to_neighbours(self) -> bool:
         """Whether it is reported as stalled, and only its neighbours need to hold connections to its port."""
         return self.report is Suspicion.STALLED and not self.is_neighbour and not self.is_connected
@@ -217,7 +235,8 @@ class PeerRecord:
         """Forget all pings, probes and reports, because it was heard."""
         self.pings = self.failed_probes = 0
         self.evidence = self.report = None
-        self.reporters, self.was_reported_by_us = (), False
+        self.reporters = ()
+        self.was_reported_by_us = self.has_hung_up = self.is_check_brief = False
         self.deadline = self.probe_at = self.report_stall_at = self.leaving_since = inf
         self.indirect_ack_at = -inf
 

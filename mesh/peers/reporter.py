@@ -1,7 +1,8 @@
 """Spreads the news of a failed peer. Receivers verify each report, so a wrong one costs only a ping.
 
 A neighbour of the peer reports to everyone, and repeats that once for nodes that had an outage. Any other node
-passes a failure that it has verified on to its own neighbours, which repairs losses.
+passes a failure that it has verified on to its own neighbours, which repairs losses. Members that are reached through
+a hub are informed by that hub alone.
 """
 
 from __future__ import annotations
@@ -50,8 +51,10 @@ class Reporter:
         record.was_reported_by_us = True
         if record.is_neighbour:
             self._tell_everyone(record.uuid, Suspicion.UNREACHABLE)
-        elif recipients := [one.uuid for one in self._ring.neighbours if one.is_ready and not one.is_evasive]:
-            self._actions.append(SendReport(record.uuid, Suspicion.UNREACHABLE, recipients))
+        elif record.relay is None:
+            recipients = [one.uuid for one in self._ring.neighbours if one.is_ready and not one.is_evasive]
+            if recipients:
+                self._actions.append(SendReport(record.uuid, Suspicion.UNREACHABLE, recipients))
 
     def stalled(self, record: PeerRecord, now: float) -> None:
         """Plan to report a neighbour whose port accepts connections, unless it greets or answers first."""
@@ -87,7 +90,9 @@ class Reporter:
 
     def _tell_everyone(self, uuid: UUID, suspicion: Suspicion) -> None:
         """Report a peer by one broadcast on the link, and by unicast beyond it."""
-        others = [one for one in self._ring.members if not one.is_evasive]
-        off_link = [one.uuid for one in others if one.is_off_link]
+        ring = self._ring
+        clients = [one for one in ring.hub_clients if one in ring.relayed]
+        others = [one for one in (*ring.members, *clients) if not one.is_evasive]
+        off_link = [one.uuid for one in others if one.is_off_link or one.relay is not None]
         if others:
             self._actions.append(SendReport(uuid, suspicion, off_link, broadcast=len(off_link) < len(others)))

@@ -23,27 +23,35 @@ class Ring:
     """The peers that take part in ring monitoring, as seen by the node `own`.
 
     Attributes:
-        members: the peers, sorted by UUID.
+        members: the peers that datagrams reach directly, sorted by UUID.
+        relayed: the other peers. They have no position, because their hubs monitor them.
         neighbours: the members that this node monitors, as of the last `update`.
-        hub_clients: the peers that are neighbours regardless of their position, once they are members.
+        hub_clients: the peers that are neighbours regardless of their position, once they have been added.
     """
 
     def __init__(self, own: UUID) -> None:
         self.members: list[PeerRecord] = []
+        self.relayed: dict[PeerRecord, None] = {}
         self.neighbours: list[PeerRecord] = []
         self.hub_clients: dict[PeerRecord, None] = {}
         self._own = own
         self._positions: list[int] = []
 
     def add(self, record: PeerRecord) -> None:
-        """Add a peer that is not a member yet."""
+        """Add a new peer."""
+        record.is_on_ring = True
+        if record.relay is not None:
+            self.relayed[record] = None
+            return
         index = bisect_left(self._positions, record.uuid.int)
         self._positions.insert(index, record.uuid.int)
         self.members.insert(index, record)
-        record.is_on_ring = True
 
     def remove(self, record: PeerRecord) -> None:
-        """Remove a member."""
+        """Remove a peer."""
+        if record in self.relayed:
+            del self.relayed[record]
+            return
         index = bisect_left(self._positions, record.uuid.int)
         del self._positions[index], self.members[index]
 

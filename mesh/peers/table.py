@@ -189,11 +189,15 @@ class PeerTable:
             self.events.append(Exited(self.value(record), reason))
 
     def replace_at(self, endpoint: str, *, unless_up: bool) -> None:
-        """Remove the previous owner of an endpoint that a new node now uses; `unless_up` spares a connected one."""
+        """Remove the previous owner of an endpoint that a new node now uses; `unless_up` spares a connected one.
+
+        It also spares one behind NAT, where different machines can have the same address.
+        """
         record = self.records.get(self._at.get(endpoint, _NOBODY))
-        if record is None or record.endpoint != endpoint or (unless_up and record.link is LinkState.UP):
+        if record is None or record.endpoint != endpoint:
             return
-        self.exit(record, "replaced")
+        if not (unless_up and (record.link is LinkState.UP or record.needs_call)):
+            self.exit(record, "replaced")
 
     def expel(self, public_key: bytes, reason: ExitReason) -> None:
         """Remove all nodes with a key that is no longer accepted."""

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.bounded import BoundedTable
-from covey.discovery.announce.announcer import AnnouncementListener, Announcer
+from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.announce.member_announcer import MemberAnnouncer
 from covey.security.choice import ServerChoice
 from covey.security.curve.security import GuestServer

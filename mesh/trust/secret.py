@@ -11,7 +11,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from covey.discovery.announce.announcer import AnnouncementListener, Announcer
+from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.beacon.codec import BeaconCodec
 from covey.discovery.beacon.sealed import SealedBeacons
 from covey.errors import KeyFileError

@@ -9,6 +9,7 @@ import pytest
 
 from tests.lan.behind_nat import isolated_clients, only_port, two_sites
 from tests.mesh.conftest import remote
+from tests.waiting import until
 
 __all__ = ["remote"]
 
@@ -88,6 +89,103 @@ async def test_members_meet_again_after_an_outage_that_ends_without_udp(remote, 
     await members[1].wait_event("Entered", name="m0")
     await members[0].wait_event("Entered", name="m1")
     await talk(members)
+
+
+def connections(host):
+    """Return the remote ports of a host's established TCP connections."""
+    return sorted(
+        line.split()[-1].rpartition(":")[2] for line in host.shell("ss -Htn state established").splitlines()
+    )
+
+
+async def test_idle_members_behind_nat_are_connected_only_to_their_seed(remote, lan, options):
+    server, laptop, robot = two_sites(lan, others=("office",))
+    office = server._lan["office"]
+    seed, *members = await meet(remote, server, [laptop, robot, office], options)
+    await members[0].ask("join", group="arm")
+    for node in (seed, *members[1:]):
+        await node.wait_event("Joined", name="m0")
+    assert [connections(host) for host in (laptop, robot, office)] == [["5670"]] * 3
+    assert {peer["name"]: peer["relay"] for peer in await members[0].ask("peers")} == {
+        "seed": "",
+        "m1": "seed",
+        "m2": "",
+    }
+    members[0].driver.program.terminate()
+    for node in (seed, *members[1:]):
+        await node.wait_event("Exited", name="m0", reason="goodbye")
+
+
+@pytest.mark.parametrize("layout", [two_sites, isolated_clients, lambda lan: only_port(lan, 5670)])
+@pytest.mark.parametrize("fault", ["killed", "vanished"])
+async def test_a_seed_reports_a_failure_to_members_that_have_no_connection(remote, lan, layout, fault):
+    server, *others = layout(lan)
+    _, observer, victim = await meet(remote, server, others, more=["expired=600"])
+    if fault == "killed":
+        victim.driver.program.kill()
+    else:
+        others[1].cut()
+    exited = await observer.wait_event("Exited", name="m1")
+    assert fault == "vanished" or exited["reason"] == "link lost"
+
+
+async def test_a_second_seed_takes_over_the_members_of_one_that_has_failed(remote, lan, options):
+    server, laptop, robot = two_sites(lan, others=("spare",))
+    hosts = {"seed": server, "spare": server._lan["spare"]}
+    seeds = f"seeds={server.address},{hosts['spare'].address}"
+    nodes = {name: await remote(name, host, *options, seeds) for name, host in hosts.items()}
+    observer, victim = [
+        await remote(name, host, *options, seeds, "expired=600")
+        for name, host in (("m0", laptop), ("m1", robot))
+    ]
+    await observer.wait_alive("seed", "spare", "m1")
+    await victim.wait_alive("seed", "spare", "m0")
+    (used,) = [peer["relay"] for peer in await observer.ask("peers") if peer["relay"]]
+    nodes.pop(used).driver.program.kill()
+    await victim.wait_event("Exited", name=used)
+    await victim.ask("join", group="arm")
+    await observer.wait_event("Joined", name="m1")
+    robot.cut()
+    await observer.wait_event("Exited", name="m1")
+    await observer.wait_alive(*nodes)
+
+
+async def test_a_member_behind_nat_keeps_its_public_peers_when_the_only_seed_fails(remote, lan, options):
+    server, laptop, robot = two_sites(lan, others=("office",))
+    seed, private, _, public = await meet(remote, server, [laptop, robot, server._lan["office"]], options)
+    seed.driver.program.kill()
+    assert [(await private.wait_event("Exited"))["name"] for _ in range(2)] == ["seed", "m1"]
+    await talk([private, public])
+
+
+async def test_a_member_that_leaves_at_once_delivers_its_whisper_through_the_seed(remote, lan, options):
+    server, laptop, robot = two_sites(lan)
+    _, sender, receiver = await meet(remote, server, [laptop, robot], options)
+    await sender.ask("whisper", uuid=receiver.uuid, frames=["last"])
+    sender.driver.program.terminate()
+    await receiver.wait_event("Whisper", frames=["last"])
+
+
+async def test_members_stop_using_the_seed_when_a_router_lets_them_through(remote, lan, options):
+    server, one, other = hosts = lan(["server", "one", "other"]).hosts
+    for host in hosts:
+        host.shell(
+            "nft 'table ip quiet { chain own { type filter hook input priority 0; udp dport 5670 drop; }; }'"
+        )
+    routes = [(one, f"blackhole {other.address}"), (other, f"blackhole {one.address}")]
+    for host, route in routes:
+        host.shell(f"ip route add {route}")
+    seed, first, second = await meet(remote, server, [one, other], options)
+    assert [peer["relay"] for peer in await first.ask("peers") if peer["name"] == "m1"] == ["seed"]
+    for host, route in routes:
+        host.shell(f"ip route delete {route}")
+
+    async def are_direct():
+        return not any(peer["relay"] for node in (first, second) for peer in await node.ask("peers"))
+
+    await until(are_direct, interval=0.1)
+    seed.driver.program.kill()
+    await talk([first, second])
 
 
 async def test_a_stopped_member_behind_nat_is_kept_and_a_vanished_one_is_removed(remote, lan):

@@ -68,6 +68,7 @@ def describe_peer(peer: mesh.Peer) -> dict[str, Any]:
         "liveness": peer.liveness.value,
         "headers": dict(peer.headers),
         "groups": sorted(peer.groups),
+        "relay": peer.relay,
     }
 
 

@@ -6,7 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from uuid import UUID
 
-from covey.discovery.announce.announcer import AnnouncementListener, OpenAnnouncer
+from covey.discovery.announce.listener import AnnouncementListener
+from covey.discovery.announce.open_announcer import OpenAnnouncer
 from covey.discovery.announce.referrals import Referrals
 from covey.discovery.announce.wire import PREFIX, Advertisement, MemberStatus, OpenSealing, Suspicion
 from covey.discovery.beacon.codec import OpenBeacons

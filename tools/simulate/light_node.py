@@ -12,7 +12,8 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.discovery.announce.announcer import AnnouncementListener, OpenAnnouncer
+from covey.discovery.announce.listener import AnnouncementListener
+from covey.discovery.announce.open_announcer import OpenAnnouncer
 from covey.discovery.announce.wire import MAGIC, PREFIX, QUERY_LIMIT, UUID_AT, MemberStatus, OpenSealing
 from covey.discovery.beacon.codec import BEACON_PERIOD, Beacon, encode
 from covey.discovery.beacon.pace import BeaconSettings, Pace, phase_of

@@ -6,7 +6,8 @@ import random
 from collections.abc import Callable
 from uuid import UUID
 
-from covey.discovery.announce.announcer import Announcer, OpenAnnouncer
+from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.open_announcer import OpenAnnouncer
 from covey.discovery.announce.wire import (
     Advertisement,
     AnnouncementSealing,

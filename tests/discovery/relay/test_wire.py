@@ -9,6 +9,8 @@ import pytest
 
 from covey.discovery.relay.wire import (
     CallMember,
+    Forward,
+    HubMessage,
     Invite,
     JoinByCode,
     Ring,
@@ -36,6 +38,8 @@ MESSAGES = [
     Ring(ONE, 1, bytes(16), Target.MAILBOX, ONE, 5000, "2001:db8::7"),
     Seen(OTHER, 2, "203.0.113.77:5000"),
     JoinByCode(69),
+    Forward(bytes(range(8)), 0, b"CVA" + bytes(1400)),
+    Forward(bytes(8), 3, b"", is_returned=True),
     bytes(range(16)),
 ]
 
@@ -50,7 +54,7 @@ def test_messages_are_read_as_they_were_written(message):
 @pytest.mark.parametrize("message", [one for one in MESSAGES if isinstance(one, Sealed)])
 def test_no_sealed_message_is_valid_as_another_kind(message):
     data = encode(message, Unsealed())
-    for kind in set(range(8)) - {data[4]}:
+    for kind in set(range(9)) - {data[4], HubMessage.FORWARD}:  # FORWARD is not sealed.
         with pytest.raises(ProtocolError):
             decode(data[:4] + bytes((kind,)) + data[5:], Unsealed())
 

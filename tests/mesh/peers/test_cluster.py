@@ -79,6 +79,23 @@ def test_a_third_of_all_nodes_fail_at_once(routed):
     assert not mesh.false_exits()
 
 
+def test_a_mass_failure_costs_each_survivor_few_datagrams_per_failed_peer():
+    mesh = Mesh(60, routed=True)
+    for victim in mesh.hosts[::3]:
+        mesh.kill(victim, vanish=True)
+    assert 5.0 * mesh.sent_per_node(5.0) / 20 < 16
+    assert mesh.is_whole()
+
+
+@both_layouts
+def test_reports_from_across_a_short_lossy_partition_remove_nobody_on_this_side(routed):
+    mesh = Mesh(28, routed=routed)
+    mesh.network.loss = 0.3
+    mesh.partition(3.0)
+    mesh.run(8.0)
+    assert all(observer.side != host.side for _, observer, host, _ in mesh.exits)
+
+
 def test_a_long_run_of_neighbours_fails_at_once():
     mesh = Mesh(50)
     for victim in sorted(mesh.hosts, key=lambda host: host.uuid)[:30]:

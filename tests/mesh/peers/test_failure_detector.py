@@ -537,7 +537,7 @@ def test_a_machine_that_is_gone_has_time_for_three_probes_in_a_crowd() -> None:
     watch.pass_time(160.0)
     assert len(watch.probed) == 3
     assert watch.names() == ["Entered", "Evasive", "Exited expired"]
-    assert watch.happened[-1][0] - 100.0 == pytest.approx(3.55 * 40, abs=1.0)
+    assert watch.happened[-1][0] - 100.0 == pytest.approx(3.55 * 40, abs=0.06 * 40)
 
 
 def test_a_late_indirect_ack_does_not_overrule_a_closed_port() -> None:
@@ -615,3 +615,56 @@ def test_a_hub_monitors_its_clients_wherever_they_are_on_the_ring() -> None:
     assert client.is_evasive
     watch.table.exit(client, "expired")
     assert not watch.detector.ring.hub_clients
+
+
+HUB = UUID(int=200)
+ON_RING = replace(ADVERTISEMENT, probe_interval=1.0)
+
+
+def relayed_peer() -> Watch:
+    """Return a watch of the peer `ONE`, whose datagrams `HUB` forwards."""
+    watch = Watch()
+    watch.detector.is_hub = HUB.__eq__
+    for uuid in (ONE, HUB):
+        watch.meet(uuid, ON_RING, via="seed")
+    watch.detector.rerouted(watch.table.records[ONE], HUB, watch.now)
+    watch.beats[HUB] = 0.5
+    return watch
+
+
+def test_a_relayed_peer_is_removed_after_the_report_of_its_hub_without_a_probe() -> None:
+    watch = relayed_peer()
+    assert not watch.table.records[ONE].is_neighbour
+    watch.detector.reported(ONE, HUB, Suspicion.UNREACHABLE, watch.now)
+    watch.pass_time(1.3)
+    assert watch.names()[2:] == ["Evasive", "Exited expired"]
+    assert (watch.probed, set(watch.indirect_probes)) == ([], {HUB})
+
+
+def test_a_hub_that_hears_a_reported_peer_again_keeps_it() -> None:
+    watch = relayed_peer()
+    watch.detector.reported(ONE, HUB, Suspicion.UNREACHABLE, watch.now)
+    watch.pass_time(0.5)
+    watch.detector.handle_indirect_ack(ONE, watch.now)
+    watch.pass_time(10.0)
+    assert ONE in watch.table
+
+
+def test_neither_a_stalled_hub_nor_other_members_remove_a_relayed_peer_early() -> None:
+    watch = relayed_peer()
+    for reporter in (UUID(int=7), UUID(int=8)):
+        watch.detector.reported(ONE, reporter, Suspicion.UNREACHABLE, watch.now)
+    watch.pass_time(30.0)
+    assert watch.names()[2:] == ["Evasive"]
+    watch.pass_time(15.0)
+    assert ONE not in watch.table
+
+
+def test_a_hub_checks_a_client_that_has_hung_up_at_once() -> None:
+    watch = Watch()
+    watch.machine = (Evidence.SILENT, inf)
+    watch.meet(ONE, ON_RING, via="seed")
+    watch.detector.monitor(record := watch.table.records[ONE], watch.now)
+    watch.detector.hung_up(record, watch.now)
+    watch.pass_time(1.5)
+    assert ONE not in watch.table

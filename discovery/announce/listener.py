@@ -1,0 +1,49 @@
+"""The events that an `Announcer` reports to its node."""
+
+from __future__ import annotations
+
+from uuid import UUID
+
+from ..sighting import Place
+from .wire import Advertisement, MemberStatus, Suspicion
+
+
+class AnnouncementListener:
+    """Receives events about other nodes. Methods run in the event loop's thread, and must not block or raise."""
+
+    def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:
+        """Handle a node that proved its presence; return False to reject it.
+
+        `partial` means that its headers and groups did not fit.
+        """
+        return True
+
+    def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
+        """Handle the new address of a known node."""
+
+    def rerouted(self, uuid: UUID, hub: UUID | None) -> None:
+        """Handle a known node whose datagrams now travel through this hub, or directly again."""
+
+    def said_goodbye(self, uuid: UUID) -> None:
+        """Handle a forwarded goodbye. All others are beacons."""
+
+    def relocated(self) -> None:
+        """Handle the loss of one of our addresses."""
+
+    def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None:
+        """Handle a datagram from a known node, and its advertisement if that changed."""
+
+    def handle_indirect_probe(self, member: UUID, status: MemberStatus) -> None:
+        """Handle a known node's indirect probe: have we heard another node?"""
+
+    def handle_indirect_ack(self, member: UUID, status: MemberStatus) -> None:
+        """Handle the reply to an indirect probe: when a known node last heard another one."""
+
+    def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
+        """Handle a known node's report that another one is suspect."""
+
+    def rejoined(self) -> None:
+        """Handle that several nodes had dropped this one, so it may have missed reports, and others may lack it."""
+
+    def called(self, caller: UUID, ticket: bytes, target: int) -> None:
+        """Handle a request for a reverse connection from a known node that cannot connect to this one."""

@@ -1,0 +1,53 @@
+"""The announcer for open meshes, which limits what a forged datagram can do."""
+
+from __future__ import annotations
+
+from ..sighting import Place
+from .announcer import Announcer
+from .precautions import ProvenNode
+from .wire import KIND_ADVERTISEMENT, KIND_REPORT, NO_TOKEN, WANTS_REPLY, Notice
+
+_REORDER_WINDOW = 256
+"""The reordering window: how many of a node's datagrams may still be in flight when a newer one arrives."""
+
+
+class OpenAnnouncer(Announcer):
+    """The announcer of a mesh without a secret, where any node can forge datagrams of any other.
+
+    An attacker that can read the datagrams sent to a node is indistinguishable from it. Any other attacker
+    cannot change a known node's record: a datagram from a different address is trusted only if it echoes one
+    of our tokens, and otherwise counts at most as a heartbeat.
+    """
+
+    def _handle_notice(self, notice: Notice, place: Place, now: float) -> None:
+        known = self._known.get(notice.uuid)
+        if known is not None:
+            is_proven = notice.echo != NO_TOKEN and self._tokens.holds(notice.echo, now)
+            if is_proven:
+                known.last_report = min(known.last_report, notice.sequence)  # It may have been forged.
+            elif notice.kind == KIND_REPORT and not known.is_at(place):
+                return
+            if known.highest - notice.sequence > _REORDER_WINDOW:
+                # Someone may have forged a datagram with a sequence far in the future.
+                if is_proven:
+                    known.highest = notice.sequence - 1
+                else:
+                    self._answer(known, notice, place, now)
+            elif notice.sequence > known.highest and not known.is_at(place) and not is_proven:
+                self._handle_unverified(known, notice, place, now)
+                return
+        super()._handle_notice(notice, place, now)
+
+    def _answer(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
+        """Answer a query that looks stale, because its sender needs the reply to prove that it is not."""
+        if notice.flags & WANTS_REPLY and known.is_at(place) and self._reply_limit.take(now):
+            self._send_advertisement(notice.uuid, known.place, self._flags, notice.token, now)
+
+    def _handle_unverified(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
+        """Handle an unverified datagram from a different address, and query the known address about any change."""
+        if notice.kind == KIND_ADVERTISEMENT and notice.content != known.content:
+            if self._reply_limit.take(now):
+                self.ping(notice.uuid, now)
+        else:
+            self._handle_known(known, notice, now)
+        self._follow(known, notice, place, now, is_proven=False)

@@ -1,0 +1,223 @@
+"""Forwards announcements between members over their gossip connections to a hub (`docs/wire/relay.md`).
+
+Members that cannot connect directly meet and ping each other this way, so they need a relayed connection only when
+they have messages to exchange. The datagrams are sealed end to end. Nothing here does I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from uuid import UUID
+
+from covey.bounded import BoundedTable
+
+from ..announce.precautions import TokenBucket
+from .wire import NOBODY, Forward, encode, member_digest
+
+_OPT_IN, _RELEASE = Forward(NOBODY, 0, b""), Forward(NOBODY, 1, b"")
+"""A member's messages to its hub: it accepts datagrams, and none of its peers is reached through a hub any more."""
+_FORWARD_LIMIT = (2000.0, 20_000.0)
+"""Rate per second and burst of one member's datagrams. A newcomer sends a few to every other member."""
+_MAX_MEMBERS = 20_000
+_MAX_ATTEMPTS = 8
+"""Maximum number of hubs that are tried for one datagram."""
+
+
+class DatagramListener:
+    """The node's side of forwarding. This base class opts out."""
+
+    @property
+    def accepts_datagrams(self) -> bool:
+        """Whether to opt in."""
+        return False
+
+    def received(self, hub: UUID, datagram: bytes) -> None:
+        """Handle a datagram that a hub has forwarded."""
+
+    def undeliverable(self, member: UUID) -> None:
+        """Handle a datagram for a member that no hub forwards to."""
+
+    def is_responsive(self, member: UUID) -> bool:
+        """Whether a member or hub reads its gossip connection, as far as this node knows."""
+        return True
+
+    def reconnected(self) -> None:
+        """Handle a hub that has started to forward to this node. Earlier datagrams may have been lost."""
+
+    def confirmed(self, hub: UUID) -> None:
+        """Handle a hub that has handled all messages that were sent before `DatagramClient.opt_in`."""
+
+
+class SwitchListener:
+    """Receives the events of a hub that this node runs."""
+
+    def forwarded_for(self, member: UUID) -> None:
+        """Handle a datagram that the hub has forwarded from or to a member."""
+
+    def released(self, member: UUID) -> None:
+        """Handle a member that reaches all of its peers directly again."""
+
+    def hung_up(self, member: UUID) -> None:
+        """Handle the end of a member's last connection to the hub."""
+
+
+@dataclass(eq=False, slots=True)
+class _Connection:
+    routing_id: bytes
+    member: UUID
+    limit: TokenBucket = field(default_factory=lambda: TokenBucket(*_FORWARD_LIMIT))
+
+
+class DatagramSwitch:
+    """The hub's side. A connection is identified by its `place`, which is `host:port`.
+
+    Args:
+        own: the hub's own node, which can be a recipient, too.
+        send: sends a frame to a gossip client, and drops it if that fails.
+        node: has the listeners of the hub's own node.
+    """
+
+    def __init__(self, own: UUID, send: Callable[[bytes, bytes], object], node: DatagramClient) -> None:
+        self._own = own
+        self._own_digest = member_digest(own)
+        self._send = send
+        self._listener = node.listener
+        self._monitor = node.monitor
+        self._connections: dict[str, _Connection] = {}
+        self._recipients: dict[bytes, list[_Connection]] = {}
+        """The connections that have opted in, by the digest of their member; the newest is last."""
+
+    def register(self, member: UUID, routing_id: bytes, place: str) -> None:
+        """Record which member has authenticated on a connection."""
+        self._remove(place)
+        self._connections[place] = _Connection(routing_id, member)
+
+    def unregister(self, place: str) -> None:
+        """Handle the end of a connection."""
+        if (member := self._remove(place)) is not None:
+            self._monitor.hung_up(member)
+
+    def _remove(self, place: str) -> UUID | None:
+        """Remove a connection; return its member if that is no longer a recipient."""
+        if (connection := self._connections.pop(place, None)) is None:
+            return None
+        connections = self._recipients.get(digest := member_digest(connection.member), [])
+        if connection not in connections:
+            return None
+        connections.remove(connection)
+        if connections:
+            return None
+        del self._recipients[digest]
+        return connection.member
+
+    def serves(self, member: UUID) -> bool:
+        """Whether a member accepts datagrams from this hub."""
+        return member_digest(member) in self._recipients
+
+    def send(self, member: UUID, datagram: bytes) -> bool:
+        """Send a datagram of the hub's own node; return False if the member is not a recipient."""
+        return self._deliver(Forward(member_digest(member), 0, datagram)) is not None
+
+    def handle_forward(self, place: str, message: Forward, now: float) -> None:
+        """Forward a client's datagram, or return it if the recipient is unknown."""
+        sender = self._connections.get(place)
+        if sender is None or message.is_returned or not sender.limit.take(now):
+            return
+        if message == _RELEASE:
+            self._monitor.released(sender.member)
+            return
+        if message == _OPT_IN:
+            connections = self._recipients.setdefault(member_digest(sender.member), [])
+            if sender not in connections:
+                connections.append(sender)
+        if message.recipient == self._own_digest:
+            self._listener.received(self._own, message.datagram)
+        elif (recipient := self._deliver(message)) is not None:
+            self._monitor.forwarded_for(sender.member)
+            self._monitor.forwarded_for(recipient)
+        else:
+            returned = Forward(message.recipient, message.attempt, message.datagram, is_returned=True)
+            self._send(sender.routing_id, encode(returned))
+
+    def _deliver(self, message: Forward) -> UUID | None:
+        """Send a message to its recipient, and return that member; None if it is unknown."""
+        if (connections := self._recipients.get(message.recipient)) is None:
+            return None
+        connection = connections[-1]
+        # Datagrams would fill the socket buffer of a stopped process, and then the connection would time out.
+        if self._listener.is_responsive(connection.member):
+            self._send(connection.routing_id, encode(message))
+        return connection.member
+
+
+class DatagramClient:
+    """The member's side. It tries its hubs in the same order as all other members, so that one hub monitors them.
+
+    Attributes:
+        monitor: receives the events of the hubs that this node runs.
+        hubs: a function that sends a frame, for each gossip connection to a hub that forwards.
+        switches: the hubs that this node runs.
+    """
+
+    def __init__(self, listener: DatagramListener | None = None) -> None:
+        self.listener = listener or DatagramListener()
+        self.monitor = SwitchListener()
+        self.hubs: dict[Callable[[bytes], None], UUID] = {}
+        self.switches: list[DatagramSwitch] = []
+        self._recipients: BoundedTable[bytes, tuple[UUID, UUID | None]] = BoundedTable(_MAX_MEMBERS)
+        """The member and its preferred hub for each digest, for datagrams that are returned."""
+
+    def opt_in(self, send: Callable[[bytes], None]) -> None:
+        """Ask a hub to forward datagrams to this node. It may be repeated, and the hub confirms it each time."""
+        if self.listener.accepts_datagrams:
+            send(encode(_OPT_IN))
+
+    def add_hub(self, hub: UUID, send: Callable[[bytes], None]) -> None:
+        """Use a hub that has confirmed this node's registration."""
+        if self.listener.accepts_datagrams and send not in self.hubs:
+            self.hubs[send] = hub
+            self.listener.reconnected()
+
+    def release(self) -> None:
+        """Tell the hubs that they no longer have to monitor this node."""
+        for send in self.hubs:
+            send(encode(_RELEASE))
+
+    def is_hub(self, member: UUID) -> bool:
+        """Whether a member is one of this node's hubs."""
+        return member in self.hubs.values()
+
+    def is_client(self, member: UUID) -> bool:
+        """Whether a member accepts datagrams from a hub that this node runs."""
+        return any(switch.serves(member) for switch in self.switches)
+
+    def send_to_client(self, member: UUID, datagram: bytes) -> bool:
+        """Send a datagram through a hub that this node runs; return False if the member is not its client."""
+        return any(switch.send(member, datagram) for switch in self.switches)
+
+    def send(self, member: UUID, datagram: bytes, preferred: UUID | None = None) -> None:
+        """Send a datagram through the first hub that knows its recipient."""
+        if not self.send_to_client(member, datagram):
+            self._recipients[digest := member_digest(member)] = member, preferred
+            self._try_hub(Forward(digest, 0, datagram))
+
+    def handle_forward(self, hub: UUID, message: Forward) -> None:
+        """Handle a datagram from a hub: one for this node, or one of its own that is returned."""
+        if not message.is_returned:
+            self.listener.received(hub, message.datagram)
+        elif message.recipient == NOBODY:
+            self.listener.confirmed(hub)
+        elif message.recipient in self._recipients:
+            self._try_hub(Forward(message.recipient, message.attempt + 1, message.datagram))
+
+    def _try_hub(self, message: Forward) -> None:
+        member, preferred = self._recipients[message.recipient]
+        senders, is_responsive = {hub: send for send, hub in self.hubs.items()}, self.listener.is_responsive
+        order = sorted(senders, key=lambda hub: (not is_responsive(hub), hub != preferred, hub))[
+            :_MAX_ATTEMPTS
+        ]
+        if message.attempt < len(order):
+            senders[order[message.attempt]](encode(message))
+        else:
+            self.listener.undeliverable(member)

@@ -1,0 +1,303 @@
+"""Keeps in touch with peers that cannot be reached directly, by datagrams that a hub forwards.
+
+::
+
+    its port is unreachable ──► query through a hub ── an answer ──► Entered; connections are made on demand
+                                                    └─ no hub knows it, or no answer ──► a connection
+
+The hub monitors the members that it forwards for, and reports their failures to all of them. An idle node behind NAT
+therefore talks only to its hubs, however large the mesh is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from uuid import UUID
+
+from covey.bounded import BoundedTable
+from covey.discovery.announce.precautions import TokenBucket
+from covey.discovery.announce.referrals import udp_place
+from covey.discovery.announce.wire import Suspicion
+from covey.discovery.relay.datagrams import DatagramClient, DatagramListener
+from covey.discovery.sighting import Place
+from covey.timers import EarliestTimer
+from covey.unexpected import contained
+
+from ..events import AnyEvent, Entered, Evasive, Exited
+from ..peers.reach import ReachChecks
+from ..peers.record import PeerRecord
+from .driver import PeerDriver
+from .hub_monitor import HubMonitor
+
+_QUERY_INTERVAL, _MAX_QUERIES = 2.0, 10
+"""Seconds between the forwarded queries to a node, and their number before it gets a connection instead."""
+_RECONNECT_TIME = 5.0
+"""Seconds that an evasive peer, or this node, gets to reconnect to a hub."""
+_STALL_TIME = 10.0
+"""Seconds for which a hub may be stalled before its peers move to another one."""
+_RECHECK_INTERVAL = 5.0
+"""Seconds between checks of one unreachable port. The peers take turns, which keeps the idle traffic constant."""
+_GOODBYE_TIMEOUT = 0.2
+"""Seconds for the hubs to confirm the goodbyes, which would be lost if the connection were reset first."""
+_MAX_NODES = 20_000
+
+
+class Forwarding(DatagramListener):
+    """Decides which peers are reached through hubs.
+
+    Args:
+        reach: connects to a peer.
+
+    Attributes:
+        datagrams: sends and receives through the hubs.
+        monitor: watches the members of the hubs that this node runs.
+    """
+
+    def __init__(self, own: UUID, driver: PeerDriver, reach: Callable[[UUID], None]) -> None:
+        self.datagrams = DatagramClient(self)
+        self.monitor = self.datagrams.monitor = HubMonitor(own, driver, self.datagrams)
+        self._driver = driver
+        self._reach = reach
+        self._table = driver.table
+        self._detector = driver.table.detector
+        self._announcer = driver.announcer
+        self._loop = asyncio.get_running_loop()
+        self._has_left = self._is_monitored = False
+        self._fallbacks: BoundedTable[UUID, Callable[[], None]] = BoundedTable(_MAX_NODES)
+        """For each node whose port is unreachable and whose answer is awaited, how to connect to it instead."""
+        self._lost_hubs: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
+        self._confirmations: dict[UUID, asyncio.Future[None]] = {}
+        self._rechecks = ReachChecks(self._on_rechecked)
+        self._recheck_timer = EarliestTimer(self._recheck_next)
+        self._unreachable: BoundedTable[PeerRecord, None] = BoundedTable(_MAX_NODES)
+        """The peers that are relayed because this node found their port unreachable, least recently checked first."""
+        self._recheck_all_limit = TokenBucket(1 / _RECHECK_INTERVAL, 1.0)
+        self._announcer.forward = self.datagrams.send
+        self._detector.is_hub = self.datagrams.is_hub
+
+    def close(self) -> None:
+        """Stop forwarding."""
+        self._has_left = True
+        self.monitor.close()
+        self._fallbacks.clear()
+        self._rechecks.close()
+        self._recheck_timer.cancel()
+
+    async def say_goodbye(self) -> None:
+        """Say goodbye to the peers that are reached through hubs, and answer them no more."""
+        self._has_left = True
+        self.monitor.close()
+        if not self._has_relayed_peers():
+            return
+        self._announcer.forward_goodbyes(self._loop.time())
+        for send, hub in self.datagrams.hubs.items():
+            self._confirmations[hub] = self._loop.create_future()
+            self.datagrams.opt_in(send)
+        if self._confirmations:
+            await asyncio.wait(self._confirmations.values(), timeout=_GOODBYE_TIMEOUT)
+
+    def confirmed(self, hub: UUID) -> None:
+        """Handle a hub that has forwarded the goodbyes."""
+        if (confirmation := self._confirmations.pop(hub, None)) is not None:
+            confirmation.set_result(None)
+
+    def relay_name(self, uuid: UUID) -> str:
+        """Return the name of the hub that would relay a connection to an unconnected peer; empty for none.
+
+        A peer whose datagrams have arrived directly can usually connect to this node instead.
+        """
+        record = self._table.records.get(uuid)
+        if record is None or record.is_connected or not record.needs_call or record.relay is None:
+            return ""
+        hub = self._table.records.get(record.relay)
+        return "" if hub is None or self._announcer.direct_place(uuid) is not None else hub.name
+
+    # -- meeting
+
+    def meet(self, uuid: UUID, key: bytes | None, fallback: Callable[[], None]) -> bool:
+        """Query a node whose port is unreachable through a hub; return False if it needs a connection.
+
+        A hub and its client need one, because nobody else monitors either of them for the other.
+        """
+        datagrams = self.datagrams
+        if not datagrams.hubs or datagrams.is_hub(uuid) or datagrams.is_client(uuid):
+            return False
+        self._fallbacks[uuid] = fallback
+        self._query(uuid, key, fallback, _MAX_QUERIES)
+        return True
+
+    def _query(self, uuid: UUID, key: bytes | None, fallback: Callable[[], None], remaining: int) -> None:
+        if self._fallbacks.get(uuid) is not fallback:
+            return
+        if not remaining or not self.datagrams.hubs:
+            self._fall_back(uuid)
+            return
+        now = self._loop.time()
+        self._announcer.query(uuid, Place.through(min(self.datagrams.hubs.values())), now, key)
+        delay = _QUERY_INTERVAL + self._announcer.rtt.delay(now)
+        self._loop.call_later(delay, self._query, uuid, key, fallback, remaining - 1)
+
+    def is_meeting(self, uuid: UUID) -> bool:
+        """Whether the answer to `meet` is awaited."""
+        return uuid in self._fallbacks
+
+    def take_over(self, record: PeerRecord, fallback: Callable[[], None]) -> bool:
+        """Handle a node that has answered, but whose port is unreachable; return False if it needs a connection."""
+        uuid = record.uuid
+        if record.relay is not None:
+            self._enter(record)
+        elif not record.is_off_link:
+            return False
+        elif self.datagrams.is_client(uuid):
+            self._detector.monitor(record, self._loop.time())  # The pings also keep its NAT mapping alive.
+            self._enter(record)
+        else:
+            return self.meet(uuid, None, fallback)
+        return True
+
+    def _enter(self, record: PeerRecord) -> None:
+        record.needs_call = True
+        if record.relay is not None:
+            self._unreachable[record] = None
+        if not record.is_ready and not record.is_connected:
+            self._table.enter(record, self._loop.time())
+        self._recheck_timer.set(self._loop.time() + _RECHECK_INTERVAL)
+        self._driver.process_actions()
+
+    def _fall_back(self, uuid: UUID) -> None:
+        if (fallback := self._fallbacks.pop(uuid, None)) is not None:
+            with contained("a node that no hub forwards to"):
+                fallback()
+
+    def rerouted(self, record: PeerRecord, hub: UUID | None) -> None:
+        """Handle a peer whose datagrams now travel through this hub, or directly again."""
+        self._detector.rerouted(record, hub, self._loop.time())
+        if hub is not None:
+            self._is_monitored = True
+            if self._fallbacks.pop(record.uuid, None) is not None:
+                self._enter(record)
+            return
+        self._release_if_direct()
+        if record.needs_call:
+            self._check_port(record)
+
+    def _release_if_direct(self) -> None:
+        if self._is_monitored and not self._has_relayed_peers():
+            self._is_monitored = False
+            self.datagrams.release()
+
+    def _has_relayed_peers(self) -> bool:
+        return any(record.relay for record in self._table.records.values())
+
+    # -- returning to the direct path
+
+    def _recheck_next(self) -> None:
+        """Check the next unreachable port, because the last check may have failed by packet loss or a partition."""
+        for record in [record for record in self._unreachable if not record.is_ready or record.relay is None]:
+            del self._unreachable[record]
+        if self._unreachable:
+            self._unreachable.move_to_end(record := next(iter(self._unreachable)))
+            self._check_port(record)
+            self._recheck_timer.set(self._loop.time() + _RECHECK_INTERVAL)
+
+    def _check_port(self, record: PeerRecord) -> None:
+        if record.is_ready and (place := udp_place(record.endpoint)) is not None:
+            self._rechecks.check(record.uuid, place, place.port)
+
+    def _on_rechecked(self, uuid: UUID, failure: OSError | None) -> None:
+        record, now = self._table.records.get(uuid), self._loop.time()
+        if record is None:
+            return
+        if failure is None:
+            has_recovered, record.needs_call = record.needs_call, False
+            if record.relay is not None and (place := udp_place(record.endpoint)) is not None:
+                self._announcer.query(uuid, place, now)
+                self._announcer.transmit()
+            if has_recovered and self._recheck_all_limit.take(now):
+                for other in [other for other in self._unreachable if other.needs_call]:
+                    self._check_port(other)
+        elif record.relay is None and not record.is_connected:
+            # Without a hub, only a connection keeps the path through a NAT open.
+            connect = partial(self._reach, uuid)
+            if not self.take_over(record, connect):
+                connect()
+
+    # -- hubs that come and go
+
+    def handle_event(self, event: AnyEvent) -> None:
+        """Handle a peer that has entered or exited."""
+        if isinstance(event, Entered):
+            self._lost_hubs.pop(uuid := event.peer.uuid, None)
+            self._fallbacks.pop(uuid, None)
+            self.monitor.entered(uuid)
+        elif isinstance(event, Exited) and event.reason != "restarted":
+            self._hub_exited(event.peer.uuid)
+            self._release_if_direct()
+        elif isinstance(event, Evasive) and self.datagrams.is_hub(event.peer.uuid):
+            self._loop.call_later(_STALL_TIME, self._leave_stalled_hub, event.peer.uuid)
+
+    def _leave_stalled_hub(self, hub: UUID) -> None:
+        record, now = self._table.records.get(hub), self._loop.time()
+        if record is None or self._has_left:
+            return
+        if record.is_evasive and now >= record.heard_at + _STALL_TIME:
+            self._leave_hub(hub)
+            self._driver.process_actions()
+
+    def _hub_exited(self, hub: UUID) -> None:
+        if self.datagrams.is_hub(hub):
+            self._lost_hubs[hub] = None  # The gossip connection may take seconds longer to time out.
+        self._leave_hub(hub)
+
+    def _leave_hub(self, hub: UUID) -> None:
+        """Ping the peers that a hub forwarded for, which makes the next hub monitor them.
+
+        Without another hub, those with a UDP address are reached directly again, and the others will expire.
+        """
+        orphans = [record for record in self._table.ready() if record.relay == hub]
+        if not any(map(self.is_responsive, self.datagrams.hubs.values())):
+            for record in orphans:
+                self._announcer.stop_forwarding(record.uuid)
+        self._detector.ping(orphans, self._loop.time())
+
+    def reconnected(self) -> None:
+        """Ping the peers that are reached through hubs, because reports about them may have been missed."""
+        relayed = [record for record in self._table.ready() if record.relay is not None]
+        self._detector.ping(relayed, self._loop.time())
+        self._driver.process_actions()
+
+    # -- datagrams
+
+    @property
+    def accepts_datagrams(self) -> bool:
+        """Whether this node announces itself."""
+        return self._announcer.is_served
+
+    def is_responsive(self, member: UUID) -> bool:
+        """Whether a member is neither evasive nor a hub that has exited."""
+        record = self._table.records.get(member)
+        return member not in self._lost_hubs if record is None else not record.is_evasive
+
+    def received(self, hub: UUID, datagram: bytes) -> None:
+        """Pass a forwarded datagram to the announcer."""
+        if not self._has_left:
+            self._announcer.receive(datagram, Place.through(hub), self._loop.time())
+            self._announcer.transmit()
+
+    def undeliverable(self, member: UUID) -> None:
+        """Handle a datagram that no hub forwards. This runs later, because the announcer may be sending it."""
+        self._loop.call_soon(self._give_up, member)
+
+    def _give_up(self, uuid: UUID) -> None:
+        self._fall_back(uuid)
+        record, now = self._table.records.get(uuid), self._loop.time()
+        if record is None or not record.is_left_to_hub or not record.is_suspect or self._has_left:
+            return
+        record.has_hung_up = True
+        if not record.is_evasive or record.reporters or now < record.suspected_at + _RECONNECT_TIME:
+            return
+        if not self._announcer.stop_forwarding(uuid):
+            self._detector.reported(uuid, "hub", Suspicion.UNREACHABLE, now)
+        self._driver.process_actions()

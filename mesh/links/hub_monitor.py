@@ -1,0 +1,75 @@
+"""A hub's share of failure detection: it monitors the members that it forwards for, and reports to them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from uuid import UUID
+
+from covey.bounded import BoundedTable
+from covey.discovery.announce.wire import Suspicion
+from covey.discovery.relay.datagrams import DatagramClient, SwitchListener
+from covey.discovery.sighting import Place, announces
+
+from .driver import PeerDriver
+
+_MAX_MEMBERS = 20_000
+
+
+class HubMonitor(SwitchListener):
+    """Connects the hubs that a node runs to its failure detector."""
+
+    def __init__(self, own: UUID, driver: PeerDriver, datagrams: DatagramClient) -> None:
+        self._own = own
+        self._driver = driver
+        self._datagrams = datagrams
+        self._table = driver.table
+        self._detector = driver.table.detector
+        self._announcer = driver.announcer
+        self._loop = asyncio.get_running_loop()
+        self._is_closed = False
+        self._served: BoundedTable[UUID, None] = BoundedTable(_MAX_MEMBERS)
+        """The members that this hub has forwarded for before they became its peers."""
+
+    def close(self) -> None:
+        """Ignore the connections that end from now on, because this node is closing them."""
+        self._is_closed = True
+
+    def entered(self, member: UUID) -> None:
+        """Handle a new peer."""
+        if member in self._served:
+            self.forwarded_for(member)
+
+    def forwarded_for(self, member: UUID) -> None:
+        """Monitor a member, because those that reach it through this hub rely on its reports."""
+        record, now = self._table.records.get(member), self._loop.time()
+        if record is None or not record.is_ready:
+            self._served[member] = None
+        elif record not in self._detector.ring.hub_clients:
+            self._served.pop(member, None)
+            self._detector.monitor(record, now)
+            if record.interval is None and announces(member):  # No UDP datagram has arrived from it.
+                self._announcer.query(member, Place.through(self._own), now, record.public_key)
+            self._driver.set_timer(now)
+
+    def released(self, member: UUID) -> None:
+        """Stop monitoring a member, unless this node itself cannot reach it directly."""
+        self._served.pop(member, None)
+        record = self._table.records.get(member)
+        if record is not None and record.relay is None and not record.needs_call:
+            self._detector.stop_monitoring(record, self._loop.time())
+
+    def hung_up(self, member: UUID) -> None:
+        """Check a member whose connection to this hub has ended."""
+        if (record := self._table.records.get(member)) is not None and not self._is_closed:
+            self._detector.hung_up(record, self._loop.time())
+            self._driver.process_actions()
+
+    def report_to_clients(self, uuid: UUID, suspicion: Suspicion, recipients: Sequence[UUID]) -> list[UUID]:
+        """Send a report over TCP to the recipients that this hub forwards for; return the other recipients."""
+        monitored = {record.uuid for record in self._detector.ring.hub_clients}
+        if monitored.isdisjoint(recipients):
+            return list(recipients)
+        report = self._announcer.sealed_report(uuid, suspicion, self._loop.time())
+        send = self._datagrams.send_to_client
+        return [one for one in recipients if one not in monitored or not send(one, report)]
