@@ -181,7 +181,7 @@ async def test_members_stop_using_the_seed_when_a_router_lets_them_through(remot
         host.shell(f"ip route delete {route}")
 
     async def are_direct():
-        return not any(peer["relay"] for node in (first, second) for peer in await node.ask("peers"))
+        return not any(peer["relay"] for peer in await first.ask("peers") + await second.ask("peers"))
 
     await until(are_direct, interval=0.1)
     seed.driver.program.kill()
