@@ -19,8 +19,11 @@ _BIND_ATTEMPTS = 16
 """Attempts to find a port that is free on every address."""
 _BACKLOG = 4096
 """Connections that the kernel queues until they are accepted. Every member may probe a stopped process."""
-_HANDOVER_DELAY = 0.05
-"""Seconds before a silent connection is handed over, because its client may be waiting for our greeting."""
+_HANDOVER_DELAY = 1.0
+"""Seconds before a silent connection is handed over, because its client may be waiting for our greeting. Most are port
+checks by a busy node, which must not make this one load its connection code."""
+_MAX_PENDING = 64
+"""Silent connections beyond this number are handed over at once, to the listener's own admission limits."""
 
 
 class Ports:
@@ -103,7 +106,8 @@ class Ports:
 
                 adopt(sock, is_for_topics, str(TcpAddress(where[0], where[1])))
 
-        self._pending[sock] = loop.call_later(_HANDOVER_DELAY, hand_over)
+        delay = _HANDOVER_DELAY if len(self._pending) < _MAX_PENDING else 0.0
+        self._pending[sock] = loop.call_later(delay, hand_over)
         socket_watcher(loop).add_reader(sock.fileno(), hand_over)
 
     def stop_accepting(self) -> None:

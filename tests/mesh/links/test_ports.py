@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from contextlib import ExitStack
 
 import pytest
 
@@ -88,4 +89,18 @@ async def test_a_port_in_use_at_the_new_address_is_reported(
     with socket.create_server(("127.0.0.2", ports.port)):
         assert not ports.update_addresses(["lan0"])
     assert "127.0.0.2" in caplog.text
+    ports.close()
+
+
+async def test_only_a_limited_number_of_silent_connections_wait_for_their_first_byte(monkeypatch):
+    monkeypatch.setattr("covey.mesh.links.ports._HANDOVER_DELAY", 3600.0)
+    monkeypatch.setattr("covey.mesh.links.ports._MAX_PENDING", 2)
+    ports, adopted = Ports(["127.0.0.1"]), asyncio.Queue()
+    ports.start_accepting(lambda sock, *_: adopted.put_nowait(sock))
+    with ExitStack() as stack:
+        clients = [stack.enter_context(socket.create_connection(("127.0.0.1", ports.port))) for _ in range(3)]
+        with await adopted.get() as sock:
+            assert sock.getpeername() == clients[2].getsockname()
+        ports.stop_accepting()
+        ports.close_pending()
     ports.close()
