@@ -50,7 +50,7 @@ UPSTREAM = "X-covey-upstream"
 RELAY = "X-covey-relay"
 """Connection property of hubs that relay between mutually unreachable members. Its value is the hub's nonce."""
 FORWARDS = "X-covey-forwards"
-"""Connection property of hubs that also forward datagrams. Its value is empty."""
+"""Connection property of hubs that also forward datagrams. Its value is the name of the hub's mesh, if that is open."""
 ECHO, MAX_ECHO = b"CVE\x01", 8192
 """A hub echoes one frame with this prefix per connection, so that a client can test full-size packets."""
 _PING, _PONG = encode(ControlMessage.PING), encode(ControlMessage.PONG)
@@ -390,9 +390,9 @@ class HubConnections:
 
         self._forget_relay(link)
         nonce = metadata[RELAY] if len(metadata[RELAY]) == NONCE_SIZE else UNKNOWN_NONCE
-        hub = relays.add_hub(
-            link.address, nonce, partial(self._try_send, link) if FORWARDS in metadata else None
-        )
+        # The hub of another open mesh relays connections, but it cannot monitor nodes that are not its peers.
+        forwards = metadata.get(FORWARDS) == relays.datagrams.listener.mesh_name
+        hub = relays.add_hub(link.address, nonce, partial(self._try_send, link) if forwards else None)
         link.relay = hub, tasks.create_task(repeat())
         register()
 

@@ -258,8 +258,10 @@ class GossipSource:
             None if relays is None else relays.new_hub(send, lambda client: unanswered_for(router, client))
         )
         metadata = {PROCESS: self._process, UPSTREAM: self._hubs.upstream}
-        if relay is not None:
-            metadata |= {RELAY: relay.nonce, FORWARDS: b""}
+        if relays is not None and relay is not None:
+            metadata[RELAY] = relay.nonce
+            if (node := relays.datagrams.listener).accepts_datagrams:
+                metadata[FORWARDS] = node.mesh_name
         router = Router(
             router_mandatory=True, router_notify=_NOTIFY_DISCONNECT, metadata=metadata, **CONNECTION_OPTIONS
         )

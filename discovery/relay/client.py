@@ -280,7 +280,7 @@ class RelayClient:
             return encode(call, self._sealing)
 
         with self._answers.expect(confirm=True) as (ticket, called_back):
-            relayed = asyncio.create_task(_call_through(hubs, request, ringing))
+            relayed = asyncio.create_task(_call_through(hubs, callee, request, ringing))
             try:
                 await asyncio.wait((called_back, relayed), return_when=asyncio.FIRST_COMPLETED)
             except BaseException:
@@ -293,7 +293,7 @@ class RelayClient:
 
 
 async def _call_through(
-    hubs: Sequence[Hub], request: Callable[[bytes], bytes], ringing: Callable[[], None]
+    hubs: Sequence[Hub], callee: UUID, request: Callable[[bytes], bytes], ringing: Callable[[], None]
 ) -> tuple[socket.socket, Hub]:
     """Try the hubs with staggered starts, and return the first connection that is joined."""
     turns = [asyncio.Event() for _ in range(len(hubs) + 1)]
@@ -304,7 +304,7 @@ async def _call_through(
         await turns[number].wait()
         timer = asyncio.get_running_loop().call_later(_NEXT_HUB_DELAY, turns[number + 1].set)
         try:
-            return await _call_at(hubs[number], request, ringing), hubs[number]
+            return await _call_at(hubs[number], callee, request, ringing), hubs[number]
         except OSError as error:
             errors.append(error)
             turns[number + 1].set()
@@ -320,10 +320,14 @@ async def _call_through(
     raise ConnectionRefusedError("no hub reaches it")
 
 
-async def _call_at(hub: Hub, request: Callable[[bytes], bytes], ringing: Callable[[], None]) -> socket.socket:
+async def _call_at(
+    hub: Hub, callee: UUID, request: Callable[[bytes], bytes], ringing: Callable[[], None]
+) -> socket.socket:
     async with asyncio.timeout(_CONNECT_TIMEOUT):
         sock = await connect(hub.address)
     try:
+        if hub.uuid == callee:
+            ringing()  # A stopped hub confirms nothing, but its kernel has accepted the connection.
         async with asyncio.timeout(_CALL_TIMEOUT):
             answer = await send_request(sock, request, hub.nonce)
             if answer == CallAnswer.WAITING:

@@ -32,6 +32,11 @@ class DatagramListener:
         """Whether to opt in."""
         return False
 
+    @property
+    def mesh_name(self) -> bytes:
+        """The name of the node's mesh if that is open; otherwise empty."""
+        return b""
+
     def received(self, hub: UUID, datagram: bytes) -> None:
         """Handle a datagram that a hub has forwarded."""
 
@@ -116,8 +121,10 @@ class DatagramSwitch:
         return member_digest(member) in self._recipients
 
     def send(self, member: UUID, datagram: bytes) -> bool:
-        """Send a datagram of the hub's own node; return False if the member is not a recipient."""
-        return self._deliver(Forward(member_digest(member), 0, datagram)) is not None
+        """Send a datagram of the hub's own node, even to a stopped member; return False if it is not a recipient."""
+        if connections := self._recipients.get(digest := member_digest(member)):
+            self._send(connections[-1].routing_id, encode(Forward(digest, 0, datagram)))
+        return bool(connections)
 
     def handle_forward(self, place: str, message: Forward, now: float) -> None:
         """Forward a client's datagram, or return it if the recipient is unknown."""
@@ -133,22 +140,16 @@ class DatagramSwitch:
                 connections.append(sender)
         if message.recipient == self._own_digest:
             self._listener.received(self._own, message.datagram)
-        elif (recipient := self._deliver(message)) is not None:
+        elif connections := self._recipients.get(message.recipient, []):
+            recipient = connections[-1]
+            # Datagrams would fill the socket buffer of a stopped process, and then the connection would time out.
+            if self._listener.is_responsive(recipient.member):
+                self._send(recipient.routing_id, encode(message))
             self._monitor.forwarded_for(sender.member)
-            self._monitor.forwarded_for(recipient)
+            self._monitor.forwarded_for(recipient.member)
         else:
             returned = Forward(message.recipient, message.attempt, message.datagram, is_returned=True)
             self._send(sender.routing_id, encode(returned))
-
-    def _deliver(self, message: Forward) -> UUID | None:
-        """Send a message to its recipient, and return that member; None if it is unknown."""
-        if (connections := self._recipients.get(message.recipient)) is None:
-            return None
-        connection = connections[-1]
-        # Datagrams would fill the socket buffer of a stopped process, and then the connection would time out.
-        if self._listener.is_responsive(connection.member):
-            self._send(connection.routing_id, encode(message))
-        return connection.member
 
 
 class DatagramClient:

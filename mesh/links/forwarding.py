@@ -275,6 +275,12 @@ class Forwarding(DatagramListener):
         """Whether this node announces itself."""
         return self._announcer.is_served
 
+    @property
+    def mesh_name(self) -> bytes:
+        """The mesh name in this node's announcements."""
+        advertisement = self._announcer.advertisement
+        return b"" if advertisement is None else advertisement.mesh.encode()
+
     def is_responsive(self, member: UUID) -> bool:
         """Whether a member is neither evasive nor a hub that has exited."""
         record = self._table.records.get(member)

@@ -153,6 +153,8 @@ class FailureDetector:
     def rerouted(self, record: PeerRecord, hub: UUID | None, now: float) -> None:
         """Handle a peer whose datagrams now travel through this hub, or directly again."""
         record.relay = hub
+        if hub is None and record.is_evasive:  # Until now, the hub was asked in place of a probe.
+            record.probe_at = now
         if record.is_on_ring:
             self.ring.remove(record)
             self.ring.add(record)

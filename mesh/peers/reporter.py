@@ -89,10 +89,17 @@ class Reporter:
         return record.evidence is Evidence.REFUSED or now - self.heard_any_at < silence
 
     def _tell_everyone(self, uuid: UUID, suspicion: Suspicion) -> None:
-        """Report a peer by one broadcast on the link, and by unicast beyond it."""
-        ring = self._ring
-        clients = [one for one in ring.hub_clients if one in ring.relayed]
-        others = [one for one in (*ring.members, *clients) if not one.is_evasive]
-        off_link = [one.uuid for one in others if one.is_off_link or one.relay is not None]
-        if others:
-            self._actions.append(SendReport(uuid, suspicion, off_link, broadcast=len(off_link) < len(others)))
+        """Report a peer by one broadcast on the link, and by unicast beyond it.
+
+        A hub's clients get the report even while they are evasive. It waits in their connection until they resume.
+        """
+        clients = self._ring.hub_clients
+        others = [record for record in self._ring.members if not record.is_evasive and record not in clients]
+        off_link = [record.uuid for record in others if record.is_off_link]
+        recipients = off_link + [
+            record.uuid for record in clients if record.is_on_ring and record.uuid != uuid
+        ]
+        if others or recipients:
+            self._actions.append(
+                SendReport(uuid, suspicion, recipients, broadcast=len(off_link) < len(others))
+            )

@@ -196,7 +196,8 @@ class PeerTable:
         record = self.records.get(self._at.get(endpoint, _NOBODY))
         if record is None or record.endpoint != endpoint:
             return
-        if not (unless_up and (record.link is LinkState.UP or record.needs_call)):
+        is_behind_nat = record.needs_call or record.relay is not None
+        if not (unless_up and (record.link is LinkState.UP or is_behind_nat)):
             self.exit(record, "replaced")
 
     def expel(self, public_key: bytes, reason: ExitReason) -> None:

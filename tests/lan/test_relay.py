@@ -203,3 +203,24 @@ async def test_a_stopped_member_behind_nat_is_kept_and_a_vanished_one_is_removed
     robot.cut()
     for node in observers:
         await node.wait_event("Exited", name="m1")
+
+
+async def test_a_stopped_seed_is_kept_although_only_its_seed_port_is_open(remote, lan):
+    server, member, _ = only_port(lan, 5670)
+    seed, observer = await meet(remote, server, [member])
+    seed.driver.program.send_signal(signal.SIGSTOP)
+    await observer.wait_event("Evasive", name="seed")
+    await asyncio.sleep(3.0)  # Three probes would have failed by now.
+    assert [peer["name"] for peer in await observer.ask("peers")] == ["seed"]
+    seed.driver.program.send_signal(signal.SIGCONT)
+    await observer.wait_alive("seed")
+
+
+async def test_members_monitor_each_other_if_their_seed_belongs_to_another_mesh(remote, lan):
+    server, *hosts = two_sites(lan)
+    await remote("seed", server, "mesh=other", f"gossip_bind={SEED}")
+    observer, victim = [await remote(host.name, host, f"seeds={server.address}") for host in hosts]
+    await observer.wait_alive("robot")
+    assert len(connections(hosts[0])) > 1
+    victim.driver.program.kill()
+    await observer.wait_event("Exited", name="robot")

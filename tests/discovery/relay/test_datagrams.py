@@ -108,11 +108,12 @@ def test_a_connection_that_has_not_registered_is_ignored(members):
     assert recipient.events == hub.events == []
 
 
-def test_nothing_is_queued_for_a_stopped_member(members):
+def test_only_the_hubs_own_datagrams_are_queued_for_a_stopped_member(members):
     _, hub, sender, recipient = members
     hub.unresponsive.add(recipient.uuid)
     sender.client.send(recipient.uuid, b"ping")
-    assert recipient.events == sender.events == []
+    hub.client.send(recipient.uuid, b"report")
+    assert (recipient.events, sender.events) == ([(2, b"report")], [])
 
 
 def test_a_flood_is_limited_for_its_sender_alone(members):

@@ -13,7 +13,7 @@ from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.discovery.sighting import Place
 from covey.mesh.headers import key_text
 from covey.mesh.peer import Liveness, Timings
-from covey.mesh.peers.actions import Evidence, Probe, SendIndirectProbe
+from covey.mesh.peers.actions import Evidence, Probe, SendIndirectProbe, SendReport
 from covey.mesh.peers.ping_schedule import OwnIntervals
 from covey.mesh.peers.record import LinkState
 from covey.mesh.peers.session import PeerSession
@@ -658,6 +658,34 @@ def test_neither_a_stalled_hub_nor_other_members_remove_a_relayed_peer_early() -
     assert watch.names()[2:] == ["Evasive"]
     watch.pass_time(15.0)
     assert ONE not in watch.table
+
+
+def test_an_evasive_peer_is_probed_when_no_hub_forwards_to_it_any_more() -> None:
+    watch = relayed_peer()
+    watch.machine = (Evidence.SILENT, inf)
+    watch.detector.ping([record := watch.table.records[ONE]], watch.now)
+    watch.pass_time(5.0)
+    assert record.is_evasive
+    watch.detector.rerouted(record, None, watch.now)
+    watch.pass_time(5.0)
+    assert ONE not in watch.table
+
+
+def test_a_relayed_peer_is_not_replaced_by_a_node_with_the_same_private_endpoint() -> None:
+    watch = relayed_peer()
+    watch.table.met(TWO, ON_RING, PLACE, watch.now)
+    assert ONE in watch.table
+
+
+def test_a_hub_reports_to_a_client_that_is_evasive() -> None:
+    watch = Watch()
+    for uuid in (ONE, TWO):
+        watch.meet(uuid, ON_RING, via="seed")
+        watch.detector.monitor(watch.table.records[uuid], watch.now)
+    watch.pass_time(2.0)
+    assert watch.table.records[TWO].is_evasive
+    watch.detector.evidence(ONE, Evidence.REFUSED, watch.now)
+    assert SendReport(ONE, Suspicion.UNREACHABLE, [TWO]) in watch.table.actions
 
 
 def test_a_hub_checks_a_client_that_has_hung_up_at_once() -> None:
