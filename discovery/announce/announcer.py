@@ -190,7 +190,9 @@ class Announcer:
 
     def off_link_places(self) -> list[Place]:
         """Return the UDP addresses of the nodes that do not receive our broadcasts."""
-        return [one.place for one in self._known.values() if one.is_off_link and one.place.relay is None]
+        return [
+            known.place for known in self._known.values() if known.is_off_link and known.place.relay is None
+        ]
 
     def direct_place(self, uuid: UUID) -> Place | None:
         """Return the last UDP address that a known node has proved; None if it has only been heard through hubs."""
@@ -234,7 +236,7 @@ class Announcer:
 
     def forward_goodbyes(self, now: float) -> None:
         """Say goodbye to the nodes that are reached through hubs, where no beacon arrives."""
-        for uuid in [one.uuid for one in self._known.values() if one.place.relay is not None]:
+        for uuid in [known.uuid for known in self._known.values() if known.place.relay is not None]:
             self._send_to_known(uuid, KIND_GOODBYE, b"", now)
 
     def send_indirect_probe(self, member: UUID, status: MemberStatus, now: float) -> None:
@@ -365,7 +367,7 @@ class Announcer:
             if is_past and place.relay is None and self.replayed is not None:
                 self.replayed(place)
             return
-        is_proven = notice.echo != NO_TOKEN and self._tokens.holds(notice.echo, now)
+        is_proven = notice.echo != NO_TOKEN and self._tokens.is_recent(notice.echo, now)
         if known is not None:
             known.accept(notice.sequence, now)
             known.is_off_link = known.is_off_link and not notice.is_for_all

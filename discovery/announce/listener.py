@@ -43,7 +43,7 @@ class AnnouncementListener:
         """Handle a known node's report that another one is suspect."""
 
     def rejoined(self) -> None:
-        """Handle that several nodes had dropped this one, so it may have missed reports, and others may lack it."""
+        """Handle a return after several nodes dropped this one. It may have missed reports meanwhile."""
 
     def called(self, caller: UUID, ticket: bytes, target: int) -> None:
         """Handle a request for a reverse connection from a known node that cannot connect to this one."""

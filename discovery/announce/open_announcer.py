@@ -22,7 +22,7 @@ class OpenAnnouncer(Announcer):
     def _handle_notice(self, notice: Notice, place: Place, now: float) -> None:
         known = self._known.get(notice.uuid)
         if known is not None:
-            is_proven = notice.echo != NO_TOKEN and self._tokens.holds(notice.echo, now)
+            is_proven = notice.echo != NO_TOKEN and self._tokens.is_recent(notice.echo, now)
             if is_proven:
                 known.last_report = min(known.last_report, notice.sequence)  # It may have been forged.
             elif notice.kind == KIND_REPORT and not known.is_at(place):

@@ -57,7 +57,7 @@ class Tokens:
             self._issued_at = now
         return self._valid[0]
 
-    def holds(self, echo: bytes, now: float) -> bool:
+    def is_recent(self, echo: bytes, now: float) -> bool:
         """Whether an echo matches a recent token."""
         return echo in self._valid and now - self._issued_at < _VALID_TOKENS * _TOKEN_INTERVAL
 
@@ -240,18 +240,18 @@ class RateLimits:
 
     Args:
         rate: tokens per second for each address.
-        most: the burst size for each address.
-        places: the number of addresses tracked.
-        together: the global (rate, burst) for all addresses.
+        burst: the burst size for each address.
+        max_addresses: the number of addresses tracked.
+        global_limit: the global (rate, burst) for all addresses.
     """
 
     def __init__(
-        self, rate: float, most: float, places: int, together: tuple[float, float] = _UNLIMITED
+        self, rate: float, burst: float, max_addresses: int, global_limit: tuple[float, float] = _UNLIMITED
     ) -> None:
         self._rate = rate
-        self._burst = most
-        self._global_bucket = TokenBucket(*together)
-        self._buckets: BoundedTable[str, TokenBucket] = BoundedTable(places)
+        self._burst = burst
+        self._global_bucket = TokenBucket(*global_limit)
+        self._buckets: BoundedTable[str, TokenBucket] = BoundedTable(max_addresses)
 
     def __len__(self) -> int:
         """Return the number of stored addresses."""

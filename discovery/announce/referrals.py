@@ -80,7 +80,7 @@ class Referrals:
             self._waiting[uuid] = referral
         return True
 
-    def told_by(self, uuid: UUID) -> str | None:
+    def reported_by(self, uuid: UUID) -> str | None:
         """Return the backend that reported a node that is waiting or was recently queried."""
         referral = self._asked.get(uuid) or self._waiting.get(uuid)
         return referral.sighting.via if referral is not None else None
@@ -90,7 +90,11 @@ class Referrals:
         due = list(self._due(self._unchecked, now))
         for referral in due:
             del self._unchecked[referral.sighting.uuid]
-        return [(one.sighting, one.place) for one in due if not self._announcer.knows(one.sighting.uuid, now)]
+        return [
+            (referral.sighting, referral.place)
+            for referral in due
+            if not self._announcer.knows(referral.sighting.uuid, now)
+        ]
 
     def accepts_connections(self, sighting: Sighting) -> None:
         """Record that the TCP port of a node which is being asked is open."""

@@ -62,10 +62,10 @@ class EtcdStore(Value):
     def __post_init__(self) -> None:
         if isinstance(self.endpoints, str):
             force_setattr(self, "endpoints", (self.endpoints,))
-        written = [each for several in self.endpoints for each in several.split(",") if each.strip()]
+        written = [url for several in self.endpoints for url in several.split(",") if url.strip()]
         if not written:
             raise OptionError("etcd", "must name at least one endpoint")
-        urls = tuple(_url(each, tls=self.wants_tls) for each in written)
+        urls = tuple(_url(url, tls=self.wants_tls) for url in written)
         force_setattr(self, "endpoints", urls)
         if bool(self.user) != bool(self.password):
             raise OptionError("etcd", "needs both a user and a password, or neither")

@@ -267,7 +267,7 @@ class EtcdSource:
                 limit = max(1, limit // 8)  # Another program stored long values under our prefix.
                 continue
             revision = revision or page.header.revision
-            entries += [KeyValue(one.key, one.value[: MAX_VALUE_SIZE + 1]) for one in page.entries]
+            entries += [KeyValue(entry.key, entry.value[: MAX_VALUE_SIZE + 1]) for entry in page.entries]
             if not page.has_more or not page.entries or len(entries) >= self.core.limit:
                 break
             start = page.entries[-1].key + b"\0"

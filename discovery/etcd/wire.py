@@ -90,7 +90,8 @@ class WatchMessage(Value):
     def changes(self) -> tuple[RecordChange, ...]:
         """The changes, in order."""
         return tuple(
-            RecordChange(one.kv.key, None if one.type == "DELETE" else one.kv.value) for one in self.events
+            RecordChange(event.kv.key, None if event.type == "DELETE" else event.kv.value)
+            for event in self.events
         )
 
 

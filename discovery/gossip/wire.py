@@ -92,7 +92,7 @@ def key_digest(key: str) -> bytes:
 
 
 Message = ControlMessage | Publish | Interest
-_CONTROL_MESSAGES = {one.value: one for one in ControlMessage}
+_CONTROL_MESSAGES = {message.value: message for message in ControlMessage}
 
 
 def encode(message: Message) -> bytes:

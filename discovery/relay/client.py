@@ -122,7 +122,7 @@ class RelayClient:
     @property
     def relayed(self) -> int:
         """Bytes that the hubs of this node have forwarded between other members."""
-        return sum(one.forwarded for one in self._own_hubs)
+        return sum(relay.forwarded for relay in self._own_hubs)
 
     def add_hub(
         self, address: SocketAddress, nonce: bytes, send: Callable[[bytes], None] | None = None
@@ -174,7 +174,7 @@ class RelayClient:
 
     def is_hub_of(self, member: UUID) -> bool:
         """Whether a member is registered at a hub that this node runs."""
-        return any(one.is_registered(member) for one in self._own_hubs)
+        return any(relay.is_registered(member) for relay in self._own_hubs)
 
     @property
     def hubs_confirm_rings(self) -> bool:
@@ -225,12 +225,10 @@ class RelayClient:
     async def _call_back(self, hub: Hub, ring: Ring) -> bool:
         if self.is_out_of_reach(ring.caller):
             return False
-        is_local = (
-            ring.address.startswith("127.") or ring.address == "::1"
-        )  # The caller is on the hub's machine.
+        is_on_hub = ring.address.startswith("127.") or ring.address == "::1"
         try:
             async with asyncio.timeout(_CALL_BACK_TIMEOUT):
-                sock = await connect((await lookup(hub.host if is_local else ring.address, ring.port))[0])
+                sock = await connect((await lookup(hub.host if is_on_hub else ring.address, ring.port))[0])
         except OSError:
             self.not_reached(ring.caller)
             return False

@@ -266,17 +266,17 @@ class RelayHub:
         self, ends: tuple[socket.socket, socket.socket], member: UUID, proof: bytes, max_bytes: float = inf
     ) -> None:
         """Forward between two connections until they end, or the member that asked for it is revoked."""
-        passage = Splice(ends, self._share, max_bytes)
+        splice = Splice(ends, self._share, max_bytes)
         try:
-            for one in ends:
-                one.send(bytes((CallAnswer.JOINED,)))  # Nothing was forwarded yet, so there is room.
+            for end in ends:
+                end.send(bytes((CallAnswer.JOINED,)))  # Nothing was forwarded yet, so there is room.
             while True:
-                await asyncio.wait((passage.closed,), timeout=_CHECK_INTERVAL)
-                if passage.closed.done() or not self._is_member(member, proof):
+                await asyncio.wait((splice.closed,), timeout=_CHECK_INTERVAL)
+                if splice.closed.done() or not self._is_member(member, proof):
                     return
-                passage.check()
+                splice.check()
         finally:
-            passage.close()
+            splice.close()
 
     def _is_member(self, member: UUID, proof: bytes) -> bool:
         """Whether a request still verifies. Signatures are expensive, so one check covers all pairs of a member."""

@@ -35,7 +35,7 @@ class Invitations(Generic[C]):
 
     def take(self, number: int, now: float) -> C | None:
         """Return the member that waits for a new machine; None without one, or after too many guesses."""
-        guesses = [one for one in self._joined_at.get(number, ()) if one > now - _MINUTE]
+        guesses = [joined_at for joined_at in self._joined_at.get(number, ()) if joined_at > now - _MINUTE]
         if number not in self._waiting or len(guesses) >= MAX_GUESSES:
             return None
         self._joined_at[number] = [*guesses, now]

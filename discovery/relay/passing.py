@@ -20,7 +20,7 @@ _BUSY = 0.9
 """The CPU load above which the program counts as busy."""
 _WINDOW = 0.05
 """Seconds over which both are measured."""
-_MAX_UNHEARD = 5
+_MAX_SILENT_CHECKS = 5
 """Consecutive `Splice.check` calls without an acknowledgement after which an end counts as dead."""
 
 
@@ -31,7 +31,7 @@ class WorkShare:
 
     Attributes:
         buffer: the shared receive buffer.
-        forwarded: bytes that all passages have forwarded.
+        forwarded: bytes that all splices have forwarded.
     """
 
     def __init__(self) -> None:
@@ -78,27 +78,27 @@ class Splice:
         self._unsent: dict[socket.socket, bytes] = {}
         self._pauses: dict[socket.socket, asyncio.TimerHandle] = {}
         self._at_eof: set[socket.socket] = set()
-        self._unheard: Counter[socket.socket] = Counter()
-        for one in ends:
+        self._silent_checks: Counter[socket.socket] = Counter()
+        for end in ends:
             with suppress(OSError):  # If it is reset already, the first read reports that.
-                one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                watch_path(one)
-            self._watcher.add_reader(one.fileno(), self._forward, one)
+                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                watch_path(end)
+            self._watcher.add_reader(end.fileno(), self._forward, end)
 
     def check(self) -> None:
         """Close if the machine at one end has stopped acknowledging data. Call this once a second.
 
         Keepalive only covers idle connections, and TCP's user timeout would also end those of slow readers.
         """
-        for one in self._ends if hasattr(socket, "TCP_INFO") else ():
-            is_silent = one not in self._at_eof and is_unacknowledged(one)
-            self._unheard[one] = self._unheard[one] + 1 if is_silent else 0
-        if _MAX_UNHEARD in self._unheard.values():
+        for end in self._ends if hasattr(socket, "TCP_INFO") else ():
+            is_silent = end not in self._at_eof and is_unacknowledged(end)
+            self._silent_checks[end] = self._silent_checks[end] + 1 if is_silent else 0
+        if _MAX_SILENT_CHECKS in self._silent_checks.values():
             self.close()
 
-    def _other(self, one: socket.socket) -> socket.socket:
+    def _other(self, end: socket.socket) -> socket.socket:
         first, second = self._ends
-        return second if one is first else first
+        return second if end is first else first
 
     def _forward(self, source: socket.socket) -> None:
         target, buffer, began = self._other(source), self._share.buffer, time.thread_time()
@@ -152,10 +152,10 @@ class Splice:
         self.closed.set_result(None)
         for timer in self._pauses.values():
             timer.cancel()
-        for one in self._ends:
-            self._watcher.remove_reader(one.fileno())
-            self._watcher.remove_writer(one.fileno())
-            one.close()
+        for end in self._ends:
+            self._watcher.remove_reader(end.fileno())
+            self._watcher.remove_writer(end.fileno())
+            end.close()
 
 
 def _write(target: socket.socket, data: memoryview | bytes) -> int:

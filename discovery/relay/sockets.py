@@ -140,7 +140,7 @@ async def first_connected(
     Raises:
         OSError: all have failed; this is the error of the first one.
     """
-    tasks = [asyncio.create_task(one) for one in attempts]
+    tasks = [asyncio.create_task(attempt) for attempt in attempts]
     pending = set(tasks)
     try:
         while pending:

@@ -67,7 +67,7 @@ class Switchboard:
 
     def register(self, member: UUID, client: bytes, place: str) -> None:
         """Record that a member can be rung as the gossip client at `place`."""
-        others = [one for one in self._members.get(member, {}).items() if one[0] != place]
+        others = [item for item in self._members.get(member, {}).items() if item[0] != place]
         self._members[member] = dict([*others, (place, client)][-_MAX_REGISTRATIONS:])
 
     def unregister(self, place: str) -> list[UUID]:

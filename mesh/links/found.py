@@ -281,7 +281,7 @@ class FoundNodes(AnnouncementListener):
         from covey.discovery.announce.referrals import udp_place
 
         record = self._directory.directory.get(uuid)
-        places = (udp_place(one.endpoint) for one in reversed(record.endpoints if record else ()))
+        places = (udp_place(sighted.endpoint) for sighted in reversed(record.endpoints if record else ()))
         return next(filter(None, places), None)
 
     def _is_port_checked(self, uuid: UUID) -> bool:
@@ -302,7 +302,7 @@ class FoundNodes(AnnouncementListener):
         """Return the backend that found a node, or "hello" if it contacted us first."""
         if not self.links.announcer.is_off_link(uuid):
             return "beacon"
-        return (self._referrals.told_by(uuid) if self._referrals is not None else None) or "hello"
+        return (self._referrals.reported_by(uuid) if self._referrals is not None else None) or "hello"
 
     def _on_reach_checked(self, uuid: UUID, failure: OSError | None) -> None:
         """Handle the port check of a new node. If it failed, try a hub or a reverse connection."""

@@ -72,4 +72,4 @@ class HubMonitor(SwitchListener):
             return list(recipients)
         report = self._announcer.sealed_report(uuid, suspicion, self._loop.time())
         send = self._datagrams.send_to_client
-        return [one for one in recipients if one not in monitored or not send(one, report)]
+        return [member for member in recipients if member not in monitored or not send(member, report)]

@@ -81,8 +81,8 @@ class Ports:
         Connections that are closed immediately are skipped; they are other nodes' reachability checks.
         """
         watcher = socket_watcher(asyncio.get_running_loop())
-        for one in self.sockets:
-            watcher.add_reader(one.fileno(), self._accept, one, adopt)
+        for sock in self.sockets:
+            watcher.add_reader(sock.fileno(), self._accept, sock, adopt)
 
     def _accept(self, listening: socket.socket, adopt: Callable[[socket.socket, bool, str], None]) -> None:
         """Accept a connection, and hand it over once it sends something or has been silent for a moment."""
@@ -115,8 +115,8 @@ class Ports:
         if self._resume is not None:
             self._resume.cancel()
         watcher = socket_watcher(asyncio.get_running_loop())
-        for one in self.sockets:
-            watcher.remove_reader(one.fileno())
+        for sock in self.sockets:
+            watcher.remove_reader(sock.fileno())
 
     def close_pending(self) -> None:
         """Close the connections that were accepted but not handed over."""
@@ -152,8 +152,8 @@ class Ports:
 
     def close(self) -> None:
         """Close the remaining sockets."""
-        for one in self.sockets:
-            one.close()
+        for sock in self.sockets:
+            sock.close()
         self.mailbox, self.topics = [], []
 
 
@@ -172,7 +172,11 @@ def addresses_of(interfaces: Sequence[str]) -> list[str]:
         return []
     from covey.discovery.interfaces import usable_interfaces
 
-    return [one.address for one in usable_interfaces(interfaces) if one.family == 4 and one.address]
+    return [
+        interface.address
+        for interface in usable_interfaces(interfaces)
+        if interface.family == 4 and interface.address
+    ]
 
 
 def initial_addresses(interfaces: Sequence[str]) -> list[str]:
@@ -205,33 +209,33 @@ def _listen_together(addresses: Sequence[str]) -> list[socket.socket]:
     port = 0
     try:
         for address in addresses or [""]:
-            bound.append(one := _listen_at(address, port))
-            port = one.getsockname()[1]
+            bound.append(sock := _listen_at(address, port))
+            port = sock.getsockname()[1]
         if not addresses:
             bound += _listen_on_ipv6(port)
     except OSError:
-        for one in bound:
-            one.close()
+        for sock in bound:
+            sock.close()
         raise
     return bound
 
 
 def _listen_at(address: str, port: int) -> socket.socket:
-    one = _socket(socket.AF_INET)
+    sock = _socket(socket.AF_INET)
     try:
-        bind_port(one, (address, port))
-        one.listen(_BACKLOG)
+        bind_port(sock, (address, port))
+        sock.listen(_BACKLOG)
     except OSError:
-        one.close()
+        sock.close()
         raise
-    return one
+    return sock
 
 
 def _socket(family: int) -> socket.socket:
-    one = open_socket(family, socket.SOCK_STREAM)
-    reserve_address(one)
-    close_in_children(one)
-    return one
+    sock = open_socket(family, socket.SOCK_STREAM)
+    reserve_address(sock)
+    close_in_children(sock)
+    return sock
 
 
 def _listen_on_ipv6(port: int) -> list[socket.socket]:
@@ -241,19 +245,19 @@ def _listen_on_ipv6(port: int) -> list[socket.socket]:
         OSError: the port is in use there.
     """
     try:
-        one = _socket(socket.AF_INET6)
+        sock = _socket(socket.AF_INET6)
     except OSError:
         return []
     try:
-        one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        bind_port(one, ("::", port))
-        one.listen(_BACKLOG)
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        bind_port(sock, ("::", port))
+        sock.listen(_BACKLOG)
     except OSError as error:
-        one.close()
+        sock.close()
         if error.errno == errno.EADDRINUSE:
             raise
         return []
-    return [one]
+    return [sock]
 
 
 def _describe_error(error: OSError) -> str:

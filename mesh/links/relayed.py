@@ -137,11 +137,11 @@ class RelayRoutes:
         client, now = self._client(), asyncio.get_running_loop().time()
         has_hub = client is not None and bool(client.hubs)
         return {
-            one.endpoint: why_unreached(one.endpoint, self.failures.get(one.uuid), has_hub=has_hub)
-            for one in self._table.records.values()
-            if one.state is PeerState.SIGHTED
-            and (one.uuid in self.failures or one.link is LinkState.UP)
-            and now > one.met_at + (_RELAYED_WITHIN if has_hub else _REACHED_WITHIN)
+            record.endpoint: why_unreached(record.endpoint, self.failures.get(record.uuid), has_hub=has_hub)
+            for record in self._table.records.values()
+            if record.state is PeerState.SIGHTED
+            and (record.uuid in self.failures or record.link is LinkState.UP)
+            and now > record.met_at + (_RELAYED_WITHIN if has_hub else _REACHED_WITHIN)
         }
 
     def network_changed(self) -> None:

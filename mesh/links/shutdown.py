@@ -84,7 +84,7 @@ class Shutdown:
         started_at, has_published = self._loop.time(), links.topics.counters().published
         if has_published:
             await links.arrivals.wait()
-        if any(one.is_remote or one.needs_call or one.relay for one in links.table.ready()):
+        if any(record.is_remote or record.needs_call or record.relay for record in links.table.ready()):
             if has_published:
                 await links.topics.wait_for_newcomers(lambda: False)
             with suppress(TimeoutError):

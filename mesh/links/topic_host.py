@@ -75,7 +75,9 @@ class NodeTopicHost(TopicHost):
     def subscribing_peers(self) -> Collection[UUID]:
         table, cutoff = self._links.table, asyncio.get_running_loop().time() - _UNKNOWN_SUBSCRIBER_GRACE
         peers = [
-            one for one in table.subscribers() if table.records[one].subscriptions_unknown_since > cutoff
+            subscriber
+            for subscriber in table.subscribers()
+            if table.records[subscriber].subscriptions_unknown_since > cutoff
         ]
         # Nodes that are not reached yet may subscribe, too.
         return [*peers, *self._links.arrivals.expected()]

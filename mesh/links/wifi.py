@@ -28,12 +28,12 @@ def wifi_headers() -> dict[str, str]:
     addresses, answers = [], dict[int, bool | None]()
     with suppress(OSError):  # The process has no free descriptors.
         # IPv4 comes first, because temporary IPv6 addresses could fill the header.
-        for one in sorted(interface_addresses(), key=lambda one: one.family):
-            if one.hardware == Hardware.ETHERNET and one.has(Flag.RUNNING):
-                if one.index not in answers:
-                    answers[one.index] = is_wireless(one)
-                if answers[one.index] is not False:
-                    addresses.append(one.address)
+        for interface in sorted(interface_addresses(), key=lambda interface: interface.family):
+            if interface.hardware == Hardware.ETHERNET and interface.has(Flag.RUNNING):
+                if interface.index not in answers:
+                    answers[interface.index] = is_wireless(interface)
+                if answers[interface.index] is not False:
+                    addresses.append(interface.address)
     return {HEADER_WIFI: " ".join(addresses[:_MAX_ADDRESSES])} if addresses else {}
 
 

@@ -91,7 +91,7 @@ class ConnectionChecks:
         if record.speaks_covey and record.link is LinkState.UP and record.is_evasive:
             self._reconnect(record, now)
 
-    def are_confirmed(self, record: PeerRecord, now: float) -> bool:
+    def confirms_exit(self, record: PeerRecord, now: float) -> bool:
         """Handle a broken connection; return whether it confirms that the peer left or moved."""
         if record.answer_by == inf or record.check_reason == _LINK_LOST:
             return False
@@ -102,8 +102,8 @@ class ConnectionChecks:
             self._conclude(record, now)
         return True
 
-    def due(self, record: PeerRecord) -> float:
-        """Return when `look` must be called."""
+    def next_timeout(self, record: PeerRecord) -> float:
+        """Return when `handle_timeout` must be called."""
         if record.speaks_covey and record.link in (LinkState.LOST, LinkState.CONNECTING):
             return min(record.answer_by, record.link_since + _RECONNECT_TIMEOUT)
         if record.answer_by < inf or not record.speaks_covey or record.link is not LinkState.UP:
@@ -116,13 +116,13 @@ class ConnectionChecks:
         )
         return min(due, checked_at + _REMOTE_CHECK * max(1.0, record.interval or 0.0))
 
-    def look(self, record: PeerRecord, now: float) -> None:
+    def handle_timeout(self, record: PeerRecord, now: float) -> None:
         """Act on a PING timeout, and check a connection that has been idle for too long."""
         if now >= record.answer_by:
             self._conclude(record, now)
-        elif record.link is not LinkState.UP and now >= self.due(record):
+        elif record.link is not LinkState.UP and now >= self.next_timeout(record):
             self._reconnect(record, now)
-        elif now >= self.due(record):
+        elif now >= self.next_timeout(record):
             self._start_check(record, now, _IDLE_PING_TIMEOUT, _LINK_LOST)
 
     def _conclude(self, record: PeerRecord, now: float) -> None:

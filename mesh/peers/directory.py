@@ -117,7 +117,11 @@ class PeerDirectory:
         changes = self.directory.receive_sighting(sighting, now)
         # For a connected peer, the failure detector decides when it is gone, not the backends.
         self._report(
-            [one for one in changes if one.kind is not ChangeKind.DEPARTED or not one.record.is_connected]
+            [
+                change
+                for change in changes
+                if change.kind is not ChangeKind.DEPARTED or not change.record.is_connected
+            ]
         )
         if self._sweep is None:
             self._schedule_sweep(now)

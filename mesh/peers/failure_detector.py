@@ -236,11 +236,11 @@ class FailureDetector:
         Args:
             on_link: include the peers on the link.
         """
-        self.ping((one for one in self._peers.records.values() if on_link or one.is_off_link), now)
+        self.ping((record for record in self._peers.records.values() if on_link or record.is_off_link), now)
 
     def ping(self, records: Iterable[PeerRecord], now: float) -> None:
         """Ping those of these peers that are not connected, in batches, until they answer."""
-        for number, record in enumerate(one for one in records if not one.is_connected):
+        for number, record in enumerate(record for record in records if not record.is_connected):
             record.needs_ping = True
             self._plan_by(record, now + _BATCH_DELAY * (number // _BATCH_SIZE))
 
@@ -354,9 +354,8 @@ class FailureDetector:
             return
         # A process that was killed behind NAT refuses no connection; the only sign is the broken connection.
         has_hung_up = record.is_link_broken and record.relay is None and record in self.ring.hub_clients
-        is_awaited = bool(record.reporters) and self._mass_failure.is_ongoing(
-            now
-        )  # Brief checks need two reports.
+        # The brief checks of other nodes need a second report.
+        is_awaited = bool(record.reporters) and self._mass_failure.is_ongoing(now)
         if record.is_neighbour and (has_hung_up or is_awaited or record.failed_probes == _PROBES - 1):
             self._report(record, now)  # All nodes then make the last probe together.
         self._pinger.probe(record)

@@ -85,14 +85,16 @@ class Pinger:
     def probe_indirectly(self, record: PeerRecord) -> None:
         """Ask a few members whether they hear a peer, preferably its neighbours, which monitor it."""
         if record.relay is not None and not record.is_neighbour:
-            hubs = [one for one in record.reporters if isinstance(one, UUID)] or [record.relay]
+            hubs = [reporter for reporter in record.reporters if isinstance(reporter, UUID)] or [record.relay]
             self._actions.append(SendIndirectProbe(hubs[0], record.uuid))
             return
         around = self._ring.around(record.uuid) if record.is_on_ring else []
-        others = [one for one in around if not one.is_evasive][: _INDIRECT_PROBES + 1]
+        others = [other for other in around if not other.is_evasive][: _INDIRECT_PROBES + 1]
         if len(others) < _INDIRECT_PROBES:
             others = [
-                one for one in self._records.values() if one.state is PeerState.ALIVE and one.speaks_covey
+                other
+                for other in self._records.values()
+                if other.state is PeerState.ALIVE and other.speaks_covey
             ]
         for _ in range(min(_INDIRECT_PROBES, len(others))):
             self._turn += 1

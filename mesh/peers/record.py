@@ -272,7 +272,7 @@ class PeerRecord:
 
     def move_to(self, endpoint: str) -> None:
         """Use another endpoint from now on."""
-        self.endpoints = [endpoint, *(one for one in self.endpoints[1:] if one != endpoint)]
+        self.endpoints = [endpoint, *(known for known in self.endpoints[1:] if known != endpoint)]
 
     def turn_endpoints(self, now: float, rank: Callable[[Sequence[str]], list[str]] = list) -> None:
         """Switch to the best untried endpoint; start over once all have been tried."""

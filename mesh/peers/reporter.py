@@ -52,7 +52,11 @@ class Reporter:
         if record.is_neighbour:
             self._tell_everyone(record.uuid, Suspicion.UNREACHABLE)
         elif record.relay is None:
-            recipients = [one.uuid for one in self._ring.neighbours if one.is_ready and not one.is_evasive]
+            recipients = [
+                neighbour.uuid
+                for neighbour in self._ring.neighbours
+                if neighbour.is_ready and not neighbour.is_evasive
+            ]
             if recipients:
                 self._actions.append(SendReport(record.uuid, Suspicion.UNREACHABLE, recipients))
 

@@ -30,7 +30,7 @@ class RetrySchedule:
         self._attempts: dict[UUID, tuple[float, float]] = {}
         """The time of each peer's next attempt, and its current delay."""
         self._due = inf
-        self._hurried_until = self._scanned_at = -inf
+        self._retry_all_until = self._scanned_at = -inf
         self._limit = TokenBucket(_RATE, _BURST)
 
     def __len__(self) -> int:
@@ -52,11 +52,11 @@ class RetrySchedule:
 
     def returned(self, uuid: UUID, now: float) -> None:
         """Handle a peer that has entered. If it was lost, retry all others soon."""
-        if self.cancel(uuid) and now >= self._hurried_until:
-            self._hurried_until = now + self._spread
-            for number, (one, (due, delay)) in enumerate(list(self._attempts.items())):
+        if self.cancel(uuid) and now >= self._retry_all_until:
+            self._retry_all_until = now + self._spread
+            for number, (lost, (due, delay)) in enumerate(list(self._attempts.items())):
                 turn = now + self._spread * number / len(self._attempts)
-                self._schedule(one, turn if due < now else min(due, turn), delay)
+                self._schedule(lost, turn if due < now else min(due, turn), delay)
 
     def next_timeout(self) -> float:
         """Return when to call `pop_due`; infinite for never."""
@@ -65,8 +65,8 @@ class RetrySchedule:
     def pop_due(self, now: float) -> list[UUID]:
         """Return the peers to try now, and schedule their next attempts."""
         overdue = sorted((due, uuid.int, uuid) for uuid, (due, _) in self._attempts.items() if due <= now)
-        is_hurried = self._scanned_at < self._hurried_until
-        ready = [uuid for _, _, uuid in overdue if is_hurried or self._limit.take(now)]
+        retries_all = self._scanned_at < self._retry_all_until
+        ready = [uuid for _, _, uuid in overdue if retries_all or self._limit.take(now)]
         for uuid in ready:
             delay = min(_BACKOFF * self._attempts[uuid][1], _MAX_DELAY)
             self._schedule(uuid, now + delay, delay)

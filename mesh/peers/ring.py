@@ -61,9 +61,15 @@ class Ring:
         A neighbour with unanswered pings stays one, because the node that displaced it may never have met it.
         """
         nearest = self.around(self._own)
-        chosen = nearest + [one for one in self.hub_clients if one.is_on_ring and one not in nearest]
+        chosen = nearest + [
+            record for record in self.hub_clients if record.is_on_ring and record not in nearest
+        ]
         added = [record for record in chosen if not record.is_neighbour]
-        chosen += [one for one in self.neighbours if one.pings and one.is_ready and one not in chosen]
+        chosen += [
+            neighbour
+            for neighbour in self.neighbours
+            if neighbour.pings and neighbour.is_ready and neighbour not in chosen
+        ]
         for record in self.neighbours:
             record.is_neighbour = False
         for record in chosen:

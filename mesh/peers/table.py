@@ -106,7 +106,9 @@ class PeerTable:
         """Return the uuid for a `Peer`, uuid or name; None if no peer, or several, have that name."""
         if not isinstance(peer, str):
             return peer.uuid if isinstance(peer, Peer) else peer
-        found = [one.uuid for one in self.ready() if peer in (one.name, str(one.uuid), one.uuid.hex)]
+        found = [
+            record.uuid for record in self.ready() if peer in (record.name, str(record.uuid), record.uuid.hex)
+        ]
         return found[0] if len(found) == 1 else None
 
     def subscribers(self) -> list[UUID]:
@@ -202,7 +204,7 @@ class PeerTable:
 
     def expel(self, public_key: bytes, reason: ExitReason) -> None:
         """Remove all nodes with a key that is no longer accepted."""
-        for record in [one for one in self.records.values() if one.public_key == public_key]:
+        for record in [record for record in self.records.values() if record.public_key == public_key]:
             self.exit(record, reason)
 
     def restate(self, record: PeerRecord, groups: Collection[str], services: Collection[str]) -> None:

@@ -188,7 +188,7 @@ class ZreCore:
 
     def _handle_new_node(self, sighting: Sighting, endpoint: str, now: float) -> None:
         uuid, key = sighting.uuid, sighting.public_key
-        if self._outbound.left.holds(uuid, now) or self._foreign.holds(uuid, now):
+        if self._outbound.left.is_ignored(uuid, now) or self._foreign.is_ignored(uuid, now):
             return
         if self._own.secret:
             if key is None or not self._claims.claim(uuid, key):
@@ -305,7 +305,7 @@ class ZreCore:
             self.table.drop(record)
             return
         record.link_changed(LinkState.LOST, now)
-        if not self._checks.are_confirmed(record, now):
+        if not self._checks.confirms_exit(record, now):
             if record.speaks_covey:
                 self._outbound.redial(record)
             self.table.detector.link_lost(record, now)
@@ -343,7 +343,7 @@ class ZreCore:
         if self._has_other_endpoint(record) and now >= record.link_since + self._timings.retry:
             self._outbound.redirect(record, now)
         if record.is_ready:
-            self._checks.look(record, now)
+            self._checks.handle_timeout(record, now)
         if record.state is not PeerState.GONE:
             self._wake_for(record)
 
@@ -352,7 +352,7 @@ class ZreCore:
         return record.link is LinkState.CONNECTING and len(record.endpoints) > 1
 
     def _wake_for(self, record: PeerRecord) -> None:
-        due = self._checks.due(record) if record.is_ready else inf
+        due = self._checks.next_timeout(record) if record.is_ready else inf
         if self._has_other_endpoint(record):
             due = min(due, record.link_since + self._timings.retry)
         self._wake_at = min(self._wake_at, due)
@@ -579,7 +579,9 @@ class ZreCore:
     def shout(self, group: str, content: Sequence[bytes], *, to: Collection[UUID]) -> int:
         """Send a message to the members of a group that are in `to`; return their number."""
         message = ShoutMessage(group, tuple(content))
-        receivers = [one for one in self._outbound.connected() if one.uuid in to and group in one.groups]
+        receivers = [
+            record for record in self._outbound.connected() if record.uuid in to and group in record.groups
+        ]
         for record in receivers:
             self._outbound.send(record, message, self.post)
             self._wake_for(record)

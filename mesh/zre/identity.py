@@ -115,7 +115,7 @@ class Claims(BoundedTable[UUID, bytes]):
 class Quarantine(BoundedTable[UUID, float]):
     """Temporarily ignored UUIDs, each with its expiry in monotonic seconds."""
 
-    def holds(self, uuid: UUID, now: float) -> bool:
+    def is_ignored(self, uuid: UUID, now: float) -> bool:
         """Whether `uuid` is still ignored."""
         if now < self.get(uuid, now):
             return True

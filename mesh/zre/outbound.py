@@ -171,9 +171,9 @@ class Outbound:
     # -- limits
 
     def _make_room(self) -> None:
-        candidates = [one for one in self.table.records.values() if one.state is PeerState.SIGHTED]
+        candidates = [record for record in self.table.records.values() if record.state is PeerState.SIGHTED]
         if len(candidates) >= MAX_CANDIDATES:
-            unreached = [one for one in candidates if one.link is LinkState.CONNECTING]
+            unreached = [candidate for candidate in candidates if candidate.link is LinkState.CONNECTING]
             self.table.drop((unreached or candidates)[0])
 
     @property
@@ -186,7 +186,9 @@ class Outbound:
         if size <= SMALL_HELLO:
             return True
         records = self.table.records.values()
-        others = sum(one.hello_size for one in records if one.hello_size > SMALL_HELLO and one.uuid != uuid)
+        others = sum(
+            record.hello_size for record in records if record.hello_size > SMALL_HELLO and record.uuid != uuid
+        )
         return others + size <= HELLO_BUDGET
 
     # -- sessions

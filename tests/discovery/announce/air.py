@@ -106,7 +106,11 @@ class Air:
         """Deliver replies until there are none left, and return their number."""
         carried = 0
         while True:
-            going = [(one, *each) for one in self.speakers for each in one.announcer.datagrams_to_send()]
+            going = [
+                (speaker, *outgoing)
+                for speaker in self.speakers
+                for outgoing in speaker.announcer.datagrams_to_send()
+            ]
             if not going:
                 return carried
             for sender, place, datagram in going:
@@ -120,9 +124,9 @@ class Air:
         end = self.now + seconds
         while self.now < end:
             self.now += 0.05
-            for one in self.speakers:
-                if one.announcer.next_timeout() <= self.now:
-                    one.announcer.handle_timeout(self.now)
+            for speaker in self.speakers:
+                if speaker.announcer.next_timeout() <= self.now:
+                    speaker.announcer.handle_timeout(self.now)
             self.settle()
 
     def _carry(self, datagram: bytes, place: Place, to: Speaker) -> None:

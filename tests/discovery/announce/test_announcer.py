@@ -92,10 +92,10 @@ def test_all_nodes_meet_despite_one_third_packet_loss(seed: int) -> None:
     air.lost = lambda _: air.rng.random() < 0.33
     for missed in (2, 0):
         for _ in range(10):
-            for one in crowd:
-                air.announce(one)
+            for speaker in crowd:
+                air.announce(speaker)
             air.pass_time(1.0)
-        assert sum(len(crowd) - 1 - len(one.peers) for one in crowd) <= missed
+        assert sum(len(crowd) - 1 - len(speaker.peers) for speaker in crowd) <= missed
 
 
 def test_replayed_datagrams_have_no_effect(pair: tuple[Air, Speaker, Speaker]) -> None:

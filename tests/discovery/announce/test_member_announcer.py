@@ -80,11 +80,11 @@ def test_all_nodes_meet_despite_one_third_packet_loss(seed: int) -> None:
     members = [MemberSpeaker(air, number) for number in range(1, 5)]
     air.lost = lambda _: air.rng.random() < 0.33
     for _ in range(6):
-        for one in members:
-            air.announce(one)
+        for member in members:
+            air.announce(member)
         air.pass_time(1.0)
-    assert [len(one.peers) for one in members] == [3, 3, 3, 3]
-    assert [one.refused for one in members] == [[], [], [], []]
+    assert [len(member.peers) for member in members] == [3, 3, 3, 3]
+    assert [member.refused for member in members] == [[], [], [], []]
 
 
 def test_changes_are_requested_and_disclosed_only_to_members(air: Air) -> None:
@@ -108,10 +108,10 @@ def test_changes_are_requested_and_disclosed_only_to_members(air: Air) -> None:
 def test_a_former_member_that_kept_the_secret_reads_no_names_or_groups(air: Air) -> None:
     a, b, former = (MemberSpeaker(air, number) for number in (1, 2, 3))
     revoked = next_list(RevocationList("lab", 0, 0), [former.key], NOW)
-    for one in (a, b):
-        one.member.roll.apply_revocations(revoked.signed(AUTHORITY).encode())
-    for one in (a, b, former):
-        air.announce(one)
+    for speaker in (a, b):
+        speaker.member.roll.apply_revocations(revoked.signed(AUTHORITY).encode())
+    for speaker in (a, b, former):
+        air.announce(speaker)
         air.pass_time(1.0)
     assert former.peers == {}
     assert set(a.peers) == {b.uuid}
@@ -133,8 +133,8 @@ def test_former_members_cannot_read_announcements_under_a_new_secret(air: Air) -
     top = EpochSecret(1, b"t" * 32)
     a, b = (MemberSpeaker(air, number, secret=top) for number in (1, 2))
     former = MemberSpeaker(air, 3, secret=top.at(0))
-    for one in (a, b):
-        air.announce(one)
+    for speaker in (a, b):
+        air.announce(speaker)
         air.pass_time(1.0)
     assert (set(a.peers), set(b.peers)) == ({b.uuid}, {a.uuid})
     assert air.recorded
@@ -166,8 +166,8 @@ def test_a_member_that_has_not_heard_of_the_newest_list_is_connected_to(air: Air
 
 def test_non_members_and_other_meshes_learn_nothing_and_get_no_reply(air: Air) -> None:
     a, outsider = MemberSpeaker(air, 1), MemberSpeaker(air, 2, secret=EpochSecret(0, b"x" * 32))
-    for one in (a, outsider):
-        air.announce(one)
+    for speaker in (a, outsider):
+        air.announce(speaker)
     assert air.settle() == 0
     assert (a.peers, outsider.peers, a.refused) == ({}, {}, [])
 
@@ -188,8 +188,8 @@ def test_replays_revive_no_member(air: Air) -> None:
 
 def test_a_member_can_neither_impersonate_nor_silence_another(air: Air) -> None:
     a, b, cheat = (MemberSpeaker(air, number) for number in (1, 2, 3))
-    for one in (a, b, cheat):
-        air.announce(one)
+    for speaker in (a, b, cheat):
+        air.announce(speaker)
         air.settle()
     far = 1 << 60
     advertisement = Advertisement("a!", 9, 9, public_key=a.key)

@@ -8,23 +8,23 @@ from covey.discovery.announce.precautions import RateLimits, RttEstimator
 
 
 def test_each_address_has_its_own_bucket_that_refills() -> None:
-    rations = RateLimits(10.0, 20.0, 4)
-    assert sum(rations.take("a", 100.0) for _ in range(1000)) == 20
-    assert rations.take("b", 100.0)
-    assert sum(rations.take("a", 101.0) for _ in range(1000)) == 10
+    limits = RateLimits(10.0, 20.0, 4)
+    assert sum(limits.take("a", 100.0) for _ in range(1000)) == 20
+    assert limits.take("b", 100.0)
+    assert sum(limits.take("a", 101.0) for _ in range(1000)) == 10
 
 
 def test_addresses_are_bounded() -> None:
-    rations = RateLimits(10.0, 20.0, 4)
+    limits = RateLimits(10.0, 20.0, 4)
     for number in range(1000):
-        rations.take(str(number), 100.0)
-    assert len(rations) == 4
+        limits.take(str(number), 100.0)
+    assert len(limits) == 4
 
 
 def test_all_addresses_share_a_global_limit() -> None:
-    rations = RateLimits(10.0, 20.0, 4, (5.0, 30.0))
-    assert sum(rations.take(str(number), 100.0) for number in range(1000)) == 30
-    assert sum(rations.take(str(number), 101.0) for number in range(1000)) == 5
+    limits = RateLimits(10.0, 20.0, 4, (5.0, 30.0))
+    assert sum(limits.take(str(number), 100.0) for number in range(1000)) == 30
+    assert sum(limits.take(str(number), 101.0) for number in range(1000)) == 5
 
 
 def after(*seconds: float) -> RttEstimator:

@@ -47,7 +47,7 @@ def test_a_reported_node_is_queried_at_its_mailbox_port_in_three_datagrams() -> 
     air = Air()
     a, b = Told(air, 1), Told(air, 2)
     assert a.take(b.record)
-    assert a.referrals.told_by(b.speaker.uuid) == "etcd"
+    assert a.referrals.reported_by(b.speaker.uuid) == "etcd"
     assert air.settle() == 3
     assert (list(a.speaker.peers), list(b.speaker.peers)) == ([b.speaker.uuid], [a.speaker.uuid])
     assert [place.host for place in b.speaker.announcer.off_link_places()] == ["10.0.0.1"]

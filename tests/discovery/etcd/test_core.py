@@ -33,44 +33,44 @@ def sealed(name: bytes = b"a", sequence: int = 1) -> SealedRecords:
 
 
 def test_a_record_is_a_sighting_unless_it_is_ours() -> None:
-    one, uuid = core(), uuid4()
-    (sighting,) = one.replace_all([entry(OWN.uuid), entry(uuid)], 0.0)
+    etcd, uuid = core(), uuid4()
+    (sighting,) = etcd.replace_all([entry(OWN.uuid), entry(uuid)], 0.0)
     assert (sighting.uuid, sighting.endpoint, sighting.via) == (uuid, "tcp://10.0.0.1:1", "etcd")
 
 
 def test_a_goodbye_is_a_departure_and_an_expired_record_means_unreachable() -> None:
-    one, first, second = core(), uuid4(), uuid4()
-    one.replace_all([entry(first), entry(second)], 0.0)
+    etcd, first, second = core(), uuid4(), uuid4()
+    etcd.replace_all([entry(first), entry(second)], 0.0)
     goodbye = entry(first, None)
-    (sighting,) = one.apply(RecordChange(goodbye.key, goodbye.value), 1.0)
+    (sighting,) = etcd.apply(RecordChange(goodbye.key, goodbye.value), 1.0)
     assert (sighting.is_departure, sighting.out_of_reach) == (True, False)
-    assert one.apply(RecordChange(goodbye.key, None), 1.0) == []
-    (sighting,) = one.apply(RecordChange(entry(second).key, None), 1.0)
+    assert etcd.apply(RecordChange(goodbye.key, None), 1.0) == []
+    (sighting,) = etcd.apply(RecordChange(entry(second).key, None), 1.0)
     assert (sighting.uuid, sighting.out_of_reach) == (second, True)
-    assert (len(one.known), one.counts["lost"]) == (0, 1)
+    assert (len(etcd.known), etcd.counts["lost"]) == (0, 1)
 
 
 def test_sightings_of_current_records_are_repeated() -> None:
-    one, uuid = core(), uuid4()
-    one.replace_all([entry(uuid)], 5.0)
-    assert one.next_timeout() == 5.0 + REPEAT_INTERVAL
-    assert one.handle_timeout(5.0) == []
-    assert [each.uuid for each in one.handle_timeout(5.0 + REPEAT_INTERVAL)] == [uuid]
-    assert one.next_timeout() == 5.0 + 2 * REPEAT_INTERVAL
+    etcd, uuid = core(), uuid4()
+    etcd.replace_all([entry(uuid)], 5.0)
+    assert etcd.next_timeout() == 5.0 + REPEAT_INTERVAL
+    assert etcd.handle_timeout(5.0) == []
+    assert [sighting.uuid for sighting in etcd.handle_timeout(5.0 + REPEAT_INTERVAL)] == [uuid]
+    assert etcd.next_timeout() == 5.0 + 2 * REPEAT_INTERVAL
 
 
 def test_records_deleted_during_an_outage_are_forgotten() -> None:
-    one, uuid = core(), uuid4()
-    one.replace_all([entry(uuid), entry(uuid4())], 0.0)
-    assert [each.uuid for each in one.replace_all([entry(uuid)], 9.0)] == [uuid]
-    assert (len(one.known), one.counts["lost"]) == (1, 1)
+    etcd, uuid = core(), uuid4()
+    etcd.replace_all([entry(uuid), entry(uuid4())], 0.0)
+    assert [sighting.uuid for sighting in etcd.replace_all([entry(uuid)], 9.0)] == [uuid]
+    assert (len(etcd.known), etcd.counts["lost"]) == (1, 1)
 
 
 def test_the_number_of_forged_nodes_is_bounded() -> None:
-    one = core(limit=10)
-    heard = one.replace_all((entry(UUID(int=number + 2)) for number in range(1000)), 0.0)
-    assert len(heard) == len(one.known) == 10
-    assert one.counts["overflow"] == 990
+    etcd = core(limit=10)
+    heard = etcd.replace_all((entry(UUID(int=number + 2)) for number in range(1000)), 0.0)
+    assert len(heard) == len(etcd.known) == 10
+    assert etcd.counts["overflow"] == 990
 
 
 def test_a_sealed_record_round_trips_and_is_bound_to_its_place_and_mesh() -> None:
@@ -90,15 +90,15 @@ def test_a_sealed_record_round_trips_and_is_bound_to_its_place_and_mesh() -> Non
 def test_a_restored_old_sealed_record_is_a_replay() -> None:
     codec, uuid = sealed(), uuid4()
     other = Announcement(uuid, 1, bytes(32))
-    one = EtcdCore(OWN, codec)
+    etcd = EtcdCore(OWN, codec)
     told: list[bool] = []
-    one.stale = lambda: told.append(True)
+    etcd.stale = lambda: told.append(True)
     key = codec.key_of(other)
     old, new = codec.encode(other, "10.0.0.1"), codec.encode(other, "")
-    assert len(one.apply(RecordChange(key, old), 0.0)) == len(one.apply(RecordChange(key, new), 0.0)) == 1
+    assert len(etcd.apply(RecordChange(key, old), 0.0)) == len(etcd.apply(RecordChange(key, new), 0.0)) == 1
     assert told == []
-    assert one.apply(RecordChange(key, old), 0.0) == []
-    assert (one.counts["replayed"], told) == (1, [True])
+    assert etcd.apply(RecordChange(key, old), 0.0) == []
+    assert (etcd.counts["replayed"], told) == (1, [True])
 
 
 def test_a_mesh_with_a_slash_stays_within_its_prefix() -> None:

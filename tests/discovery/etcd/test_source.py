@@ -91,7 +91,7 @@ async def test_a_mesh_does_not_see_another_one(server: EtcdServer) -> None:
         await outsider.wait_started()
         printed = await server.control("get", "/", "--prefix", "-w", "json")
         stored = json.loads(printed)["kvs"]
-        entries = [(base64.b64decode(each["key"]), base64.b64decode(each["value"])) for each in stored]
+        entries = [(base64.b64decode(entry["key"]), base64.b64decode(entry["value"])) for entry in stored]
         lengths = [len(value) for key, value in entries if key.startswith(b"/covey/1/sealed/")]
         assert lengths == [192 + 44] * 3
         assert not any(one.hex.encode() in key + value or one.bytes in value for key, value in entries)
@@ -142,7 +142,9 @@ async def test_survives_an_outage_of_the_store(server: EtcdServer, caplog: pytes
         async with node(server.url, Ear(), late, 4003):
             await first.meets(late)
             await second.meets(late)
-    warnings = [each for each in caplog.records if each.levelno == logging.WARNING and "etcd" in each.name]
+    warnings = [
+        record for record in caplog.records if record.levelno == logging.WARNING and "etcd" in record.name
+    ]
     assert len(warnings) <= 2
 
 
@@ -169,7 +171,7 @@ async def test_the_record_of_a_dead_node_expires_and_is_not_a_goodbye(server: Et
         await ear.meets(dead)
         await until(lambda: here.core.counts["lost"] == 1)
         departures = [sighting for sighting in ear.heard if sighting.is_departure]
-        assert [(one.uuid, one.out_of_reach) for one in departures] == [(dead, True)]
+        assert [(sighting.uuid, sighting.out_of_reach) for sighting in departures] == [(dead, True)]
 
 
 @pytest.mark.interop
@@ -194,9 +196,9 @@ async def test_recovers_from_compacted_history(server: EtcdServer) -> None:
 async def test_many_records_come_in_pages(server: EtcdServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("covey.discovery.etcd.source.PAGE_SIZE", 3)
     nodes = [uuid4() for _ in range(8)]
-    for each in nodes:
-        record = json.dumps({"uuid": each.hex, "endpoint": "tcp://10.9.9.9:1"})
-        await server.control("put", f"/covey/1/open/covey/{each.hex}", record)
+    for uuid in nodes:
+        record = json.dumps({"uuid": uuid.hex, "endpoint": "tcp://10.9.9.9:1"})
+        await server.control("put", f"/covey/1/open/covey/{uuid.hex}", record)
     ear = Ear()
     async with node(server.url, ear, uuid4()) as here:
         await here.wait_started()
@@ -210,8 +212,11 @@ async def put(gateway: Gateway, entries: dict[bytes, bytes]) -> None:
 
 def records(nodes: list[UUID], port: int = 1) -> dict[bytes, bytes]:
     codec = OpenRecords("covey")
-    said = [Announcement(uuid, port) for uuid in nodes]
-    return {codec.key_of(one): codec.encode(one, f"10.9.{number}.1") for number, one in enumerate(said)}
+    announcements = [Announcement(uuid, port) for uuid in nodes]
+    return {
+        codec.key_of(announcement): codec.encode(announcement, f"10.9.{number}.1")
+        for number, announcement in enumerate(announcements)
+    }
 
 
 @pytest.mark.interop
@@ -230,7 +235,7 @@ async def test_thousands_of_nodes_are_found_and_followed(server: EtcdServer) -> 
             await ear.until(lambda sighting: sighting.endpoint == changed)
             assert len(ear.heard) == 120
             await server.control("del", "--prefix", "/covey/1/open/covey/0")
-            await until(lambda: here.core.counts["lost"] == sum(each.hex[0] == "0" for each in nodes))
+            await until(lambda: here.core.counts["lost"] == sum(node.hex[0] == "0" for node in nodes))
 
 
 @pytest.mark.interop
@@ -321,7 +326,7 @@ async def test_users_authenticate_by_password(server: EtcdServer, caplog: pytest
         await server.kill()  # and with it the tokens
         await server.start()
         await until(lambda: here.following.is_set() and here.sessions == 2)
-    assert any("authentication failed" in each.getMessage() for each in caplog.records)
+    assert any("authentication failed" in record.getMessage() for record in caplog.records)
     assert "guess" not in caplog.text
     assert "nodepw" not in caplog.text
     with pytest.raises(AuthenticationFailed):
@@ -391,9 +396,9 @@ async def test_a_node_that_may_not_register_finds_others_and_backs_off(
             await ear.meets(other)
         assert not here.registered.is_set()
         assert here.sessions == 1
-    said = [each.getMessage() for each in caplog.records if each.levelno == logging.WARNING]
-    assert len(said) == 1
-    assert "permission denied, so others do not find this node there" in said[0]
+    warnings = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
+    assert len(warnings) == 1
+    assert "permission denied, so others do not find this node there" in warnings[0]
     (finding,) = await check_etcd(reader)
     assert (finding.verdict, "permission denied" in finding.text) == (Verdict.FAULT, True)
     (finding,) = await check_etcd(writer)
@@ -437,10 +442,10 @@ async def test_each_refusing_cluster_member_is_logged_once(
     wrong = EtcdStore(("http://127.0.0.1:1", server.url), user="node", password="guess", ttl=TTL)
     async with node(server.url, Ear(), uuid4(), store=wrong) as refused:
         await until(lambda: refused._failures >= 4)
-    said = [each.getMessage() for each in caplog.records if each.levelno == logging.WARNING]
-    assert len(said) == 2
-    assert "127.0.0.1:1: Cannot connect" in said[0]
-    assert f"etcd at {server.url}: etcdserver: authentication failed" in said[1]
+    warnings = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
+    assert len(warnings) == 2
+    assert "127.0.0.1:1: Cannot connect" in warnings[0]
+    assert f"etcd at {server.url}: etcdserver: authentication failed" in warnings[1]
 
 
 async def test_a_server_that_is_not_etcd_gives_a_clear_error() -> None:

@@ -84,7 +84,7 @@ async def test_a_node_has_one_key() -> None:
             for number, key in enumerate((node.hex.upper(), node.hex.lower(), uuid4().hex)):
                 await client.send(encode(Publish(key, f"tcp://10.0.0.{number + 1}:5")))
             await ear.until(lambda sighting: sighting.uuid != node)
-        assert [one.endpoint for one in ear.heard if one.uuid == node] == ["tcp://10.0.0.1:5"]
+        assert [sighting.endpoint for sighting in ear.heard if sighting.uuid == node] == ["tcp://10.0.0.1:5"]
         assert gossip.counts["malformed"] == 1
 
 
@@ -275,7 +275,7 @@ async def test_a_new_address_is_accepted_after_sharing_but_a_replay_is_not() -> 
         receiver.reporter.handle_tuple(key, value, 0.0)
     receiver.reporter.handle_tuple("covey-other", recorded, 0.0)
     receiver.reporter.handle_tuple(first[0], recorded, 0.0)
-    assert [one.endpoint for one in seen] == [f"tcp://10.0.0.{number}:4000" for number in (1, 1, 2)]
+    assert [sighting.endpoint for sighting in seen] == [f"tcp://10.0.0.{number}:4000" for number in (1, 1, 2)]
     assert receiver.counts["replayed"] == 2
 
 

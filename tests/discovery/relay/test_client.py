@@ -85,11 +85,11 @@ def patience():
 async def network(patience):
     network = Network(patience)
     yield network
-    for one in network.ports:
-        one.close()
+    for port in network.ports:
+        port.close()
     network.relay.close()
-    for one in network.members.values():
-        one.close()
+    for member in network.members.values():
+        member.close()
 
 
 @pytest.mark.parametrize("is_open", [True, False])
@@ -161,9 +161,9 @@ async def test_no_socket_is_closed_while_the_loop_watches_it(network, is_open, m
 
 async def test_silent_connections_to_the_mailbox_do_not_block_answers(network):
     caller, _ = network.join(1, is_open=True), network.join(2, is_open=False)
-    with ExitStack() as strangers:
+    with ExitStack() as stack:
         for _ in range(100):
-            strangers.enter_context(socket.create_connection(("127.0.0.1", network.ports[1].number))).send(
+            stack.enter_context(socket.create_connection(("127.0.0.1", network.ports[1].number))).send(
                 b"CVL\1"
             )
             await asyncio.sleep(0)

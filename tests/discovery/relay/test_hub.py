@@ -60,8 +60,8 @@ class Hub:
         with socket.create_server(("127.0.0.1", 0)) as listening:
             near = socket.create_connection(listening.getsockname())
             far, _ = listening.accept()
-        for one in (near, far):
-            one.setblocking(False)
+        for end in (near, far):
+            end.setblocking(False)
         self.open.append(near)
         near.send(message)
         self.relay.accept(far)
@@ -76,8 +76,8 @@ async def hub():
     yield hub
     hub.relay.close()
     await asyncio.sleep(0.01)
-    for one in (*hub.open, *(sock for sock, *_ in hub.taken)):
-        one.close()
+    for end in (*hub.open, *(sock for sock, *_ in hub.taken)):
+        end.close()
 
 
 async def joined(hub, sequence=LATER):
@@ -87,8 +87,8 @@ async def joined(hub, sequence=LATER):
     )
     assert await hub.sent.get() == (b"callee", Ring(OWN, 7, ticket, Target.TOPICS, CALLER, 5000, "127.0.0.1"))
     answering = await hub.connect(encode(ticket))
-    for one in (calling, answering):
-        assert await read_exactly(one, 1) == bytes((CallAnswer.JOINED,))
+    for end in (calling, answering):
+        assert await read_exactly(end, 1) == bytes((CallAnswer.JOINED,))
     return calling, answering
 
 
@@ -151,8 +151,8 @@ async def test_a_new_machine_is_joined_with_the_member_that_invites_it(hub):
     assert await read_exactly(inviting, 1) == waiting
     assert await read_exactly(await hub.connect(encode(JoinByCode(70))), 1) == bytes((CallAnswer.UNKNOWN,))
     joining = await hub.connect(encode(JoinByCode(69)))
-    for one in (inviting, joining):
-        assert await read_exactly(one, 1) == joined
+    for end in (inviting, joining):
+        assert await read_exactly(end, 1) == joined
     for source, target in ((inviting, joining), (joining, inviting)):
         await loop.sock_sendall(source, b"welcome")
         assert await read_exactly(target, 7) == b"welcome"
@@ -217,8 +217,8 @@ async def test_a_pair_is_closed_when_its_member_is_revoked_or_an_end_is_dead(hub
     ends = await joined(hub)
     hub.sealing.is_revoked = cause == "revoked"
     monkeypatch.setattr(passing, "is_unacknowledged", lambda _: cause == "dead")
-    for one in ends:
-        assert await asyncio.get_running_loop().sock_recv(one, 1) == b""
+    for end in ends:
+        assert await asyncio.get_running_loop().sock_recv(end, 1) == b""
 
 
 async def invited(hub, sequence):
@@ -226,8 +226,8 @@ async def invited(hub, sequence):
     if await read_exactly(inviting, 1) != bytes((CallAnswer.WAITING,)):
         return None
     joining = await hub.connect(encode(JoinByCode(sequence)))
-    for one in (inviting, joining):
-        await read_exactly(one, 1)
+    for end in (inviting, joining):
+        await read_exactly(end, 1)
     return inviting, joining
 
 
@@ -236,7 +236,7 @@ async def test_invitations_count_towards_the_limit_of_their_member(hub):
 
 
 @pytest.mark.parametrize("limit", [("_JOINING_TIMEOUT", 0.01), ("_MAX_JOINING_BYTES", 3)])
-async def test_a_pair_with_a_stranger_is_limited(hub, limit, monkeypatch):
+async def test_a_pair_with_a_non_member_is_limited(hub, limit, monkeypatch):
     monkeypatch.setattr(hub_module, *limit)
     inviting, joining = await invited(hub, 1)
     joining.send(b"too much" * (limit[0] == "_MAX_JOINING_BYTES"))

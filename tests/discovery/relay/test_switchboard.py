@@ -36,7 +36,7 @@ def test_a_request_without_a_nonce_must_be_newer_than_the_hub_unless_its_sender_
 def test_a_recorded_registration_does_not_revive_recorded_requests_after_a_restart():
     board = Switchboard(NONCE)
     assert board.admit(Wait(MEMBER, 990_000_000), STARTED)
-    board.register(MEMBER, b"stranger", "10.0.0.66:1")
+    board.register(MEMBER, b"attacker", "10.0.0.66:1")
     assert not board.admit(Invite(MEMBER, 991_000_000, 69), STARTED)
 
 
@@ -53,7 +53,9 @@ def test_requests_may_overtake_each_other_but_none_counts_twice():
     for start in range(0, 2000, 20):
         batch = rng.sample(range(start, start + 20), 20)
         accepted += [
-            one for one in batch + rng.choices(range(start + 20), k=20) if window.accept(MEMBER, one)
+            sequence
+            for sequence in batch + rng.choices(range(start + 20), k=20)
+            if window.accept(MEMBER, sequence)
         ]
     assert sorted(accepted) == list(range(2000))
 

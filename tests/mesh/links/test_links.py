@@ -45,7 +45,7 @@ async def test_idle_nodes_do_not_connect(enter: Factory) -> None:
     await b.join("g")
     events = await next_of(a.events(), 3)
     assert shown(events) == [("Entered", ""), ("Entered", ""), ("Joined", "g")]
-    [peer] = [one for one in a.peers() if one.name == "b"]
+    [peer] = [found for found in a.peers() if found.name == "b"]
     assert (peer.via, peer.groups, peer.headers["of"]) == ("beacon", {"g"}, "b")
     assert peer.headers["X-COVEY-TOPICS"] == f"tcp://127.0.0.1:{b.topics_port}"
     assert peer.public_key == b.public_key
@@ -192,7 +192,7 @@ async def test_replayed_and_forged_datagrams_have_no_effect(
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as mouth:
             mouth.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
             mouth.setblocking(False)
-            announcements = [one for one in recorded if one.startswith(b"CVA")]
+            announcements = [datagram for datagram in recorded if datagram.startswith(b"CVA")]
             assert announcements
             for datagram in announcements:
                 for changed in (datagram, datagram[:-1] + bytes([datagram[-1] ^ 1]), datagram[:20]):

@@ -94,7 +94,9 @@ async def test_a_short_lived_program_waits_for_a_member_that_is_slow_to_reach(
 
     async with robot.serve("upper", lambda call: call.data.upper()), robot.subscribe("temp") as temperatures:
         assert await run(lambda node: node.call("upper", b"hello")) == b"HELLO"
-        assert [one.value for one in await run(lambda node: node.get("state", timeout=60))] == ["well"]
+        assert [message.value for message in await run(lambda node: node.get("state", timeout=60))] == [
+            "well"
+        ]
         await run(lambda node: node.publish("temp", 21.5))
         async with asyncio.timeout(60):
             assert (await anext(temperatures)).value == 21.5
@@ -104,16 +106,14 @@ async def test_a_short_lived_program_waits_for_a_member_that_is_slow_to_reach(
 async def test_messages_flow_again_when_the_hub_acknowledges_data_but_forwards_none(pair, monkeypatch):
     monkeypatch.setattr(connection_checks, "_REMOTE_CHECK", 0.1)
     monkeypatch.setattr(connection_checks, "_IDLE_PING_TIMEOUT", 0.5)
-    passages, begin = [], Splice.__init__
-    monkeypatch.setattr(
-        Splice, "__init__", lambda self, *rest: (begin(self, *rest), passages.append(self))[0]
-    )
+    splices, begin = [], Splice.__init__
+    monkeypatch.setattr(Splice, "__init__", lambda self, *rest: (begin(self, *rest), splices.append(self))[0])
     first, second = await pair(evasive=0.5)
     async with second.subscribe("t") as messages, asyncio.timeout(60):
         await first.wait_subscribed("t")
-        for passage in passages:
-            for end in passage._ends if not passage.closed.done() else ():
-                passage._watcher.remove_reader(end.fileno())
+        for splice in splices:
+            for end in splice._ends if not splice.closed.done() else ():
+                splice._watcher.remove_reader(end.fileno())
         await first.publish("t", "again", keep=True)
         assert (await anext(messages)).value == "again"
 

@@ -39,7 +39,9 @@ class Mesh(Cluster):
     def is_whole(self):
         """Whether every living node knows exactly the other living ones."""
         living = {host.uuid for host in self.network.living}
-        return all(self.nodes[one].table.records.keys() == living - {one.uuid} for one in self.network.living)
+        return all(
+            self.nodes[node].table.records.keys() == living - {node.uuid} for node in self.network.living
+        )
 
     def false_exits(self):
         return [entry for entry in self.exits if entry[0] < entry[2].died_at]
@@ -248,7 +250,7 @@ def test_churn_causes_no_false_event(routed):
     mesh = Mesh(routed=routed)
     random = mesh.network.random
     for _ in range(20):
-        host = random.choice([one for one in mesh.network.living if mesh.network.is_running(one)])
+        host = random.choice([node for node in mesh.network.living if mesh.network.is_running(node)])
         fault = random.choice(["kill", "vanish", "leave", "freeze"])
         if fault == "freeze":
             mesh.freeze(host, 4.0)

@@ -67,7 +67,7 @@ def test_a_killed_peer_is_gone_as_soon_as_its_port_is_found_closed() -> None:
     a, b, _c, net = three()
     net.dead.add(b.uuid)
     a.core.link_lost(b.uuid, net.now)
-    assert [(one.uuid, one.endpoint) for one in probes(actions(a))] == [(b.uuid, b.endpoint)]
+    assert [(action.uuid, action.endpoint) for action in probes(actions(a))] == [(b.uuid, b.endpoint)]
     assert happened(a) == [("Evasive", "b")]
     a.core.evidence(b.uuid, Evidence.REFUSED, net.now)
     assert happened(a) == [("Exited", "b")]
@@ -82,7 +82,11 @@ def test_a_peer_whose_announcements_do_not_come_here_is_asked_before_it_is_suspe
     assert due is not None
     assert due <= net.now + 1.2
     a.core.handle_timeout(due)
-    said = [decode(one.frames)[0] for one in actions(a) if isinstance(one, Send) and one.uuid == b.uuid]
+    said = [
+        decode(action.frames)[0]
+        for action in actions(a)
+        if isinstance(action, Send) and action.uuid == b.uuid
+    ]
     assert said == [Ping()]
     assert happened(a) == []
 
@@ -113,14 +117,18 @@ def test_indirect_probes_precede_the_verdict_and_can_prevent_it() -> None:
     actions(a)
     asked = silence(a, net, 1)
     probes = [
-        one for one in asked if isinstance(one, Send) and decode(one.frames)[0] == IndirectProbe(b.uuid)
+        action
+        for action in asked
+        if isinstance(action, Send) and decode(action.frames)[0] == IndirectProbe(b.uuid)
     ]
-    assert [one.uuid for one in probes] == [c.uuid]
+    assert [action.uuid for action in probes] == [c.uuid]
     assert happened(a) == [("Evasive", "b")]
     asked_by(a, c, IndirectProbe(b.uuid), net.now)
-    answers = [one for one in actions(c) if isinstance(one, Send) and one.uuid == a.uuid]
+    answers = [action for action in actions(c) if isinstance(action, Send) and action.uuid == a.uuid]
     said = [decode(answer.frames)[0] for answer in answers]
-    assert [one for one in said if isinstance(one, IndirectAck)] == [IndirectAck(b.uuid, net.now - 1005)]
+    assert [action for action in said if isinstance(action, IndirectAck)] == [
+        IndirectAck(b.uuid, net.now - 1005)
+    ]
     for answer in answers:
         a.core.receive([b"\x01" + c.uuid.bytes, *answer.frames], net.now)
     for _ in range(20):
@@ -136,7 +144,9 @@ def test_a_node_vouches_only_for_peers_that_it_hears() -> None:
     silence(c, net, 6)
     asked_by(a, c, IndirectProbe(b.uuid), net.now)
     assert [
-        one for one in actions(c) if isinstance(one, Send) and isinstance(decode(one.frames)[0], IndirectAck)
+        action
+        for action in actions(c)
+        if isinstance(action, Send) and isinstance(decode(action.frames)[0], IndirectAck)
     ] == []
 
 
@@ -172,7 +182,7 @@ def test_a_peer_with_a_long_interval_is_not_queried_early() -> None:
 
 
 def probes(done: list[object]) -> list[Probe]:
-    return [one for one in done if isinstance(one, Probe)]
+    return [action for action in done if isinstance(action, Probe)]
 
 
 def announce(net: Network, seer: SimNode, seen: SimNode, times: int, interval: float) -> None:
@@ -226,7 +236,7 @@ def test_a_plain_peer_whose_port_is_closed_is_gone_at_once() -> None:
     a, b, _c, net = three()
     a.core.table.records[b.uuid].headers = {}
     a.core.link_lost(b.uuid, net.now)
-    assert [one.uuid for one in probes(actions(a))] == [b.uuid]
+    assert [action.uuid for action in probes(actions(a))] == [b.uuid]
     a.core.evidence(b.uuid, Evidence.ACCEPTS, net.now)
     assert happened(a) == [("Evasive", "b")]
     a.core.evidence(b.uuid, Evidence.REFUSED, net.now)

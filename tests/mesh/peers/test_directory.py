@@ -46,7 +46,7 @@ async def test_a_lost_gossip_peer_is_retried_at_every_endpoint(
     book: PeerDirectory, met: list[Sighting]
 ) -> None:
     await lose(book, "gossip", "link lost")
-    await until(lambda: {one.endpoint for one in met} == {HOME, AWAY})
+    await until(lambda: {record.endpoint for record in met} == {HOME, AWAY})
     book.handle_event(Entered(PEER), asyncio.get_running_loop().time())
     tried = len(met)
     await asyncio.sleep(0.1)
@@ -62,7 +62,7 @@ async def test_when_one_comes_back_the_others_are_tried_at_once(met: list[Sighti
         book.handle_event(Entered(peer), now)
         book.handle_event(Exited(peer, "expired"), now)
     book.handle_event(Entered(lost[0]), now)
-    await until(lambda: {one.uuid for one in met} == {peer.uuid for peer in lost[1:]})
+    await until(lambda: {record.uuid for record in met} == {peer.uuid for peer in lost[1:]})
     book.close()
 
 

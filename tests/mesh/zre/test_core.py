@@ -502,9 +502,9 @@ def test_twenty_nodes_form_a_full_mesh_whatever_the_order(seed: int) -> None:
     nodes = [SimNode(number, f"n{number}") for number in range(1, 21)]
     net = Network(*nodes)
     heard = []
-    for i, one in enumerate(nodes):
+    for i, node in enumerate(nodes):
         for other in nodes[:i]:
-            pair = [(one, other), (other, one)]
+            pair = [(node, other), (other, node)]
             heard += rng.choices(pair, k=3) if rng.random() < 0.5 else [rng.choice(pair)]
     rng.shuffle(heard)
     for seer, seen in heard:

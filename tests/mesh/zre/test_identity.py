@@ -64,10 +64,10 @@ def test_a_flood_of_claims_evicts_the_least_recently_used() -> None:
 def test_quarantine_lasts_until_it_expires() -> None:
     quarantine = Quarantine(10)
     quarantine[UUID(int=1)] = 5.0
-    assert quarantine.holds(UUID(int=1), 4.9)
-    assert not quarantine.holds(UUID(int=1), 5.0)
+    assert quarantine.is_ignored(UUID(int=1), 4.9)
+    assert not quarantine.is_ignored(UUID(int=1), 5.0)
     assert len(quarantine) == 0
-    assert not quarantine.holds(UUID(int=2), 0.0)
+    assert not quarantine.is_ignored(UUID(int=2), 0.0)
 
 
 def test_quarantine_can_be_lifted_early() -> None:
@@ -75,7 +75,7 @@ def test_quarantine_can_be_lifted_early() -> None:
     quarantine[UUID(int=1)] = 5.0
     quarantine.pop(UUID(int=1))
     quarantine.pop(UUID(int=2), None)
-    assert not quarantine.holds(UUID(int=1), 0.0)
+    assert not quarantine.is_ignored(UUID(int=1), 0.0)
 
 
 def test_a_flood_evicts_the_oldest_quarantined_node() -> None:
@@ -83,7 +83,7 @@ def test_a_flood_evicts_the_oldest_quarantined_node() -> None:
     for number in range(1000):
         quarantine[UUID(int=number)] = 5.0
     assert len(quarantine) == 100
-    assert not quarantine.holds(UUID(int=0), 0.0)
+    assert not quarantine.is_ignored(UUID(int=0), 0.0)
 
 
 @pytest.mark.parametrize(

@@ -162,7 +162,7 @@ def test_late_messages_from_an_old_connection_do_not_affect_a_new_session() -> N
     b.core.abandon(a.uuid)
     net.sight_all()
     net.settle()
-    for frames in (hello, *([hello[0], *one.frames] for one in late if isinstance(one, Send))):
+    for frames in (hello, *([hello[0], *action.frames] for action in late if isinstance(action, Send))):
         b.core.receive(frames, net.now)
     a.core.whisper(b.uuid, [b"in time"])
     net.settle()
