@@ -285,6 +285,12 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         return True
 
 
+def queue_length(router: Router, identity: bytes) -> int:
+    """Return the number of unsent messages for a peer; 0 if it is unknown."""
+    pipe = router._routes.get(identity)
+    return 0 if pipe is None else pipe.unsent
+
+
 def unanswered_for(router: Router, identity: bytes) -> float:
     """Return for how many seconds a peer's host has been silent, if data to it is unacknowledged; otherwise 0."""
     pipe = router._routes.get(identity)

@@ -7,13 +7,14 @@ import logging
 import os
 import socket
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import TYPE_CHECKING, Self
 from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import CoveyError, ResourceError
-from covey.messaging.dealer_router import Router, unanswered_for
+from covey.messaging.dealer_router import Router, queue_length, unanswered_for
 from covey.messaging.events import Disconnected, EventStream, HandshakeSucceeded
 from covey.system.interface_watch import InterfaceWatch
 from covey.timers import EarliestTimer
@@ -249,24 +250,14 @@ class GossipSource:
 
     async def _bind(self) -> None:
         """Bind the hub's endpoint. Unless `must_bind` is set, carry on without a hub if the port is in use."""
-
-        def send(client: bytes, data: bytes) -> None:
-            router.send_multipart_nowait([client, data])
-
-        relays = self._relays
-        relay = (
-            None if relays is None else relays.new_hub(send, lambda client: unanswered_for(router, client))
-        )
-        metadata = {PROCESS: self._process, UPSTREAM: self._hubs.upstream}
-        if relays is not None and relay is not None:
-            metadata[RELAY] = relay.nonce
-            if (node := relays.datagrams.listener).accepts_datagrams:
-                metadata[FORWARDS] = node.mesh_name
         router = Router(
-            router_mandatory=True, router_notify=_NOTIFY_DISCONNECT, metadata=metadata, **CONNECTION_OPTIONS
+            router_mandatory=True,
+            router_notify=_NOTIFY_DISCONNECT,
+            metadata={PROCESS: self._process, UPSTREAM: self._hubs.upstream},
+            **CONNECTION_OPTIONS,
         )
-        if relay is not None:
-            router.shares_port = RELAYED, relay.accept
+        relays = self._relays
+        relay = None if relays is None else _attach_relay(router, relays)
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(router)
             try:
@@ -303,7 +294,8 @@ class GossipSource:
                 if frames == [b""]:
                     self._core.client_gone(client)
                 elif self._relay is not None and frames[0].startswith(RELAYED):
-                    self._handle_request(client, frames[0])
+                    with self._contained:
+                        self._handle_request(client, frames[0])
                 elif frames[0].startswith(ECHO):
                     self._echo(client, frames[0])
                 elif len(frames) == 1:
@@ -330,7 +322,8 @@ class GossipSource:
             if isinstance(event, Disconnected):
                 self._client_addresses.pop(event.peer_address, None)
                 if self._relay is not None:
-                    self._relay.handle_disconnect(event.peer_address)
+                    with self._contained:
+                        self._relay.handle_disconnect(event.peer_address)
             elif (
                 isinstance(event, HandshakeSucceeded) and len(self._client_addresses) < _MAX_CLIENT_ADDRESSES
             ):
@@ -411,3 +404,17 @@ async def _bind_ipv6(router: Router, endpoint: str) -> None:
     router.use_fd = listening.detach()
     await router.bind(f"tcp://[::]:{port}")
     router.use_fd = -1
+
+
+def _attach_relay(router: Router, relays: RelayClient) -> RelayHub:
+    """Create a relay on a hub's socket, and offer it in the handshake."""
+
+    def send(client: bytes, data: bytes) -> None:
+        router.send_multipart_nowait([client, data])
+
+    relay = relays.new_hub(send, partial(unanswered_for, router), partial(queue_length, router))
+    node = relays.datagrams.listener
+    forwarding = {FORWARDS: node.mesh_name} if node.accepts_datagrams else {}
+    router.metadata = {**router.metadata, RELAY: relay.nonce, **forwarding}
+    router.shares_port = RELAYED, relay.accept
+    return relay

@@ -159,7 +159,12 @@ class RelayClient:
             self._answering[key] = task
             task.add_done_callback(lambda _: self._answering.pop(key))
 
-    def new_hub(self, send: Callable[[bytes, bytes], None], silence: Callable[[bytes], float]) -> RelayHub:
+    def new_hub(
+        self,
+        send: Callable[[bytes, bytes], None],
+        silence: Callable[[bytes], float],
+        backlog: Callable[[bytes], int],
+    ) -> RelayHub:
         """Return a relay for this node to run; the arguments are those of `RelayHub`."""
         return RelayHub(
             self._uuid,
@@ -169,6 +174,7 @@ class RelayClient:
             self._adopt,
             is_peer=self._is_peer,
             silence=silence,
+            backlog=backlog,
             node=self.datagrams,
         )
 

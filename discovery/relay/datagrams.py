@@ -71,6 +71,7 @@ class SwitchListener:
 class _Connection:
     routing_id: bytes
     member: UUID
+    is_member: Callable[[], bool]
     limit: TokenBucket = field(default_factory=lambda: TokenBucket(*_FORWARD_LIMIT))
 
 
@@ -93,10 +94,10 @@ class DatagramSwitch:
         self._recipients: dict[bytes, list[_Connection]] = {}
         """The connections that have opted in, by the digest of their member; the newest is last."""
 
-    def register(self, member: UUID, routing_id: bytes, place: str) -> None:
-        """Record which member has authenticated on a connection."""
+    def register(self, member: UUID, routing_id: bytes, place: str, is_member: Callable[[], bool]) -> None:
+        """Record which member has authenticated on a connection; `is_member` returns False once it is revoked."""
         self._remove(place)
-        self._connections[place] = _Connection(routing_id, member)
+        self._connections[place] = _Connection(routing_id, member, is_member)
 
     def unregister(self, place: str) -> None:
         """Handle the end of a connection."""
@@ -129,7 +130,7 @@ class DatagramSwitch:
     def handle_forward(self, place: str, message: Forward, now: float) -> None:
         """Forward a client's datagram, or return it if the recipient is unknown."""
         sender = self._connections.get(place)
-        if sender is None or message.is_returned or not sender.limit.take(now):
+        if sender is None or message.is_returned or not sender.limit.take(now) or not sender.is_member():
             return
         if message == _RELEASE:
             self._monitor.released(sender.member)

@@ -11,6 +11,7 @@ import socket
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from math import inf
 from uuid import UUID
 
@@ -44,6 +45,8 @@ _INVITATION_TIMEOUT = 600.0
 """Seconds for which a member can wait for a new machine."""
 _JOINING_TIMEOUT, _MAX_JOINING_BYTES = 60.0, 5 << 20
 """Limits for a pair with a machine that is not a member yet."""
+_MAX_BACKLOG = 4096
+"""Unsent messages for a client beyond which datagrams are dropped, which leaves room for gossip and rings."""
 _CHECK_INTERVAL = 1.0
 """Seconds between checks that both ends of a pair are alive, and that its member still belongs to the mesh."""
 _ACK_POLL_INTERVAL = 0.05
@@ -66,6 +69,7 @@ class RelayHub:
         ring_timeout: seconds for which a call waits for its callee.
         is_peer: returns whether a member is a peer of this node now.
         silence: returns for how long a gossip client's host has been silent, if data to it is unacknowledged.
+        backlog: returns the number of unsent messages for a gossip client.
         node: the datagram client of this hub's own node.
 
     Attributes:
@@ -83,9 +87,10 @@ class RelayHub:
         ring_timeout: float = RING_TIMEOUT,
         is_peer: Callable[[UUID], bool] = lambda _uuid: False,
         silence: Callable[[bytes], float] = lambda _client: 0.0,
+        backlog: Callable[[bytes], int] = lambda _client: 0,
         node: DatagramClient | None = None,
     ) -> None:
-        self.datagrams = DatagramSwitch(own, self._try_send, node or DatagramClient())
+        self.datagrams = DatagramSwitch(own, self._send_datagram, node or DatagramClient())
         self.nonce = os.urandom(NONCE_SIZE)
         self._own = own
         self._sealing = sealing
@@ -95,6 +100,7 @@ class RelayHub:
         self._ring_timeout = ring_timeout
         self._is_peer = is_peer
         self._silence = silence
+        self._backlog = backlog
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
         self._board = Switchboard(self.nonce)
@@ -132,7 +138,8 @@ class RelayHub:
         elif isinstance(request, Wait) and self._admits(request):
             self._board.register(request.uuid, client, place)
             if request.nonce is not None:  # Anyone can replay a request without one.
-                self.datagrams.register(request.uuid, client, place)
+                is_member = partial(self._may_forward, request.uuid, message[HEAD_SIZE:])
+                self.datagrams.register(request.uuid, client, place, is_member)
             self._send(client, encode(Seen(self._own, self._sequence(), place), self._sealing))
             self._ring_again(request.uuid)
 
@@ -141,6 +148,14 @@ class RelayHub:
         for member in self._board.unregister(place):
             self._ring_again(member)
         self.datagrams.unregister(place)
+
+    def _may_forward(self, member: UUID, proof: bytes) -> bool:
+        """Whether a registered member has not been revoked since. A revoked one is no longer a peer."""
+        return self._is_peer(member) or self._is_member(member, proof)
+
+    def _send_datagram(self, client: bytes, message: bytes) -> None:
+        if self._backlog(client) < _MAX_BACKLOG:
+            self._try_send(client, message)
 
     def _try_send(self, client: bytes, message: bytes) -> bool:
         """Send a message to a gossip client; return False if it has just disconnected, or its queue is full."""

@@ -31,7 +31,7 @@ class Member(DatagramListener, SwitchListener):
     def attach(self, hub, place=None):
         place = place or str(self.uuid)
         hub.clients[place.encode()] = self
-        hub.switch.register(self.uuid, place.encode(), place)
+        hub.switch.register(self.uuid, place.encode(), place, lambda: True)
 
         def send(frame):
             hub.switch.handle_forward(place, decode(frame, Unsealed()), 1.0)

@@ -15,8 +15,10 @@ from covey.discovery.relay import passing
 from covey.discovery.relay.hub import RelayHub
 from covey.discovery.relay.sockets import read_exactly
 from covey.discovery.relay.wire import (
+    NOBODY,
     CallAnswer,
     CallMember,
+    Forward,
     Invite,
     JoinByCode,
     Ring,
@@ -26,6 +28,7 @@ from covey.discovery.relay.wire import (
     Wait,
     decode,
     encode,
+    member_digest,
 )
 
 OWN, CALLER, CALLEE = (UUID(int=number) for number in (1, 2, 3))
@@ -52,8 +55,9 @@ class Hub:
             lambda client, data: self.sent.put_nowait((client, decode(data, Unsealed()))),
             lambda *call: self.taken.append(call),
             silence=lambda _client: self.silence,
+            backlog=lambda _client: self.backlog,
         )
-        self.open, self.silence = [], 0.0
+        self.open, self.silence, self.backlog = [], 0.0, 0
 
     async def connect(self, message):
         """Return the far end of a connection to the hub that begins with a message."""
@@ -219,6 +223,18 @@ async def test_a_pair_is_closed_when_its_member_is_revoked_or_an_end_is_dead(hub
     monkeypatch.setattr(passing, "is_unacknowledged", lambda _: cause == "dead")
     for end in ends:
         assert await asyncio.get_running_loop().sock_recv(end, 1) == b""
+
+
+@pytest.mark.parametrize("obstacle", [None, "revoked", "backlog"])
+async def test_datagrams_stop_when_a_member_is_revoked_or_does_not_read(hub, obstacle, monkeypatch):
+    monkeypatch.setattr(hub_module, "_CHECK_INTERVAL", 0.0)
+    for message in (Wait(CALLER, 1, hub.relay.nonce), Forward(NOBODY, 0, b"")):
+        hub.relay.handle_message(b"caller", encode(message, Unsealed()), "10.0.0.2:700")
+        hub.sent.get_nowait()
+    hub.sealing.is_revoked = obstacle == "revoked"
+    hub.backlog = 10_000 if obstacle == "backlog" else 0
+    hub.relay.handle_message(b"caller", encode(Forward(member_digest(CALLER), 0, b"ping")), "10.0.0.2:700")
+    assert hub.sent.qsize() == (obstacle is None)
 
 
 async def invited(hub, sequence):
