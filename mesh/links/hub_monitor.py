@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from math import inf
 from uuid import UUID
 
 from covey.bounded import BoundedTable
@@ -11,9 +12,11 @@ from covey.discovery.announce.wire import Suspicion
 from covey.discovery.relay.datagrams import DatagramClient, SwitchListener
 from covey.discovery.sighting import Place, announces
 
+from ..peers.record import PeerRecord
 from .driver import PeerDriver
 
 _MAX_MEMBERS = 20_000
+_QUERY_INTERVAL = 5.0
 
 
 class HubMonitor(SwitchListener):
@@ -30,6 +33,7 @@ class HubMonitor(SwitchListener):
         self._is_closed = False
         self._served: BoundedTable[UUID, None] = BoundedTable(_MAX_MEMBERS)
         """The members that this hub has forwarded for before they became its peers."""
+        self._queried_at: BoundedTable[UUID, float] = BoundedTable(_MAX_MEMBERS)
 
     def close(self) -> None:
         """Ignore the connections that end from now on, because this node is closing them."""
@@ -45,12 +49,19 @@ class HubMonitor(SwitchListener):
         record, now = self._table.records.get(member), self._loop.time()
         if record is None or not record.is_ready:
             self._served[member] = None
-        elif record not in self._detector.ring.hub_clients:
+            return
+        if record not in self._detector.ring.hub_clients:
             self._served.pop(member, None)
             self._detector.monitor(record, now)
-            if record.interval is None and announces(member):  # No UDP datagram has arrived from it.
-                self._announcer.query(member, Place.through(self._own), now, record.public_key)
             self._driver.set_timer(now)
+        if record.interval is None and announces(member):
+            self._query_over_tcp(record, now)
+
+    def _query_over_tcp(self, record: PeerRecord, now: float) -> None:
+        """Query a member whose UDP is blocked. Until it answers, no reports are sent to it or about it."""
+        if now >= self._queried_at.get(record.uuid, -inf) + _QUERY_INTERVAL:
+            self._queried_at[record.uuid] = now
+            self._announcer.query(record.uuid, Place.through(self._own), now, record.public_key)
 
     def released(self, member: UUID) -> None:
         """Stop monitoring a member, unless this node itself cannot reach it directly."""
