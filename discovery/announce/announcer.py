@@ -234,10 +234,17 @@ class Announcer:
             self._reroute(self._known[uuid], place)
         return place is not None
 
-    def forward_goodbyes(self, now: float) -> None:
-        """Say goodbye to the nodes that are reached through hubs, where no beacon arrives."""
-        for uuid in [known.uuid for known in self._known.values() if known.place.relay is not None]:
-            self._send_to_known(uuid, KIND_GOODBYE, b"", now)
+    def forward_goodbyes(self, now: float) -> bool:
+        """Say goodbye to the nodes that are reached through hubs, where no beacon arrives; return False if none is.
+
+        That includes those that are still being queried, because they may have met this node already.
+        """
+        places = {uuid: challenge.place for uuid, challenge in self._challenges.items()}
+        places |= {uuid: known.place for uuid, known in self._known.items()}
+        relayed = {uuid: place for uuid, place in places.items() if place.relay is not None}
+        for uuid, place in relayed.items():
+            self._post(uuid, place, self._body(KIND_GOODBYE, 0, NO_TOKEN, b"", now))
+        return bool(relayed)
 
     def send_indirect_probe(self, member: UUID, status: MemberStatus, now: float) -> None:
         """Send an indirect probe: ask a known node whether it has heard another one."""

@@ -89,9 +89,9 @@ class Forwarding(DatagramListener):
         """Say goodbye to the peers that are reached through hubs, and answer them no more."""
         self._has_left = True
         self.monitor.close()
-        if not self._has_relayed_peers():
+        if not self._announcer.forward_goodbyes(self._loop.time()):
             return
-        self._announcer.forward_goodbyes(self._loop.time())
+        self._announcer.forward = lambda *_: None  # In an open mesh, a later ping would refute the goodbye.
         for send, hub in self.datagrams.hubs.items():
             self._confirmations[hub] = self._loop.create_future()
             self.datagrams.opt_in(send)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import sys
 
 import pytest
 
@@ -164,6 +165,17 @@ async def test_a_member_that_leaves_at_once_delivers_its_whisper_through_the_see
     await sender.ask("whisper", uuid=receiver.uuid, frames=["last"])
     sender.driver.program.terminate()
     await receiver.wait_event("Whisper", frames=["last"])
+
+
+async def test_an_interrupted_command_says_goodbye_through_the_seed(remote, lan):
+    server, laptop, robot = two_sites(lan)
+    _, observer = await meet(remote, server, [robot])
+    command = await laptop.start(
+        [sys.executable, "-m", "covey", "serve", "echo", "--seed", server.address, "--", "cat"]
+    )
+    await observer.wait_event("Offered")
+    command.send_signal(signal.SIGINT)
+    assert (await observer.wait_event("Exited"))["reason"] == "goodbye"
 
 
 async def test_members_stop_using_the_seed_when_a_router_lets_them_through(remote, lan, options):
