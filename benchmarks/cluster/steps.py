@@ -85,8 +85,9 @@ class Scenarios:
         """Split the network into halves, the first of which has the seeds."""
         side = self._network.hosts[len(self._network.hosts) // 2 :]
         members = list(self._cluster.members.values())
-        for member in members:
-            member.side = member.host in side
+        for number, member in enumerate(members, 1):
+            # Members behind NAT cannot reach each other without a seed.
+            member.side = (member.host in side) * (number if self._arguments.network == "nat" else 1)
         self._network.split(side)
         self._cluster.sleep(self._arguments.split)
         self._network.heal()
