@@ -13,6 +13,8 @@ import pytest
 from tests.conftest import missing
 
 _SUITE = Path("build/pyzmq").absolute()
+_FLAKY = {"test_curve_keygen_secret"}
+"""It passes a random key as an argument, which argparse takes for an option if it starts with a hyphen."""
 _COUNT_REFERENCES = {"test_above_30", "test_lifecycle1", "test_lifecycle2"}
 """Tests that count the references that pyzmq's C code holds."""
 _ELSEWHERE = {"test_mypy.py", "test_cython.py", "test_draft.py", "test_cffi_backend.py"}
@@ -46,5 +48,5 @@ def test_pyzmq_tests_that_pass_with_libzmq_pass_with_covey(file: str) -> None:
         missing(f"no tests of pyzmq in {_SUITE}")
     expected = _passed(_run(file, "cython"))
     report = _run(file, "covey.pyzmq")
-    failed = {name.rpartition("::")[2] for name in expected - _passed(report)} - _COUNT_REFERENCES
+    failed = {name.rpartition("::")[2] for name in expected - _passed(report)} - _COUNT_REFERENCES - _FLAKY
     assert not failed, report[-20_000:]
