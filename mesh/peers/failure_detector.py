@@ -363,6 +363,8 @@ class FailureDetector:
 
     def _port_open(self, record: PeerRecord, now: float) -> None:
         record.failed_probes, interval = 0, self._schedule.interval(record)
+        if record.reporters:
+            self._mass_failure.refuted(now)
         if record.evidence is Evidence.GREETS:
             record.report, record.reporters = None, ()
             record.suspected_at, record.probe_at = now, now + _AFTER_GREETING * interval

@@ -194,6 +194,17 @@ def test_lies_about_a_stopped_process_with_a_full_backlog_cause_no_exit():
 
 
 @both_layouts
+def test_two_liars_cannot_pass_off_stopped_processes_as_a_mass_failure(routed):
+    mesh = Mesh(routed=routed)
+    for host in mesh.hosts[:6]:
+        mesh.freeze(host, 4.0)
+        mesh.lie(mesh.hosts[-1], host)
+        mesh.lie(mesh.hosts[-2], host)
+    mesh.run(5.0)
+    assert not mesh.exits
+
+
+@both_layouts
 def test_starved_nodes_cause_no_exit(routed):
     mesh = Mesh(routed=routed)
     for _ in range(60):
