@@ -227,6 +227,8 @@ class Catalog:
             return ""
         if links.relays is None or links.open().routes.is_direct(uuid):
             return record.endpoint
+        if links.hubs.forwarding is not None and links.hubs.forwarding.needs_relay(record):
+            return ""
         # A seed knows a member behind NAT by its router's address, but one behind a firewall by its own.
         seen = _host_of(record.endpoint)
         is_behind_nat = record.via != "beacon" and record.headers.get(HEADER_ADDRESS, seen) != seen

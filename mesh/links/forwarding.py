@@ -58,6 +58,7 @@ class Forwarding(DatagramListener):
     def __init__(self, own: UUID, driver: PeerDriver, reach: Callable[[UUID], None]) -> None:
         self.datagrams = DatagramClient(self)
         self.monitor = self.datagrams.monitor = HubMonitor(own, driver, self.datagrams)
+        self._own = own
         self._driver = driver
         self._reach = reach
         self._table = driver.table
@@ -103,16 +104,21 @@ class Forwarding(DatagramListener):
         if (confirmation := self._confirmations.pop(hub, None)) is not None:
             confirmation.set_result(None)
 
-    def relay_name(self, uuid: UUID) -> str:
-        """Return the name of the hub that would relay a connection to an unconnected peer; empty for none.
+    def needs_relay(self, record: PeerRecord) -> bool:
+        """Whether a connection to a peer needs another node as its relay, even if that one has failed.
 
         A peer whose datagrams have arrived directly can usually connect to this node instead.
         """
+        is_forwarded = record.needs_call and record.relay not in (None, self._own)
+        return is_forwarded and self._announcer.direct_place(record.uuid) is None
+
+    def relay_name(self, uuid: UUID) -> str:
+        """Return the name of the hub that would relay a connection to an unconnected peer; empty for none."""
         record = self._table.records.get(uuid)
-        if record is None or record.is_connected or not record.needs_call or record.relay is None:
+        if record is None or record.is_connected or record.relay is None or not self.needs_relay(record):
             return ""
         hub = self._table.records.get(record.relay)
-        return "" if hub is None or self._announcer.direct_place(uuid) is not None else hub.name
+        return "" if hub is None else hub.name
 
     # -- meeting
 

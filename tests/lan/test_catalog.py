@@ -284,3 +284,24 @@ async def test_ports_behind_nat_are_left_out(lan):
         await agent.read_until("port://web 80 up")
         await resolves(host, "server.lab.internal", seed.address)
         await resolves(host, "web.lab.internal")
+
+
+async def test_a_port_behind_nat_stays_hidden_when_the_seed_fails(lan):
+    server, laptop, robot = two_sites(lan)
+    seed = await start(server, "covey agent --gossip-bind tcp://*:5670")
+    await start(laptop, f"covey offer web 80 --check none --seed {server.address}")
+    script = f"""
+import asyncio, covey
+async def main():
+    async with covey.Node(mesh="lab", seeds=["{server.address}"]) as node:
+        async for event in node.events():
+            if len(node.peers()) == 2 and any(peer.services and peer.relay for peer in node.peers()):
+                print("met", flush=True)
+            if isinstance(event, covey.Exited):
+                print("found", await node.find("web", count=0), flush=True)
+asyncio.run(main())
+"""
+    observer = await robot.start([sys.executable, "-c", script])
+    await observer.read_until("met")
+    seed.kill()
+    assert "found []" in await observer.read_until("found")
