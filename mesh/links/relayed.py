@@ -74,6 +74,7 @@ class RelayRoutes:
     Attributes:
         failures: why the last attempt to connect to a node failed; a TimeoutError if nothing answered.
         called: the nodes that were reached by a call, including those that are gone.
+        on_relayed: called with the member that relays a new connection.
     """
 
     def __init__(
@@ -86,6 +87,7 @@ class RelayRoutes:
     ) -> None:
         self.failures: BoundedTable[UUID, OSError] = BoundedTable(_MAX_FAILURES)
         self.called: BoundedTable[UUID, None] = BoundedTable(_MAX_FAILURES)
+        self.on_relayed: Callable[[UUID], None] = lambda _hub: None
         self._client = client
         self._table = table
         self._arrivals = arrivals
@@ -292,6 +294,8 @@ class RelayRoutes:
             client.not_reached(uuid)
             retrying = self._retry_direct(uuid, target, direct)
             self._retries[uuid, target] = asyncio.create_task(retrying, name="direct path to a relayed peer")
+            if hub is not None and hub.uuid is not None:
+                self.on_relayed(hub.uuid)
 
     async def _call(
         self,

@@ -73,7 +73,7 @@ class PeerExchange:
         self._peers: set[UUID] = set()
         self._share_timers: dict[UUID, asyncio.TimerHandle] = {}
         self._on_link_hubs: dict[UUID, str] = {}
-        """Hubs on the same link; if there are any, only these are asked."""
+        """Hubs on the same link; if there are any, others are asked only once they relay for this node."""
         self._off_link_hubs: dict[UUID, str] = {}
         self._queries: dict[UUID, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -113,6 +113,11 @@ class PeerExchange:
             task.cancel()
             self._query_hubs()
 
+    def relayed_by(self, hub: UUID) -> None:
+        """Register with a remote hub that relays for this node, because its members may not reach the local ones."""
+        if hub in self._off_link_hubs and len(self._queries.keys() & self._off_link_hubs) < _MAX_PEER_HUBS:
+            self._start_query(hub, self._off_link_hubs[hub])
+
     async def close(self) -> None:
         """Stop publishing peers and querying hubs."""
         for handle in self._share_timers.values():
@@ -141,12 +146,15 @@ class PeerExchange:
         for uuid, address in (self._on_link_hubs or self._off_link_hubs).items():
             if len(self._queries) >= _MAX_PEER_HUBS:
                 break
-            if uuid not in self._queries:
-                work = self._query(address, is_on_link=uuid in self._on_link_hubs)
-                task = asyncio.create_task(work, name=f"hub of a member at {address}")
-                self._queries[uuid] = task
-                self._tasks.add(task)
-                task.add_done_callback(self._tasks.discard)
+            self._start_query(uuid, address)
+
+    def _start_query(self, uuid: UUID, address: str) -> None:
+        if uuid not in self._queries:
+            work = self._query(address, is_on_link=uuid in self._on_link_hubs)
+            task = asyncio.create_task(work, name=f"hub of a member at {address}")
+            self._queries[uuid] = task
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
 
     async def _query(self, address: str, *, is_on_link: bool) -> None:
         """Query a hub until cancelled. An on-link hub finds its neighbours itself, so we publish none to it."""

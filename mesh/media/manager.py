@@ -109,6 +109,11 @@ class Sources:
         if self._exchange is not None:
             self._exchange.exited(uuid, said_goodbye=said_goodbye)
 
+    def relayed_by(self, hub: UUID) -> None:
+        """Handle a peer that relays a connection of this node."""
+        if self._exchange is not None:
+            self._exchange.relayed_by(hub)
+
     async def close(self) -> None:
         """Stop the exchange of peers."""
         if self._exchange is not None:

@@ -55,6 +55,21 @@ async def test_members_that_cannot_connect_talk_through_a_seed(remote, lan, opti
     assert (await seed.ask("statistics"))["relayed"] > 0
 
 
+async def test_one_member_with_a_seed_suffices_in_each_lan_behind_nat(remote, lan, options):
+    server, laptop, robot = two_sites(lan, others=("desk", "arm"))
+    await meet(remote, server, [laptop, robot], options)
+    neighbours = []
+    for name, network, address in (("desk", "br1", "192.168.1.3/24"), ("arm", "br2", "192.168.1.4/24")):
+        host = server._lan[name]
+        host.remove_interface("eth0")
+        host.add_interface("eth0", address, network=network)
+        host.shell("ip route replace default via 192.168.1.1")
+        neighbours.append(await remote(name, host, *options))
+    for node, other in zip(neighbours, ("arm", "desk"), strict=True):
+        await node.wait_alive("seed", "m0", "m1", other)
+    await talk(neighbours)
+
+
 async def test_relaying_can_be_forbidden(remote, lan):
     server, *others = two_sites(lan)
     nodes = [await remote("seed", server, f"gossip_bind={SEED}")]
