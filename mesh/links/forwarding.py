@@ -65,7 +65,7 @@ class Forwarding(DatagramListener):
         self._detector = driver.table.detector
         self._announcer = driver.announcer
         self._loop = asyncio.get_running_loop()
-        self._has_left = self._is_monitored = False
+        self._has_left = self._has_had_hub = self._is_monitored = False
         self._fallbacks: BoundedTable[UUID, Callable[[], None]] = BoundedTable(_MAX_NODES)
         """For each node whose port is unreachable and whose answer is awaited, how to connect to it instead."""
         self._lost_hubs: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
@@ -128,7 +128,7 @@ class Forwarding(DatagramListener):
         A hub and its client need one, because nobody else monitors either of them for the other.
         """
         datagrams = self.datagrams
-        if not datagrams.hubs or datagrams.is_hub(uuid) or datagrams.is_client(uuid):
+        if not self._has_had_hub or datagrams.is_hub(uuid) or datagrams.is_client(uuid):
             return False
         self._fallbacks[uuid] = fallback
         self._query(uuid, key, fallback, _MAX_QUERIES)
@@ -137,12 +137,13 @@ class Forwarding(DatagramListener):
     def _query(self, uuid: UUID, key: bytes | None, fallback: Callable[[], None], remaining: int) -> None:
         if self._fallbacks.get(uuid) is not fallback:
             return
-        if not remaining or not self.datagrams.hubs:
+        if not remaining:
             self._fall_back(uuid)
             return
-        now = self._loop.time()
-        self._announcer.query(uuid, Place.through(min(self.datagrams.hubs.values())), now, key)
-        delay = _QUERY_INTERVAL + self._announcer.rtt.delay(now)
+        now, delay = self._loop.time(), _RECONNECT_TIME / _MAX_QUERIES
+        if self.datagrams.hubs:  # After a partition, peers often answer before the hub has reconnected.
+            self._announcer.query(uuid, Place.through(min(self.datagrams.hubs.values())), now, key)
+            delay = _QUERY_INTERVAL + self._announcer.rtt.delay(now)
         self._loop.call_later(delay, self._query, uuid, key, fallback, remaining - 1)
 
     def is_meeting(self, uuid: UUID) -> bool:
@@ -186,8 +187,11 @@ class Forwarding(DatagramListener):
                 self._enter(record)
             return
         self._release_if_direct()
-        if record.needs_call:
+        if record.needs_call and self._has_hub():
             self._check_port(record)
+
+    def _has_hub(self) -> bool:
+        return any(map(self.is_responsive, self.datagrams.hubs.values()))
 
     def _release_if_direct(self) -> None:
         if self._is_monitored and not self._has_relayed_peers():
@@ -201,7 +205,7 @@ class Forwarding(DatagramListener):
 
     def _recheck_next(self) -> None:
         """Check the next unreachable port, because the last check may have failed by packet loss or a partition."""
-        for record in [record for record in self._unreachable if not record.is_ready or record.relay is None]:
+        for record in [record for record in self._unreachable if not _is_indirect(record)]:
             del self._unreachable[record]
         if self._unreachable:
             self._unreachable.move_to_end(record := next(iter(self._unreachable)))
@@ -224,8 +228,7 @@ class Forwarding(DatagramListener):
             if has_recovered and self._recheck_all_limit.take(now):
                 for other in [other for other in self._unreachable if other.needs_call]:
                     self._check_port(other)
-        elif record.relay is None and not record.is_connected:
-            # Without a hub, only a connection keeps the path through a NAT open.
+        elif record.relay is None and not record.is_connected and self._has_hub():
             connect = partial(self._reach, uuid)
             if not self.take_over(record, connect):
                 connect()
@@ -263,13 +266,20 @@ class Forwarding(DatagramListener):
         Without another hub, those with a UDP address are reached directly again, and the others will expire.
         """
         orphans = [record for record in self._table.ready() if record.relay == hub]
-        if not any(map(self.is_responsive, self.datagrams.hubs.values())):
+        if not self._has_hub():
             for record in orphans:
                 self._announcer.stop_forwarding(record.uuid)
         self._detector.ping(orphans, self._loop.time())
 
     def reconnected(self) -> None:
-        """Ping the peers that are reached through hubs, because reports about them may have been missed."""
+        """Ping the peers that are reached through hubs, because reports about them may have been missed.
+
+        Those that have fallen back to UDP return to a hub, unless their port has become reachable.
+        """
+        self._has_had_hub = True
+        for record in self._unreachable:
+            if record.relay is None and _is_indirect(record):
+                self._check_port(record)
         relayed = [record for record in self._table.ready() if record.relay is not None]
         self._detector.ping(relayed, self._loop.time())
         self._driver.process_actions()
@@ -313,3 +323,8 @@ class Forwarding(DatagramListener):
         if not self._announcer.stop_forwarding(uuid):
             self._detector.reported(uuid, "hub", Suspicion.UNREACHABLE, now)
         self._driver.process_actions()
+
+
+def _is_indirect(record: PeerRecord) -> bool:
+    """Whether a peer is reached through a hub, or would be if this node had one."""
+    return record.is_ready and (record.relay is not None or (record.needs_call and not record.is_connected))

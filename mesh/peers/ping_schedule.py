@@ -30,6 +30,7 @@ _LATEST_TICK = 1.1       # intervals    of silence by which the tick must have p
 _EARLIEST_IN_ROUND = 0.7 # rounds       of silence before an off-link peer is pinged. The two nodes of a pair
 #                                       pick different times up to PING_AFTER, so one ping serves both
 _RELAYED_ROUND = 4       # rounds       between pings through a hub, whose reports arrive over TCP
+_NAT_KEEPALIVE = 20.0    # seconds      at most per round if only pings keep the path through a NAT open
 _MIN_PING_SHARE = 1 / 3  # share        of the usual pings that suffices when slow round trips space them out
 # Peers that do not announce themselves: their interval is estimated.
 _MIN_ESTIMATE = 0.2      # evasive      is the minimum estimate: one second by default
@@ -91,6 +92,8 @@ class PingSchedule:
         if record.is_on_ring and record.is_off_link:
             rounds = 1 if record.relay is None else _RELAYED_ROUND
             period = rounds * interval * (len(self._ring.members) + len(self._ring.relayed))
+            if record.needs_call and record.relay is None:
+                period = min(period, _NAT_KEEPALIVE)
         else:
             period = self._announcement_interval(record)
         if record.is_neighbour and (record.is_off_link or period > interval):

@@ -171,6 +171,8 @@ async def test_a_member_behind_nat_keeps_its_public_peers_when_the_only_seed_fai
     seed, private, _, public = await meet(remote, server, [laptop, robot, server._lan["office"]], options)
     seed.driver.program.kill()
     assert [(await private.wait_event("Exited"))["name"] for _ in range(2)] == ["seed", "m1"]
+    await public.wait_alive("m0", "m1")
+    assert connections(laptop) == []
     await talk([private, public])
 
 
