@@ -128,6 +128,8 @@ class Announcer:
         self._known: dict[UUID, ProvenNode] = {}
         self._raw_known: dict[bytes, ProvenNode] = {}
         self._challenges: BoundedTable[UUID, Challenge] = BoundedTable(_MAX_CHALLENGES)
+        self._off_link: BoundedTable[UUID, None] = BoundedTable(_MAX_KNOWN)
+        """The nodes that were introduced by others, and whose broadcasts have not arrived since."""
         self._departed = DepartedNodes(_MAX_KNOWN)
         self._outgoing: list[tuple[Place, bytes]] = []
         self._content = b""
@@ -310,6 +312,8 @@ class Announcer:
         self._raw_known.pop(uuid.bytes, None)
         self._challenges.pop(uuid, None)
         self._off_ring.discard(uuid)
+        if known is not None and not known.is_off_link:
+            self._off_link.pop(uuid, None)
         self._departed.add(uuid, known.highest if known is not None else -1, until)
 
     # -- receiving
@@ -327,6 +331,8 @@ class Announcer:
             return False
         if self.knows(uuid, now):
             return True
+        if place.interface:
+            self._off_link.pop(uuid, None)
         challenge = self._challenges.get(uuid)
         if challenge is None or (challenge.has_failed and self.has_met(uuid)):
             self._send_challenge(uuid, place, NO_TOKEN, now)
@@ -412,6 +418,8 @@ class Announcer:
             return
         if self.is_open and self._is_foreign(notice.uuid, decode_advertisement(notice.content), now):
             return
+        if notice.is_for_all:
+            self._off_link.pop(notice.uuid, None)
         has_failed = challenge is not None and challenge.has_failed
         self._send_challenge(notice.uuid, place, notice.token, now, is_off_link=notice.is_unsolicited_query)
         if has_failed and (challenge := self._challenges.get(notice.uuid)) is not None:
@@ -431,8 +439,8 @@ class Announcer:
             return
         challenge = self._challenges.pop(uuid, None)
         known = ProvenNode(uuid, place, notice.sequence, notice.content, now)
+        known.is_off_link = uuid in self._off_link or place.relay is not None
         if challenge is not None:
-            known.is_off_link = challenge.is_off_link
             self.rtt.answered(challenge.sent_at, now)
         self._known[uuid] = self._raw_known[uuid.bytes] = known
         if not advertisement.probe_interval:
@@ -510,7 +518,9 @@ class Announcer:
     ) -> None:
         if not self._query_limit.take(now):
             return
-        is_off_link = is_off_link or not place.interface
+        if is_off_link or not place.interface:
+            self._off_link[uuid] = None
+        is_off_link = uuid in self._off_link
         self._challenges[uuid] = challenge = Challenge(
             place, echo, now, self._retry_delay(place, now), is_off_link=is_off_link
         )

@@ -190,8 +190,7 @@ class MemberAnnouncer(Announcer):
         challenge = self._challenges.get(uuid)
         if notice.flags & BRIEF:
             # It is present, but did not yet know that we are a member.
-            is_off_link = challenge is not None and challenge.is_off_link
-            self._send_challenge(uuid, place, notice.token, now, is_off_link=is_off_link)
+            self._send_challenge(uuid, place, notice.token, now)
             return
         super()._meet(notice, place, now)
         if (

@@ -306,3 +306,14 @@ def test_a_call_reaches_only_known_nodes(pair: tuple[Air, Speaker, Speaker]) -> 
     assert a.announcer.call(b.uuid, b"t" * 16, 1, air.now)
     air.settle()
     assert b.calls == [(a.uuid, b"t" * 16, 1)]
+
+
+def test_an_introduced_node_stays_off_link_when_its_answer_outlives_the_query():
+    air = Air()
+    node, remote = Speaker(air, 1), Speaker(air, 2)
+    node.announcer.beacon_heard(remote.uuid, Place(remote.place.host, remote.place.port, "", 0), air.now)
+    node.announcer.forget(remote.uuid, air.now)
+    air.settle()
+    assert node.announcer.is_off_link(remote.uuid)
+    air.announce(remote)
+    assert not node.announcer.is_off_link(remote.uuid)
