@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from functools import partial
 from uuid import UUID
 
 from covey.bounded import BoundedTable
@@ -35,8 +34,8 @@ _QUERY_INTERVAL, _MAX_QUERIES = 2.0, 10
 """Seconds between the forwarded queries to a node, and their number before it gets a connection instead."""
 _RECONNECT_TIME = 5.0
 """Seconds that an evasive peer, or this node, gets to reconnect to a hub."""
-_STALL_TIME = 10.0
-"""Seconds for which a hub may be stalled before its peers move to another one."""
+_STALL_TIME, _STALL_CHECK_INTERVAL = 10.0, 1.0
+"""Seconds for which a hub may be stalled before its peers move to another one, and between later checks."""
 _RECHECK_INTERVAL = 5.0
 """Seconds between checks of one unreachable port. The peers take turns, which keeps the idle traffic constant."""
 _GOODBYE_TIMEOUT = 0.2
@@ -47,25 +46,21 @@ _MAX_NODES = 20_000
 class Forwarding(DatagramListener):
     """Decides which peers are reached through hubs.
 
-    Args:
-        reach: connects to a peer.
-
     Attributes:
         datagrams: sends and receives through the hubs.
         monitor: watches the members of the hubs that this node runs.
     """
 
-    def __init__(self, own: UUID, driver: PeerDriver, reach: Callable[[UUID], None]) -> None:
+    def __init__(self, own: UUID, driver: PeerDriver) -> None:
         self.datagrams = DatagramClient(self)
         self.monitor = self.datagrams.monitor = HubMonitor(own, driver, self.datagrams)
         self._own = own
         self._driver = driver
-        self._reach = reach
         self._table = driver.table
         self._detector = driver.table.detector
         self._announcer = driver.announcer
         self._loop = asyncio.get_running_loop()
-        self._has_left = self._has_had_hub = self._is_monitored = False
+        self._has_left = self._is_monitored = False
         self._fallbacks: BoundedTable[UUID, Callable[[], None]] = BoundedTable(_MAX_NODES)
         """For each node whose port is unreachable and whose answer is awaited, how to connect to it instead."""
         self._lost_hubs: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
@@ -73,7 +68,9 @@ class Forwarding(DatagramListener):
         self._rechecks = ReachChecks(self._on_rechecked)
         self._recheck_timer = EarliestTimer(self._recheck_next)
         self._unreachable: BoundedTable[PeerRecord, None] = BoundedTable(_MAX_NODES)
-        """The peers that are relayed because this node found their port unreachable, least recently checked first."""
+        """The peers whose port this node has found unreachable, least recently checked first."""
+        self._met_before: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
+        """The nodes that have been peers although their port was unreachable."""
         self._recheck_all_limit = TokenBucket(1 / _RECHECK_INTERVAL, 1.0)
         self._announcer.forward = self.datagrams.send
         self._detector.is_hub = self.datagrams.is_hub
@@ -128,7 +125,7 @@ class Forwarding(DatagramListener):
         A hub and its client need one, because nobody else monitors either of them for the other.
         """
         datagrams = self.datagrams
-        if not self._has_had_hub or datagrams.is_hub(uuid) or datagrams.is_client(uuid):
+        if not datagrams.hubs or datagrams.is_hub(uuid) or datagrams.is_client(uuid):
             return False
         self._fallbacks[uuid] = fallback
         self._query(uuid, key, fallback, _MAX_QUERIES)
@@ -137,13 +134,12 @@ class Forwarding(DatagramListener):
     def _query(self, uuid: UUID, key: bytes | None, fallback: Callable[[], None], remaining: int) -> None:
         if self._fallbacks.get(uuid) is not fallback:
             return
-        if not remaining:
+        if not remaining or not self.datagrams.hubs:
             self._fall_back(uuid)
             return
-        now, delay = self._loop.time(), _RECONNECT_TIME / _MAX_QUERIES
-        if self.datagrams.hubs:  # After a partition, peers often answer before the hub has reconnected.
-            self._announcer.query(uuid, Place.through(min(self.datagrams.hubs.values())), now, key)
-            delay = _QUERY_INTERVAL + self._announcer.rtt.delay(now)
+        now = self._loop.time()
+        self._announcer.query(uuid, Place.through(min(self.datagrams.hubs.values())), now, key)
+        delay = _QUERY_INTERVAL + self._announcer.rtt.delay(now)
         self._loop.call_later(delay, self._query, uuid, key, fallback, remaining - 1)
 
     def is_meeting(self, uuid: UUID) -> bool:
@@ -160,14 +156,17 @@ class Forwarding(DatagramListener):
         elif self.datagrams.is_client(uuid):
             self._detector.monitor(record, self._loop.time())  # The pings also keep its NAT mapping alive.
             self._enter(record)
+        elif uuid in self._met_before:
+            # After a partition, peers answer by UDP before they have reconnected to a hub.
+            self._enter(record)
+            self.meet(uuid, None, lambda: None)
         else:
             return self.meet(uuid, None, fallback)
         return True
 
     def _enter(self, record: PeerRecord) -> None:
         record.needs_call = True
-        if record.relay is not None:
-            self._unreachable[record] = None
+        self._unreachable[record] = self._met_before[record.uuid] = None
         if not record.is_ready and not record.is_connected:
             self._table.enter(record, self._loop.time())
         self._recheck_timer.set(self._loop.time() + _RECHECK_INTERVAL)
@@ -228,10 +227,8 @@ class Forwarding(DatagramListener):
             if has_recovered and self._recheck_all_limit.take(now):
                 for other in [other for other in self._unreachable if other.needs_call]:
                     self._check_port(other)
-        elif record.relay is None and not record.is_connected and self._has_hub():
-            connect = partial(self._reach, uuid)
-            if not self.take_over(record, connect):
-                connect()
+        elif record.relay is None and not record.is_connected:
+            self.take_over(record, lambda: None)
 
     # -- hubs that come and go
 
@@ -251,7 +248,12 @@ class Forwarding(DatagramListener):
         record, now = self._table.records.get(hub), self._loop.time()
         if record is None or self._has_left:
             return
-        if record.is_evasive and now >= record.heard_at + _STALL_TIME:
+        if not record.is_evasive or now < record.heard_at + _STALL_TIME:
+            return
+        if self.datagrams.is_hub(hub) and not self._has_hub():
+            # The last hub may only be overloaded, for as long as its connection has not timed out.
+            self._loop.call_later(_STALL_CHECK_INTERVAL, self._leave_stalled_hub, hub)
+        else:
             self._leave_hub(hub)
             self._driver.process_actions()
 
@@ -269,14 +271,15 @@ class Forwarding(DatagramListener):
         if not self._has_hub():
             for record in orphans:
                 self._announcer.stop_forwarding(record.uuid)
-        self._detector.ping(orphans, self._loop.time())
+        # A peer behind NAT has to ping first, to open its mapping.
+        pingable = [record for record in orphans if record.relay is not None or not record.needs_call]
+        self._detector.ping(pingable, self._loop.time())
 
     def reconnected(self) -> None:
         """Ping the peers that are reached through hubs, because reports about them may have been missed.
 
         Those that have fallen back to UDP return to a hub, unless their port has become reachable.
         """
-        self._has_had_hub = True
         for record in self._unreachable:
             if record.relay is None and _is_indirect(record):
                 self._check_port(record)
@@ -313,8 +316,9 @@ class Forwarding(DatagramListener):
         self._loop.call_soon(self._give_up, member)
 
     def _give_up(self, uuid: UUID) -> None:
-        self._fall_back(uuid)
         record, now = self._table.records.get(uuid), self._loop.time()
+        if record is None or not record.is_ready:
+            self._fall_back(uuid)
         if record is None or not record.is_left_to_hub or not record.is_suspect or self._has_left:
             return
         record.has_hung_up = True

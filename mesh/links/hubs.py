@@ -6,7 +6,6 @@ import socket
 from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING
-from uuid import UUID
 
 from ..config import NodeConfig
 from .driver import PeerDriver
@@ -34,7 +33,6 @@ class HubAccess:
         ports: Ports,
         driver: PeerDriver,
         adopt: Callable[[socket.socket, int, str], None],
-        reach: Callable[[UUID], None],
     ) -> None:
         self.client: RelayClient | None = None
         self.forwarding: Forwarding | None = None
@@ -42,7 +40,6 @@ class HubAccess:
         self._config = config
         self._ports = ports
         self._driver = driver
-        self._reach = reach
 
     @cached_property
     def answers(self) -> Answers:
@@ -59,7 +56,7 @@ class HubAccess:
 
             from .forwarding import Forwarding
 
-            self.forwarding = forwarding = Forwarding(self._config.uuid, self._driver, self._reach)
+            self.forwarding = forwarding = Forwarding(self._config.uuid, self._driver)
             trust = self._config.trust
             self.client = RelayClient(
                 self._config.uuid,

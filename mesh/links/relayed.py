@@ -440,7 +440,10 @@ class RelayRoutes:
     def _counts_as_failed(self, record: PeerRecord) -> bool:
         """Whether an unconfirmed ring counts. TCP alone backs off too far under loss, so datagrams must agree."""
         client = self._client()
-        has_datagram_evidence = (record.is_on_ring and record.relay is None) or bool(record.reporters)
+        hub_clients = self._table.detector.ring.hub_clients
+        # Behind NAT, only the mapping to a hub is sure to be alive.
+        is_pinged_directly = record.relay is None and (record in hub_clients or not record.needs_call)
+        has_datagram_evidence = (record.is_on_ring and is_pinged_directly) or bool(record.reporters)
         return (
             has_datagram_evidence and not record.is_open and client is not None and client.hubs_confirm_rings
         )
