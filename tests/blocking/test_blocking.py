@@ -224,11 +224,12 @@ def test_repeated_ctrl_c_loses_no_message() -> None:
             def send():
                 for number in range(count):
                     push.send(b"%d" % number)
-            is_over = False
+            is_started = is_over = False
             def interrupt():
                 while not is_over:
                     time.sleep(0.003)
-                    os.kill(os.getpid(), signal.SIGUSR1)
+                    if is_started:  # Thread.start waits, too.
+                        os.kill(os.getpid(), signal.SIGUSR1)
             def interrupted(*_):
                 # Only in a wait: between two statements, Python itself could lose the result.
                 import sys
@@ -241,6 +242,7 @@ def test_repeated_ctrl_c_loses_no_message() -> None:
             threading.Thread(target=send).start()
             thread = threading.Thread(target=interrupt)
             thread.start()
+            is_started = True
             while len(received) < count:
                 try:
                     received.append(int(pull.recv(timeout=60)))
