@@ -16,13 +16,15 @@ from covey.security.key_file import read_key_file, state_path, text_of, write_ke
 from covey.security.trust.authority import REVOCATIONS_FILE, newer_list
 from covey.security.trust.certificate import (
     MAX_REVOCATIONS,
+    REVOCATIONS_TITLE,
     ROTATION_TITLE,
     Certificate,
     RevocationList,
     document_text,
 )
 from covey.security.trust.fingerprint import Fingerprint
-from covey.security.trust.issuer import REVOCATIONS_TITLE, SIGNING_KEY_FILE, Issuer
+from covey.security.trust.issuer import Issuer
+from covey.security.trust.issuer_folder import SIGNING_KEY_FILE
 from covey.security.trust.patterns import EVERYTHING, Patterns
 from covey.security.trust.permissions import Action, Permissions
 from covey.security.trust.signing import dearmor, find_armored

@@ -23,8 +23,7 @@ from covey.security.trust.authority import (
 )
 from covey.security.trust.certificate import Certificate, is_still_trusted
 from covey.security.trust.fingerprint import Fingerprint
-from covey.security.trust.issuer import MEMBERSHIP_TITLE
-from covey.security.trust.membership import JoinRequest, Membership
+from covey.security.trust.membership import MEMBERSHIP_TITLE, JoinRequest, Membership
 from covey.security.trust.registry import CLOCK_SKEW
 from covey.security.trust.signing import Signer
 from covey.security.z85 import encode_z85

@@ -29,10 +29,19 @@ from ..curve.keys import SECRET_SUFFIX, CurveKeys
 from ..key_file import STATE_VARIABLE, read_key_file, state_path, write_key_file
 from ..passphrase import PassphraseSource
 from .announcement_secrets import EpochSecret, secret_in
-from .certificate import MAX_REVOCATIONS, ROTATION_TITLE, RevocationList, Rotation, document_text, key_id
+from .certificate import (
+    CERTIFICATE_TITLE,
+    MAX_REVOCATIONS,
+    REVOCATIONS_TITLE,
+    ROTATION_TITLE,
+    RevocationList,
+    Rotation,
+    document_text,
+    key_id,
+)
 from .fingerprint import Fingerprint
-from .issuer import CERTIFICATE_TITLE, MEMBERSHIP_TITLE, REVOCATIONS_TITLE, SIGNING_KEY_FILE
-from .membership import MEMBERSHIP_FILE, Membership
+from .issuer_folder import SIGNING_KEY_FILE
+from .membership import MEMBERSHIP_FILE, MEMBERSHIP_TITLE, Membership
 from .node_ids import machine_mark
 from .signing import dearmor, find_armored, read_document
 

@@ -35,6 +35,8 @@ MAX_KEY_BLOCK = 1_200_000
 """Maximum size in bytes of a key block, enough for 21,000 members."""
 MAX_REVOCATIONS = 284 + MAX_REVOKED * ID_SIZE + MAX_KEY_BLOCK + SIGNATURE_SIZE
 """Maximum size in bytes of a list."""
+CERTIFICATE_TITLE = "CERTIFICATE"
+REVOCATIONS_TITLE = "REVOCATIONS"
 ROTATION_TITLE = "ROTATION"
 _CERTIFICATE, _LIST, _ROTATION = b"CVC\x01", b"CVL\x02", b"CVR\x01"
 _SERIAL_SIZE = 8
@@ -118,6 +120,16 @@ class Certificate(Document):
 def key_id(curve_key: bytes) -> bytes:
     """Return the id of a public key in a list: the first 16 bytes of its SHA-256."""
     return hashlib.sha256(curve_key).digest()[:ID_SIZE]
+
+
+def permits_more(previous: Certificate, certificate: Certificate) -> bool:
+    """Whether an old certificate is still valid, and permits more than its replacement or has another name."""
+    return previous.not_after >= certificate.not_before and (
+        previous.not_after > certificate.not_after
+        or previous.name != certificate.name
+        or not set(previous.roles) <= set(certificate.roles)
+        or not certificate.permissions.includes(previous.permissions)
+    )
 
 
 def certificate_id(certificate: Certificate) -> bytes:

@@ -29,6 +29,8 @@ from .certificate import MAX_CERTIFICATE, MAX_REVOCATIONS, Certificate, Revocati
 from .fingerprint import Fingerprint
 from .signing import SIGNATURE_SIZE, Document, Reader, Signer, is_signed, text8
 
+MEMBERSHIP_TITLE = "MEMBERSHIP"
+REQUEST_TITLE = "JOIN REQUEST"
 MEMBERSHIP_FILE = "membership"
 """The name of the membership's file in a member's folder."""
 _MAGIC = b"CVM\x01"

@@ -16,8 +16,7 @@ from covey.mesh.trust.node_keys import KeyTrust
 from covey.mesh.trust.pinned import PinnedTrust
 from covey.security.curve.keys import CurveKeys
 from covey.security.trust.authority import Authority
-from covey.security.trust.certificate import Certificate
-from covey.security.trust.issuer import CERTIFICATE_TITLE
+from covey.security.trust.certificate import CERTIFICATE_TITLE, Certificate
 from covey.security.trust.patterns import NOTHING, Patterns
 from covey.security.trust.permissions import Permissions
 from covey.security.trust.pinned import Pinned

@@ -12,7 +12,7 @@ import pytest
 from covey.discovery.record import Discard
 from covey.mesh.trust.authority import AuthorityTrust
 from covey.security.trust.authority import REVOCATIONS_FILE, Authority
-from covey.security.trust.issuer import REVOCATIONS_TITLE
+from covey.security.trust.certificate import REVOCATIONS_TITLE
 from covey.security.trust.signing import enarmor
 from tests.conftest import LanFactory
 from tests.lan import Lan

@@ -14,7 +14,7 @@ import pytest
 from covey.mesh.topics.multicast.wire import DATAGRAM, FIRST, PORT
 from covey.security.secret import Secret
 from covey.security.trust.authority import REVOCATIONS_FILE
-from covey.security.trust.issuer import REVOCATIONS_TITLE
+from covey.security.trust.certificate import REVOCATIONS_TITLE
 from covey.security.trust.signing import enarmor
 from tests.lan.programs.feed import MARKER
 from tests.mesh.key_helpers import Club

@@ -10,7 +10,7 @@ import pytest
 
 from covey.security.secret import Secret
 from covey.security.trust.authority import REVOCATIONS_FILE
-from covey.security.trust.issuer import REVOCATIONS_TITLE
+from covey.security.trust.certificate import REVOCATIONS_TITLE
 from covey.security.trust.signing import enarmor
 from tests.conftest import LanFactory
 from tests.discovery.etcd_server import EtcdServer

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from covey.security.trust.authority import REVOCATIONS_FILE
-from covey.security.trust.issuer import REVOCATIONS_TITLE
+from covey.security.trust.certificate import REVOCATIONS_TITLE
 from covey.security.trust.signing import enarmor
 from tests.conftest import LanFactory
 from tests.mesh.conftest import RemoteFactory, remote

@@ -11,7 +11,8 @@ from covey.security.curve.keys import CurveKeys
 from covey.security.curve.protection import save_keys
 from covey.security.trust.authority import KEY_FILE, MEMBERSHIP_FILE, Authority
 from covey.security.trust.certificate import ROTATION_TITLE, Certificate
-from covey.security.trust.issuer import MEMBERSHIP_TITLE, Issuer
+from covey.security.trust.issuer import Issuer
+from covey.security.trust.membership import MEMBERSHIP_TITLE
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.security.trust.pinned import Pinned
 from covey.security.trust.signing import Signer, enarmor

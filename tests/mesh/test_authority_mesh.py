@@ -19,8 +19,7 @@ from covey.mesh.trust.authority import AuthorityTrust
 from covey.mesh.trust.directory_watch import DirectoryWatch
 from covey.mesh.trust.revocations import REVOCATIONS_PREFIX
 from covey.security.trust.authority import MEMBERSHIP_FILE, REVOCATIONS_FILE, Authority
-from covey.security.trust.certificate import document_text
-from covey.security.trust.issuer import REVOCATIONS_TITLE
+from covey.security.trust.certificate import REVOCATIONS_TITLE, document_text
 from covey.security.trust.patterns import NOTHING, Patterns
 from covey.security.trust.permissions import Permissions
 from covey.security.trust.signing import enarmor

@@ -13,15 +13,10 @@ from msgspec.structs import replace
 from covey.security.curve.keys import load_public_key
 from covey.security.member_files import member_folder
 from covey.security.trust.authority import MEMBERSHIP_FILE
-from covey.security.trust.certificate import Certificate, RevocationList
-from covey.security.trust.issuer import (
-    CERTIFICATE_TITLE,
-    MEMBERSHIP_TITLE,
-    REVOCATIONS_TITLE,
-    SIGNING_KEY_FILE,
-    Issuer,
-    check_name,
-)
+from covey.security.trust.certificate import CERTIFICATE_TITLE, REVOCATIONS_TITLE, Certificate, RevocationList
+from covey.security.trust.issuer import Issuer, check_name
+from covey.security.trust.issuer_folder import SIGNING_KEY_FILE
+from covey.security.trust.membership import MEMBERSHIP_TITLE
 from covey.security.trust.registry import CLOCK_SKEW
 from covey.system.file_names import file_name
 from covey.tools import nodes

@@ -17,8 +17,7 @@ from covey.mesh.trust.choice import TrustOptions, chosen_mode
 from covey.security.member_files import make_folder, membership_advice, secret_path, stored_modes
 from covey.security.secret import Secret
 from covey.security.trust.certificate import document_text
-from covey.security.trust.issuer import MEMBERSHIP_TITLE
-from covey.security.trust.membership import JoinRequest
+from covey.security.trust.membership import MEMBERSHIP_TITLE, JoinRequest
 from covey.tools.advice import printable
 from covey.tools.certificates import (
     authority_folder,

@@ -19,8 +19,7 @@ from covey.security.trust.authority import (
     REQUEST_FILE,
 )
 from covey.security.trust.fingerprint import Fingerprint
-from covey.security.trust.issuer import MEMBERSHIP_TITLE, REQUEST_TITLE
-from covey.security.trust.membership import JoinRequest
+from covey.security.trust.membership import MEMBERSHIP_TITLE, REQUEST_TITLE, JoinRequest
 from covey.system.shell import shell_command
 from covey.tools.advice import printable
 from covey.tools.certificates import (

@@ -29,8 +29,7 @@ from covey.security.member_files import (
 )
 from covey.security.secret import Secret
 from covey.security.trust.authority import MEMBERSHIP_FILE, REQUEST_FILE, REVOCATIONS_FILE
-from covey.security.trust.issuer import MEMBERSHIP_TITLE, REQUEST_TITLE
-from covey.security.trust.membership import JoinRequest, Membership
+from covey.security.trust.membership import MEMBERSHIP_TITLE, REQUEST_TITLE, JoinRequest, Membership
 from covey.system.files import locked
 from covey.tools.certificates import document_in, write_document
 from covey.tools.membership import OtherAuthority, member_keys, save_membership

@@ -17,7 +17,7 @@ from covey.mesh import Call, Joined, Left, Node, Offence, Offered, Refused, Shou
 from covey.mesh.sealed_group import NodeGroup
 from covey.security.group.messages import pack
 from covey.security.trust.authority import REVOCATIONS_FILE
-from covey.security.trust.issuer import REVOCATIONS_TITLE
+from covey.security.trust.certificate import REVOCATIONS_TITLE
 from covey.security.trust.patterns import NOTHING, Patterns
 from covey.security.trust.permissions import Permissions
 from covey.security.trust.signing import enarmor

@@ -13,6 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from covey.errors import KeyFileError, OptionError
+from covey.security.key_file import write_key_file
 from covey.security.trust.issuer import Issuer
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
@@ -22,6 +23,7 @@ from tests.tools.cli import covey_environment
 NARROW = Permissions(publish=Patterns(("temp/**",)))
 _REVOKE = """
 import sys
+from covey.security.key_file import write_key_file
 from covey.security.trust.issuer import Issuer
 issuer = Issuer.load(sys.argv[1], None)
 print("ready", flush=True)
@@ -80,16 +82,15 @@ def test_the_next_command_completes_a_restriction_that_was_interrupted(
     narrow = replace(certificate_for(keys, permissions=NARROW), serial=b"narrower")
     with monkeypatch.context() as patch:
         written: list[object] = []
-        real = Issuer.__init__.__globals__["write_key_file"]
 
         def write(*arguments: object, **named: object) -> None:
             written.append(arguments)
             if len(written) >= at:
                 _fail()
-            real(*arguments, **named)
+            write_key_file(*arguments, **named)
 
         if at:
-            patch.setattr("covey.security.trust.issuer.write_key_file", write)
+            patch.setattr("covey.security.trust.issuer_folder.write_key_file", write)
         else:
             patch.setattr("covey.security.trust.journal.Journal.add", _fail)
         with pytest.raises(KeyFileError, match="no space"):
@@ -110,7 +111,7 @@ def test_the_next_command_completes_a_revocation_that_was_interrupted(
 ) -> None:
     issuer.issue(certificate_for(keys_of(1)))
     with monkeypatch.context() as patch:
-        patch.setattr(Issuer, "_write_list", _fail)
+        patch.setattr("covey.security.trust.issuer_folder.IssuerFolder.write_list", _fail)
         with pytest.raises(KeyFileError):
             issuer.revoke([keys_of(1).public_bytes], NOW)
     with pytest.raises(OptionError, match="is revoked"):

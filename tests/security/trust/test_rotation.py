@@ -9,9 +9,10 @@ import pytest
 from msgspec.structs import replace
 
 from covey.errors import KeyFileError, ProtocolError
+from covey.security.key_file import write_key_file
 from covey.security.passphrase import Cost, WrongPassphrase
 from covey.security.trust.announcement_secrets import secret_in
-from covey.security.trust.certificate import Certificate, Rotation
+from covey.security.trust.certificate import Certificate, Rotation, key_id
 from covey.security.trust.issuer import Issuer
 from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import Permissions
@@ -99,16 +100,15 @@ def test_only_the_authority_can_rotate_its_key(issuer: Issuer) -> None:
 def test_an_interrupted_rotation_is_atomic(issuer: Issuer, monkeypatch: pytest.MonkeyPatch, at: int) -> None:
     issuer.issue(certificate_for(keys_of(1)))
     first, written = issuer.public_key, []
-    real = Issuer.__init__.__globals__["write_key_file"]
 
     def write(*arguments: object, **named: object) -> None:
         written.append(arguments)
         if len(written) == at:
             raise KeyFileError("file", "no space left on device")
-        real(*arguments, **named)
+        write_key_file(*arguments, **named)
 
     with monkeypatch.context() as patch:
-        patch.setattr("covey.security.trust.issuer.write_key_file", write)
+        patch.setattr("covey.security.trust.issuer_folder.write_key_file", write)
         with pytest.raises(KeyFileError, match="no space"):
             issuer.rotate(None, NOW)
     again = Issuer.load(issuer.folder, None)
@@ -165,7 +165,7 @@ def test_an_approval_signed_by_an_old_key_is_ignored_even_in_the_folder(
 ) -> None:
     """As if an earlier version had merged it."""
     evil = stolen.certify(certificate_for(keys_of(3), name="evil"))
-    name = Path(stolen._path_of(evil)).name
+    name = key_id(evil.curve_key).hex()
     shutil.copy(Path(stolen.folder, "members", name), Path(issuer.folder, "members", name))
     assert "evil" in [member.name for member in issuer.members()]
     assert issuer.state_of(evil, issuer.revocations(), NOW) == "replaced key"

@@ -1,0 +1,95 @@
+"""Works out what an authority's folder lacks compared with another copy of it, for `Issuer.merge`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+
+from covey.errors import KeyFileError
+
+from .certificate import Certificate, RevocationList, certificate_id, key_id, permits_more
+from .issuer_folder import IssuerFolder
+from .journal import Entry
+from .membership import MEMBERSHIP_FILE, MEMBERSHIP_TITLE, Membership
+from .signing import read_document
+
+
+class OtherCopy:
+    """The certificates and revocation lists in a copy of an authority's folder, a member's folder, or a list's file.
+
+    Anything that a retired key signed is left out, because someone else may have that key.
+
+    Raises:
+        KeyFileError: `path` is none of these, or the authority did not sign its documents.
+    """
+
+    def __init__(self, ours: IssuerFolder, path: str) -> None:
+        self._ours = ours
+        members, lists = _read_documents(ours, path)
+        self._members = [member for member in members if ours.trusts(member)]
+        self._retired_members = [member for member in members if member not in self._members]
+        self._lists = [found for found in lists if found.is_issued_by(ours.public_key)]
+        self._retired_lists = [found for found in lists if found not in self._lists]
+
+    def missing_entry(self, current: RevocationList, now: int) -> Entry | None:
+        """Return the journal entry that adds what our folder lacks, or None. `current` is our revocation list."""
+        theirs = max(self._lists, key=lambda revocations: revocations.number, default=current)
+        updated = [member for member in self._members if self._ours.is_newer(member)]
+        revoked = (_revoked_in(self._lists) | self._superseded()) - current.revoked
+        if not (updated or revoked or (theirs.number >= current.number and theirs != current)):
+            return None
+        names = tuple(
+            member.name
+            for member in self._members
+            if key_id(member.curve_key) in revoked or member in updated
+        )
+        certificates = tuple(member.encode() for member in updated)
+        return Entry("merged", now, names, certificates, revoked, max(theirs.number, current.number) + 1)
+
+    def _superseded(self) -> set[bytes]:
+        """Return the ids of certificates, in either copy, that permit more than a newer one for the same key."""
+        found = set()
+        for theirs in self._members:
+            ours = self._ours.current_certificate(theirs)
+            if ours is not None and ours != theirs:
+                older, newer = (ours, theirs) if theirs.replaces(ours) else (theirs, ours)
+                if permits_more(older, newer):
+                    found.add(certificate_id(older))
+        return found
+
+    def notices(self, current: RevocationList) -> list[str]:
+        """Describe what the documents that are left out would have changed."""
+        approved = [member.name for member in self._retired_members if self._ours.is_newer(member)]
+        ids = _revoked_in(self._retired_lists) - current.revoked
+        revoked = [member.name for member in self._ours.members() if key_id(member.curve_key) in ids]
+        if len(revoked) < len(ids):
+            revoked.append(f"{len(ids) - len(revoked)} unknown")
+        return [
+            f"left out the {action} of {', '.join(names)}: it was signed with a key that this authority has "
+            f"replaced, which someone else may have; if it was you, repeat it: {command}"
+            for names, action, command in (
+                (approved, "approval", "covey join approve"),
+                (revoked, "revocation", "covey authority revoke"),
+            )
+            if names
+        ]
+
+
+def _revoked_in(lists: Iterable[RevocationList]) -> frozenset[bytes]:
+    return frozenset[bytes]().union(*(revocations.revoked for revocations in lists))
+
+
+def _read_documents(ours: IssuerFolder, path: str) -> tuple[list[Certificate], list[RevocationList]]:
+    if not os.path.isdir(path):
+        return [], [ours.read_list(path)]
+    copy = IssuerFolder(path, ours.mesh, ours.public_key, ours.rotation)
+    lists: list[RevocationList] = []
+    if os.path.lexists(copy.revocations_path):
+        lists.append(copy.revocations())
+    membership = os.path.join(path, MEMBERSHIP_FILE)
+    if os.path.lexists(membership):
+        found = read_document(membership, MEMBERSHIP_TITLE, Membership.decode)
+        lists += [found.revocations] if found.authority in ours.public_keys else []
+    if not lists:
+        raise KeyFileError(path, "neither a copy of this authority nor the folder of one of its members")
+    return copy.members() if os.path.isdir(copy.members_path) else [], lists
