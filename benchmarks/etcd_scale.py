@@ -89,7 +89,7 @@ async def measure(records: int, changes: int) -> dict[str, float]:
             memory, cpu_before = _memory(), _cpu_seconds()
             async with follower.source:
                 row["taken_in"] = await follower.until(lambda source: source.following.is_set())
-                row["processor"] = _cpu_seconds() - cpu_before
+                row["cpu"] = _cpu_seconds() - cpu_before
                 row["memory_mib"] = _memory() - memory
                 assert len(follower.source.core.known) == records
                 follower.reported = 0
@@ -119,7 +119,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         print(json.dumps(row))
         return
     print("{records:.0f} records written in {written:.1f} s by one process".format_map(row))
-    print("loaded in {taken_in:.2f} s, {processor:.2f} s of CPU time, {memory_mib:.1f} MiB".format_map(row))
+    print("loaded in {taken_in:.2f} s, {cpu:.2f} s of CPU time, {memory_mib:.1f} MiB".format_map(row))
     print(f"{arguments.changes} changes followed within {row['changes']:.2f} s of the first")
     print(
         "etcd killed and restarted: resynchronized after {found_again:.2f} s, {records_then:.0f} records".format_map(

@@ -61,7 +61,7 @@ async def _measure(options: argparse.Namespace) -> dict[bool, list[tuple[float, 
             is_relayed = number % 2 == 0
             for host in (one, other):
                 state = "on" if is_relayed else "off"
-                lan.yard.run(f"bridge link set dev {host.links['eth0'].port} isolated {state}")
+                lan.switch.run(f"bridge link set dev {host.links['eth0'].port} isolated {state}")
             serving = await seed.start([*program, "seed"])
             sending = await one.start([*program, f"send {seed.address} {options.size}"])
             done = await other.run([*program, f"receive {seed.address} {options.seconds}"], timeout=60)

@@ -8,7 +8,7 @@ announcements; replayed ones, both intact and altered; handshakes with forged, r
 truncated messages; and SYNs from unused addresses.
 
 The output shows both throughputs, the number of attempts, memory use, and the attack's cost to the busier
-member (`member_processor`, a fraction of one core, which is independent of other load). The exit status is 1
+member (`member_cpu`, a fraction of one core, which is independent of other load). The exit status is 1
 if a member accepted anything from the attacker, or if throughput fell below 0.7 of normal; the latter check
 needs an otherwise idle machine.
 
@@ -64,7 +64,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     else:
         for name, value in found.items():
             print(f"{name:20} {value}")
-    return int(any(found["strange"]) or bool(found["clear"]) or found["share"] < _GOAL)
+    return int(any(found["anomalies"]) or bool(found["clear"]) or found["share"] < _GOAL)
 
 
 if __name__ == "__main__":

@@ -112,8 +112,8 @@ class Req(Probing, BalancedSender, _Lockstep):
         if found is None or self.option_values.get("req_correlate"):
             return False
         pipe, link = found
-        own = self.__dict__  # bypasses the slow `__setattr__`
-        own["_pending_peer"], own["_waiting"] = pipe, True
+        state = self.__dict__  # bypasses the slow `__setattr__`
+        state["_pending_peer"], state["_waiting"] = pipe, True
         pipe.send_encoded(link, _EMPTY_FRAME + encode_frame_header(len(data)) + data, [b"", data])
         return True
 
@@ -135,8 +135,8 @@ class Req(Probing, BalancedSender, _Lockstep):
         if type(body) is bytes:
             assert self._pending_peer is not None
             self._pending_peer.received += 1
-            own = self.__dict__
-            own["_pending_peer"], own["_waiting"] = None, False
+            state = self.__dict__
+            state["_pending_peer"], state["_waiting"] = None, False
         return body
 
     def give_back(self, reply: Message) -> None:
@@ -192,30 +192,30 @@ class Req(Probing, BalancedSender, _Lockstep):
 
     async def recv(self) -> bytes:
         """Return the reply, which must have one frame."""
-        answer = await super().recv()
+        reply = await super().recv()
         self.__dict__["_waiting"] = False
-        return answer
+        return reply
 
     async def recv_multipart(self) -> list[bytes]:
         """Return the frames of the reply."""
         self.check_may_receive()
-        answer = await super().recv_multipart()
+        reply = await super().recv_multipart()
         self._waiting = False
-        return answer
+        return reply
 
     def recv_nowait(self) -> bytes:
         """Return the reply, which must have one frame, without waiting."""
         self.check_may_receive()
-        answer = super().recv_nowait()
+        reply = super().recv_nowait()
         self._waiting = False
-        return answer
+        return reply
 
     def recv_multipart_nowait(self) -> list[bytes]:
         """Return the frames of the reply without waiting."""
         self.check_may_receive()
-        answer = super().recv_multipart_nowait()
+        reply = super().recv_multipart_nowait()
         self._waiting = False
-        return answer
+        return reply
 
     async def recv_many(self, limit: int = 1000) -> Sequence[Message]:
         """Return a list with the reply; there is never more than one."""
@@ -230,22 +230,22 @@ class Req(Probing, BalancedSender, _Lockstep):
         correlates = self.option_values.get("req_correlate")
         envelope = [self._number.to_bytes(4), b""] if correlates else [b""]
         size = len(envelope)
-        answers: list[Any] = []
+        replies: list[Any] = []
         for message in messages:
             if isinstance(message, bytes) or _envelope_size(message) >= len(message):
                 raise ProtocolError("a reply lacks the empty delimiter frame")
             if pipe is not self._pending_peer or message[:size] != envelope or len(message) == size:
                 continue
             self.__dict__["_pending_peer"] = None
-            answers.append(message[-1] if len(message) == size + 1 else message[size:])
-        return answers
+            replies.append(message[-1] if len(message) == size + 1 else message[size:])
+        return replies
 
 
-def _envelope_size(answer: list[bytes]) -> int:
+def _envelope_size(reply: list[bytes]) -> int:
     """Return the number of frames before the body: one (empty), or two (a number and an empty frame)."""
-    if answer[0] == b"":
+    if reply[0] == b"":
         return 1
-    return 2 if len(answer[0]) == _NUMBER_SIZE and answer[1] == b"" else len(answer)
+    return 2 if len(reply[0]) == _NUMBER_SIZE and reply[1] == b"" else len(reply)
 
 
 @dataclass(slots=True)

@@ -28,7 +28,7 @@ async def test_dir_of_a_socket_lists_its_options_and_documented_methods(name: st
             "close",
             "statistics",
         } <= names
-        assert {one for one in names if one.removesuffix("_nowait") not in TEXT} == set()
+        assert {name for name in names if name.removesuffix("_nowait") not in TEXT} == set()
 
 
 @pytest.mark.integration

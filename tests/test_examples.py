@@ -53,9 +53,9 @@ async def test_the_broker_in_the_help_of_router_runs(tmp_path: Path) -> None:
     clients, workers = f"ipc://{tmp_path}/clients", f"ipc://{tmp_path}/workers"
     serving = asyncio.create_task(names["broker"](clients, workers))
     async with covey.Dealer(linger=0) as leaver, covey.Dealer(linger=0) as worker, covey.Req(linger=0) as ask:
-        for one, at in ((leaver, workers), (worker, workers), (ask, clients)):
-            await one.connect(at)
-            await soon(one.wait_connected())
+        for program, at in ((leaver, workers), (worker, workers), (ask, clients)):
+            await program.connect(at)
+            await soon(program.wait_connected())
         await leaver.send(b"ready")
         await leaver.close()
         await worker.send(b"ready")

@@ -29,7 +29,7 @@ class Network:
     """
 
     def __init__(self, lan: Lan, *, is_routed: bool) -> None:
-        self._yard = lan.yard
+        self._switch = lan.switch
         *self.hosts, self.router = lan.hosts
         self._is_routed = is_routed
         entries = {host: _arp_entry(host) for host in lan.hosts}
@@ -44,7 +44,7 @@ class Network:
         self.router.shell(
             "cd /proc/sys/net/ipv4; echo 1 > ip_forward; echo 0 | tee conf/*/send_redirects > /dev/null"
         )
-        self._yard.run(_batch("bridge", [f"link set dev {_port(host)} isolated on" for host in self.hosts]))
+        self._switch.run(_batch("bridge", [f"link set dev {_port(host)} isolated on" for host in self.hosts]))
         for host in self.hosts:
             commands = [
                 f"address add {host.address}/32 dev eth0",
@@ -81,15 +81,15 @@ class Network:
                 source, target = (", ".join(map(_port, hosts)) for hosts in (sources, targets))
                 rules.append(f"iifname {{ {source} }} oifname {{ {target} }} drop")
         chain = "\n".join(["type filter hook forward priority 0", *rules])
-        self._yard.run(f"nft -f - <<'RULES'\ntable bridge split {{\nchain split {{\n{chain}\n}}\n}}\nRULES")
+        self._switch.run(f"nft -f - <<'RULES'\ntable bridge split {{\nchain split {{\n{chain}\n}}\n}}\nRULES")
 
     def heal(self) -> None:
         """End a split."""
-        self._yard.run("nft delete table bridge split")
+        self._switch.run("nft delete table bridge split")
 
     def traffic(self) -> dict[Host, Traffic]:
         """Return the counters of all hosts."""
-        lines = Path(f"/proc/{self._yard.pid}/net/dev").read_text().splitlines()[2:]
+        lines = Path(f"/proc/{self._switch.pid}/net/dev").read_text().splitlines()[2:]
         rows = {name.strip(): rest.split() for name, _, rest in (line.partition(":") for line in lines)}
         # The bridge's port receives what the host sends.
         return {host: Traffic(*(int(rows[_port(host)][at]) for at in (1, 9, 0, 8))) for host in self.hosts}

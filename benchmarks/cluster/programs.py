@@ -20,7 +20,7 @@ from covey import Secret
 from covey.mesh import preload
 from tests.lan import Host
 from tests.lan.host import environment
-from tests.mesh.key_helpers import Club
+from tests.mesh.key_helpers import CertificateAuthority
 
 from . import node
 
@@ -82,10 +82,10 @@ class Covey:
     def __init__(self, folder: Path, security: str, options: dict[str, Any], old_source: str | None) -> None:
         self._options = dict(options)
         self._old_source = old_source
-        self._club = Club(folder) if security == "authority" else None
+        self._ca = CertificateAuthority(folder) if security == "authority" else None
         self._started = 0
-        if self._club is not None:
-            self._options["mesh"] = self._club.mesh
+        if self._ca is not None:
+            self._options["mesh"] = self._ca.mesh
         elif security == "secret":
             self._options["secret"] = str(folder / "secret")
             Secret.generate().save(self._options["secret"])
@@ -95,8 +95,8 @@ class Covey:
     def start(self, name: str, host: Host, *, is_sample: bool) -> Process:
         """Start a node. A sample shares no memory with other processes."""
         options = dict(self._options)
-        if self._club is not None:
-            options["trust"] = str(self._club.member(name, seconds=30 * 86400).directory)
+        if self._ca is not None:
+            options["trust"] = str(self._ca.member(name, seconds=30 * 86400).directory)
         self._started += 1
         argv = [sys.executable, "-P", node.__file__, name, json.dumps(options)]
         if is_sample:

@@ -86,14 +86,14 @@ def _restore_multicast(lan: Lan) -> None:
 
 def _snoop(lan: Lan) -> None:
     """Make the bridge forward groups to their members only. Its next query comes after the run."""
-    lan.yard.run("ip link set br0 type bridge mcast_query_response_interval 10 mcast_startup_query_count 1")
-    lan.yard.run("ip link set br0 type bridge mcast_snooping 1 mcast_querier 1")
+    lan.switch.run("ip link set br0 type bridge mcast_query_response_interval 10 mcast_startup_query_count 1")
+    lan.switch.run("ip link set br0 type bridge mcast_snooping 1 mcast_querier 1")
     time.sleep(0.5)  # Until the first query has timed out, reports are flooded and suppress each other.
 
 
 def _forget_groups(lan: Lan) -> None:
-    entries = json.loads(lan.yard.run("bridge -j mdb show"))[0]["mdb"]
-    lan.yard.run(
+    entries = json.loads(lan.switch.run("bridge -j mdb show"))[0]["mdb"]
+    lan.switch.run(
         "\n".join(f"bridge mdb del dev br0 port {entry['port']} grp {entry['grp']}" for entry in entries)
     )
 

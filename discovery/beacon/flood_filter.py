@@ -44,18 +44,18 @@ class FloodFilter:
     """Finds the flooding addresses of one socket. Times are monotonic seconds.
 
     Attributes:
-        noisy: the filtered addresses, each with the time at which its filter expires.
+        blocked: the filtered addresses, each with the time at which its filter expires.
     """
 
     def __init__(self) -> None:
-        self.noisy: dict[str, float] = {}
+        self.blocked: dict[str, float] = {}
         self._counts: Counter[str] = Counter()
         self._suspected: frozenset[str] = frozenset()
         """Addresses that reached the limit in the previous window."""
         self._since = -inf
         self._overrun = self._dropped = 0
 
-    def full(self, sources: Sequence[str], now: float, overrun: int = 0) -> list[str]:
+    def count_read(self, sources: Sequence[str], now: float, overrun: int = 0) -> list[str]:
         """Count the sources of a wake-up that hit the read limit, and return new flooding addresses.
 
         Args:
@@ -63,18 +63,18 @@ class FloodFilter:
         """
         if now - self._since > _WINDOW:
             is_next = now - self._since < 2 * _WINDOW
-            self._suspected = frozenset(self._noisy(self._counts)) if is_next else frozenset()
+            self._suspected = frozenset(self._over_limit(self._counts)) if is_next else frozenset()
             self._counts.clear()
             self._since, self._overrun = now, overrun
         self._counts.update(sources)
         self._dropped = overrun - self._overrun
-        suspects = self._suspected.intersection(sources).difference(self.noisy)
-        found = self._noisy(suspects) if suspects else []
-        found = found[: _MAX_BLOCKED - len(self.noisy)]
-        self.noisy.update((source, now + _BLOCK_TIME) for source in found)
+        suspects = self._suspected.intersection(sources).difference(self.blocked)
+        found = self._over_limit(suspects) if suspects else []
+        found = found[: _MAX_BLOCKED - len(self.blocked)]
+        self.blocked.update((source, now + _BLOCK_TIME) for source in found)
         return found
 
-    def _noisy(self, sources: Iterable[str]) -> list[str]:
+    def _over_limit(self, sources: Iterable[str]) -> list[str]:
         """Return those addresses that are estimated to have reached the limit in this window."""
         read = self._counts.total()
         if read + self._dropped < _FLOOD_THRESHOLD:
@@ -82,17 +82,17 @@ class FloodFilter:
         minimum = _FLOOD_THRESHOLD * read / (read + self._dropped)
         return [source for source in sources if self._counts[source] >= max(minimum, _MIN_SAMPLE)]
 
-    def lift(self, now: float) -> None:
+    def expire(self, now: float) -> None:
         """Unblock the addresses whose filter has expired."""
-        self.noisy = {source: until for source, until in self.noisy.items() if until > now}
+        self.blocked = {source: until for source, until in self.blocked.items() if until > now}
 
     @property
-    def lifts_at(self) -> float:
-        """When to call `lift`, or infinity for never."""
-        return min(self.noisy.values(), default=inf)
+    def expires_at(self) -> float:
+        """When to call `expire`, or infinity for never."""
+        return min(self.blocked.values(), default=inf)
 
 
-def filter_of(sources: Sequence[str], family: int) -> bytes:
+def build_filter(sources: Sequence[str], family: int) -> bytes:
     """Return a classic BPF program that drops all but one in 64 datagrams of these addresses."""
     instructions: list[tuple[int, int, int, int]] = []
     for number, source in enumerate(sources):

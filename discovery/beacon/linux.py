@@ -72,9 +72,9 @@ class LinuxSocket(UdpSocket):
 
     def block_sources(self, sources: Sequence[str]) -> None:
         """Drop most datagrams from these addresses in the kernel; an empty sequence removes the filter."""
-        from .flood_filter import filter_of
+        from .flood_filter import build_filter
 
-        attach_filter(self._socket, filter_of(sources, 6 if self._is_ipv6 else 4) if sources else b"")
+        attach_filter(self._socket, build_filter(sources, 6 if self._is_ipv6 else 4) if sources else b"")
 
     def is_congested(self) -> bool:
         """Whether more than half of the send buffer is in use, which is when Linux calls a socket unwritable."""

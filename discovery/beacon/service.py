@@ -108,7 +108,7 @@ class BeaconService:
         self._pins = tuple(interfaces)
         self._modes = modes
         self._routes: tuple[Route, ...] = ()
-        self._heard: tuple[Route, ...] = ()
+        self._listen_routes: tuple[Route, ...] = ()
         """Routes on which this node only listens and answers, for IPv6-only nodes and nodes in containers."""
         self._announcer = announcement.announcer
         self._sockets = BeaconSockets(
@@ -127,12 +127,12 @@ class BeaconService:
         self._watch_later: asyncio.TimerHandle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._sleep: SleepDetector | None = None
-        self._is_lost = False
+        self._has_no_network = False
 
     async def __aenter__(self) -> Self:
         """Start announcing and listening."""
         try:
-            self._use(self._plan_or_wait(may_raise=True))
+            self._use_routes(self._plan_or_wait(may_raise=True))
             self._add_listen_routes()
         except BaseException:
             self._sockets.close()
@@ -194,9 +194,9 @@ class BeaconService:
             raise InterfaceError(names, "cannot carry beacons; configure a seed, a hub or an etcd store")
         return routes
 
-    def _use(self, routes: tuple[Route, ...]) -> None:
+    def _use_routes(self, routes: tuple[Route, ...]) -> None:
         """Announce and receive on these routes from now on."""
-        self._sockets.use(routes, self._heard)
+        self._sockets.use(routes, self._listen_routes)
         self._routes = routes
         self.announce()
 
@@ -227,9 +227,9 @@ class BeaconService:
         if routes != self._routes:
             names = ", ".join(dict.fromkeys(route.interface.name for route in routes))
             _logger.info("beacon: now on %s", names or "nothing")
-            is_lost = not _addresses(self._routes) <= _addresses(routes)
-            self._use(routes)
-            if is_lost and self._announcer is not None:
+            has_lost_address = not _addresses(self._routes) <= _addresses(routes)
+            self._use_routes(routes)
+            if has_lost_address and self._announcer is not None:
                 self._announcer.relocated()
 
     def _add_listen_routes(self) -> None:
@@ -239,16 +239,16 @@ class BeaconService:
         candidates = choose(list_interfaces(), ipv6=True)
         found = [candidate.interface for candidate in candidates if candidate.is_used]
         names = {interface.name for interface in found if interface.family == 4}
-        inner = [candidate.interface for candidate in candidates if candidate.reason == INNER]
-        heard = plan_routes(
+        container_bridges = [candidate.interface for candidate in candidates if candidate.reason == INNER]
+        listen_routes = plan_routes(
             [interface for interface in found if interface.name in names], [Mode.MULTICAST_V6]
         )
-        heard += plan_routes(inner, [Mode.BROADCAST])
-        if heard == self._heard:
+        listen_routes += plan_routes(container_bridges, [Mode.BROADCAST])
+        if listen_routes == self._listen_routes:
             return
         try:
-            self._sockets.use(self._routes, heard)
-            self._heard = heard
+            self._sockets.use(self._routes, listen_routes)
+            self._listen_routes = listen_routes
         except ResourceError as error:
             _logger.info("beacon: cannot find nodes that have only IPv6: %s", error)
 
@@ -268,11 +268,11 @@ class BeaconService:
             if may_raise and not isinstance(error, InterfaceUnavailable):
                 raise
             why = str(error)
-        if why and not self._is_lost:
+        if why and not self._has_no_network:
             # At startup, the node itself explains this if it finds no peers.
             level = logging.INFO if may_raise else logging.WARNING
             _logger.log(level, "%s: %s", "only this machine's nodes are found" if routes else "waiting", why)
-        self._is_lost = bool(why)
+        self._has_no_network = bool(why)
         return routes
 
     def _changed(self) -> None:
@@ -323,12 +323,12 @@ class BeaconService:
             return min(_MAX_READ_DELAY_FRACTION * core.interval, _MAX_READ_DELAY)
         return _LARGE_MESH_READ_DELAY if core.node_count >= _LARGE_MESH else 0.0
 
-    def _due(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         now = asyncio.get_running_loop().time()
         with contained("the timer of beacons"):
             if self._sleep is not None and self._sleep.slept():
-                self._use(self._plan_or_wait())
+                self._use_routes(self._plan_or_wait())
             else:
                 self._core.handle_timeout(now)
                 if self._announcer is not None:
@@ -363,7 +363,7 @@ class BeaconService:
         if deadline < inf:
             # The failure detector wakes the process at this phase of each second anyway.
             check_at = floor(now - self._phase + _SUSPEND_CHECK_INTERVAL) + self._phase
-            self._timer = loop.call_at(min(max(deadline, now), check_at), self._due)
+            self._timer = loop.call_at(min(max(deadline, now), check_at), self._on_timer)
 
 
 def _addresses(routes: tuple[Route, ...]) -> set[str]:

@@ -74,8 +74,8 @@ class BeaconSockets:
         """Private sockets by address family. If there is none, beacons are sent from the shared socket."""
         self._pauses: dict[UdpSocket, asyncio.TimerHandle] = {}
         """Timers of the sockets that the event loop is currently not watching."""
-        self._gates: dict[UdpSocket, FloodFilter] = {}
-        self._lifts: dict[UdpSocket, asyncio.TimerHandle] = {}
+        self._flood_filters: dict[UdpSocket, FloodFilter] = {}
+        self._expiry_timers: dict[UdpSocket, asyncio.TimerHandle] = {}
         self._full_wakeups = TokenBucket(*full_wakeups)
         self._flood_pause = flood_pause
         self._unanswered: BoundedTable[str, int] = BoundedTable(_MAX_HOSTS)
@@ -127,11 +127,11 @@ class BeaconSockets:
         watcher = socket_watcher(asyncio.get_running_loop())
         for udp in (*self._shared.values(), *self._own.values()):
             watcher.remove_reader(udp.fileno())
-            for timers in (self._pauses, self._lifts):
+            for timers in (self._pauses, self._expiry_timers):
                 if udp in timers:
                     timers.pop(udp).cancel()
             udp.close()
-        self._gates.clear()
+        self._flood_filters.clear()
         self._shared.clear()
         self._own.clear()
 
@@ -267,23 +267,25 @@ class BeaconSockets:
     def _watch_flood(self, udp: UdpSocket, sources: list[str]) -> None:
         """Count the sources of a wake-up that hit the read limit."""
         loop = asyncio.get_running_loop()
-        if udp not in self._gates:
+        if udp not in self._flood_filters:
             from .flood_filter import FloodFilter
 
-            self._gates[udp] = FloodFilter()
-        for source in self._gates[udp].full(sources, loop.time(), udp.overrun):
+            self._flood_filters[udp] = FloodFilter()
+        for source in self._flood_filters[udp].count_read(sources, loop.time(), udp.overrun):
             _logger.warning("beacon: %s floods the port; most of its datagrams are dropped", source)
             self._block_flooders(udp)
 
     def _block_flooders(self, udp: UdpSocket) -> None:
         """Block the flooding addresses until the next check."""
-        gate = self._gates[udp]
-        gate.lift(asyncio.get_running_loop().time())
-        udp.block_sources(list(gate.noisy))
-        if udp in self._lifts:
-            self._lifts.pop(udp).cancel()
-        if gate.noisy:
-            self._lifts[udp] = asyncio.get_running_loop().call_at(gate.lifts_at, self._block_flooders, udp)
+        flood_filter = self._flood_filters[udp]
+        flood_filter.expire(asyncio.get_running_loop().time())
+        udp.block_sources(list(flood_filter.blocked))
+        if udp in self._expiry_timers:
+            self._expiry_timers.pop(udp).cancel()
+        if flood_filter.blocked:
+            self._expiry_timers[udp] = asyncio.get_running_loop().call_at(
+                flood_filter.expires_at, self._block_flooders, udp
+            )
 
 
 def _open(family: int, port: int, own: int | None = None) -> UdpSocket:

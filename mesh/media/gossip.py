@@ -167,7 +167,7 @@ class PeerExchange:
                 try:
                     await asyncio.Event().wait()
                 finally:
-                    self._sources = [one for one in self._sources if one is not source]
+                    self._sources = [other for other in self._sources if other is not source]
         except CoveyError as error:
             _log.info("cannot query the hub at %s: %s", address, error)
 

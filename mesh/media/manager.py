@@ -50,7 +50,11 @@ class Sources:
     async def choose(self) -> tuple[Medium, ...]:
         """Return the backends to use."""
         config = self._config
-        return config.media if config.media is not None else await usual_media(config.discover, self._context)
+        return (
+            config.media
+            if config.media is not None
+            else await configured_media(config.discover, self._context)
+        )
 
     async def announce(
         self, stack: AsyncExitStack, announcement: Announcement, media: Sequence[Medium]
@@ -122,7 +126,7 @@ class Sources:
     def unanswered_seeds(self) -> list[asyncio.Future[None]]:
         """Return a future for each backend that is still waiting for the first nodes from its seeds or hubs."""
         futures = (getattr(source, "synced", None) for source in self._running)
-        return [one for one in futures if one is not None and not one.done()]
+        return [future for future in futures if future is not None and not future.done()]
 
     @property
     def farewell(self) -> float:
@@ -134,7 +138,7 @@ class Sources:
         return self._config.media is None and self._config.discover.queries_local_hubs
 
 
-async def usual_media(discover: Discover, context: DiscoveryContext) -> tuple[Medium, ...]:
+async def configured_media(discover: Discover, context: DiscoveryContext) -> tuple[Medium, ...]:
     """Return the selected backends that this machine supports.
 
     Raises:

@@ -115,7 +115,7 @@ async def topics(covey: Any, _: Path) -> None:
             await readings.aclose()
             with pytest.raises((StopIteration, StopAsyncIteration)):
                 await anext(readings)
-        assert [one.value for one in await b.get("temp/")] == [20.5]
+        assert [message.value for message in await b.get("temp/")] == [20.5]
         with pytest.raises(TimeoutError):
             await a.wait_for_peers(2, timeout=0.01)
         assert [peer.name for peer in a.peers()] == ["b"]
@@ -215,7 +215,7 @@ async def wrong_use(covey: Any, _: Path) -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("run", [on_asyncio, on_blocking])
-@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda one: one.__name__)
+@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda kind: kind.__name__)
 def test_both(run: Callable[..., None], scenario: Callable[..., Any], tmp_path: Path) -> None:
     run(scenario, tmp_path)
 
@@ -232,8 +232,10 @@ def test_the_names_are_the_same() -> None:
 @pytest.mark.parametrize("name", ["Node", "Push", "Sub"])
 def test_completion_offers_what_the_asynchronous_object_does(name: str) -> None:
     made = getattr(covey.blocking, name)()
-    offered = {one for one in dir(made) if not one.startswith("_")}
-    assert offered - {one for one in dir(getattr(covey, name)()) if not one.startswith("_")} <= {
+    offered = {attribute for attribute in dir(made) if not attribute.startswith("_")}
+    assert offered - {
+        attribute for attribute in dir(getattr(covey, name)()) if not attribute.startswith("_")
+    } <= {
         "close",
         "next",
         "open",
@@ -245,7 +247,7 @@ def test_completion_offers_what_the_asynchronous_object_does(name: str) -> None:
 def test_signatures_match_and_blocking_methods_take_a_timeout(name: str) -> None:
     original, made = getattr(covey, name), getattr(covey.blocking, name)
     assert inspect.signature(made) == inspect.signature(original)
-    for method in (one for one in dir(original) if not one.startswith("_")):
+    for method in (attribute for attribute in dir(original) if not attribute.startswith("_")):
         function = getattr(original, method)
         if inspect.isfunction(function):
             signature = inspect.signature(getattr(made, method))

@@ -27,7 +27,9 @@ def test_values_that_are_published_without_a_pause_arrive_in_order(
     loopback: str,
 ) -> None:
     values = [
-        one for number in range(300) for one in (*[number] * 20, *["x" * number] * 20, bytes(number * 100))
+        value
+        for number in range(300)
+        for value in (*[number] * 20, *["x" * number] * 20, bytes(number * 100))
     ]
     with (
         covey.Node("a", mesh="lab", interface=loopback) as publisher,

@@ -100,7 +100,7 @@ def tour_peers(a, b):
     a.connect(b.endpoint, uuid=b.uuid, public_key=b.public_key, **T)
     assert (a.why_alone(), a.unreached(), a.seen_at, a.certificate_of(peer)) == ("", {}, (), None)
     assert a.topics_port > 0
-    assert b.uuid in [one.uuid for one in a.directory()]
+    assert b.uuid in [peer.uuid for peer in a.directory()]
     with pytest.raises(TimeoutError):
         a.forever(timeout=0.01)
 
@@ -147,7 +147,7 @@ def tour_topics(a, b):
         blocking_until(lambda: received)
     a.keep("kept", 4, **T)
     a.last_words("kept", 5, **T)
-    assert [one.value for one in b.get("kept", **T)] == [4]
+    assert [message.value for message in b.get("kept", **T)] == [4]
     a.forget("kept", **T)
     assert b.get("kept", **T) == []
     assert a.statistics().published >= 3

@@ -44,7 +44,7 @@ def plan(call):
 
 
 async def results(jobs):
-    return sorted([job async for job in jobs], key=lambda one: one.job)
+    return sorted([job async for job in jobs], key=lambda result: result.job)
 
 
 async def test_a_caller_gets_the_answer_or_the_reason(mesh):
@@ -100,10 +100,12 @@ async def test_every_job_has_exactly_one_result(mesh):
     boss, worker = await mesh.pair("boss", "worker")
     async with worker.serve("plan", plan):
         found = await results(boss.map("plan", iter(range(1, 101)), type=Plan))
-    assert [(one.job, one.value) for one in found] == [
+    assert [(result.job, result.value) for result in found] == [
         (n, None if n == 13 else Plan(100 // n)) for n in range(1, 101)
     ]
-    assert [(one.error.reason, one.worker) for one in found if one.error] == [("unlucky", "worker")]
+    assert [(result.error.reason, result.worker) for result in found if result.error] == [
+        ("unlucky", "worker")
+    ]
 
 
 async def test_a_worker_gets_its_capacity_at_once_and_closing_cancels_the_jobs(mesh):
@@ -189,7 +191,7 @@ async def test_a_worker_that_blocks_its_node_keeps_its_job(mesh, caplog):
         )  # Without the job, the worker would be declared lost after twice that time.
         assert "worker" in [peer.name for peer in boss.peers()]
         may_finish.set()
-        assert ([one.value for one in await reading], started) == (["done"], ["frame"])
+        assert ([result.value for result in await reading], started) == (["done"], ["frame"])
     finally:
         may_finish.set()
         is_over.set()

@@ -46,7 +46,7 @@ async def test_messages_of_all_kinds_arrive_once_and_in_order(mesh):
         await writer.publish("other", "not subscribed")
         await writer.publish_many("t/0", [1, 2], properties={"unit": "m"})
         received = [await anext(messages) for _ in range(len(sent) + 2)]
-    assert [(one.topic, one.value) for one in received] == [*sent, ("t/0", 1), ("t/0", 2)]
+    assert [(message.topic, message.value) for message in received] == [*sent, ("t/0", 1), ("t/0", 2)]
     assert (received[-1].properties, received[-1].sender.name, messages.missed) == (
         {"unit": "m"},
         "writer",
@@ -58,7 +58,7 @@ async def test_kept_values_come_first_and_only_once(mesh):
     reader, writer = await mesh.pair("reader", "writer")
     for number in range(3):
         await writer.publish("state", number, keep=2)
-    assert [one.value for one in await reader.get("state", timeout=None)][-1] == 2
+    assert [message.value for message in await reader.get("state", timeout=None)][-1] == 2
     async with reader.subscribe("state") as states:
         assert await values(states, 2) == [1, 2]
         await writer.publish("state", 3, keep=2)
@@ -164,7 +164,7 @@ async def test_last_words_come_after_an_exception_but_not_after_a_goodbye(mesh):
 
 async def test_a_subscription_ends_when_its_node_leaves(mesh):
     async def read_all(subscription):
-        return [one async for one in subscription]
+        return [message async for message in subscription]
 
     async with mesh.new_node("reader") as reader:
         reading = mesh.api.spawn(read_all(await reader.subscribe("t").__aenter__()))
@@ -199,7 +199,10 @@ async def test_after_flush_a_latest_subscription_has_the_newest_message(mesh):
                 await writer.publish(topic, bytes([number]) * 50_000)
         await writer.flush(timeout=60)
         newest = [await anext(frames), await anext(frames)]
-        assert sorted((one.topic, one.data[0]) for one in newest) == [("cam/a", 49), ("cam/b", 49)]
+        assert sorted((message.topic, message.data[0]) for message in newest) == [
+            ("cam/a", 49),
+            ("cam/b", 49),
+        ]
         assert (frames.skipped, frames.missed) == (98, 0)
 
 

@@ -62,7 +62,7 @@ def _signed(read: type[Certificate | RevocationList], *valid: bytes) -> None:
 
 
 _signed(Certificate, CERTIFICATE.encode())
-_signed(RevocationList, *(each.encode() for each in LISTS))
+_signed(RevocationList, *(revocations.encode() for revocations in LISTS))
 decoder(
     "join_request",
     JoinRequest.decode,

@@ -43,12 +43,12 @@ class Driver:
             return cls(await host.start(argv))
         return cls(await Program.start([], argv, environment()))
 
-    async def ask(self, op: str, *, patience: float = 60, **arguments: Any) -> Any:
+    async def ask(self, op: str, *, reply_timeout: float = 60, **arguments: Any) -> Any:
         """Send a request and return the program's reply.
 
         Args:
             op: name of the request.
-            patience: timeout in seconds.
+            reply_timeout: seconds to wait for the reply.
             arguments: the request's JSON-serializable arguments.
 
         Raises:
@@ -60,7 +60,7 @@ class Driver:
         self._waiting[number] = future
         try:
             await self.program.write_json({"id": number, "op": op, **arguments})
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(reply_timeout):
                 reply: dict[str, Any] = await future
         finally:
             del self._waiting[number]

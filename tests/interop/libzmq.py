@@ -100,7 +100,7 @@ class LibzmqSocket:
         self._name = name
 
     async def _ask(self, op: str, wait: float = 10.0, **arguments: Any) -> Any:
-        return await self._driver.ask(op, socket=self._name, patience=wait + 5.0, **arguments)
+        return await self._driver.ask(op, socket=self._name, reply_timeout=wait + 5.0, **arguments)
 
     async def set(self, option: str, value: int | str | bytes) -> None:
         """Set an option: `set("subscribe", "")`."""

@@ -51,7 +51,7 @@ class PgmProcess:
         """Send messages, `pause` seconds apart."""
         await self._driver.ask(
             "send_pattern",
-            patience=90.0,
+            reply_timeout=90.0,
             link=link,
             size=size,
             count=count,
@@ -64,7 +64,7 @@ class PgmProcess:
     async def digest(self, link: str, count: int = 1, timeout: float = 60) -> list[dict[str, Any]]:
         """Return sizes and hashes of the next messages."""
         answer: list[dict[str, Any]] = await self._driver.ask(
-            "digest", patience=timeout + 5, link=link, count=count, timeout=timeout
+            "digest", reply_timeout=timeout + 5, link=link, count=count, timeout=timeout
         )
         return answer
 

@@ -22,7 +22,7 @@ from covey.security.trust.permissions import Permissions
 from covey.security.trust.pinned import Pinned
 from covey.security.trust.signing import enarmor
 from tests.interop.conftest import LibzmqFactory
-from tests.mesh.key_helpers import Club, Pins
+from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.waiting import event_of
 
 pytestmark = pytest.mark.interop
@@ -41,14 +41,14 @@ def pinned(folder: Path, guest: CurveKeys) -> tuple[Pinned | Authority, Path, Ca
 
 
 def certified(folder: Path, guest: CurveKeys) -> tuple[Pinned | Authority, Path, Callable[[], None]]:
-    club = Club(folder)
-    member = club.member("a")
+    ca = CertificateAuthority(folder)
+    member = ca.member("a")
     now = int(time.time())
-    keys = (guest.public_bytes, club.issuer.public_key)
+    keys = (guest.public_bytes, ca.issuer.public_key)
     certificate = Certificate(
         "lab", "guest", os.urandom(8), now - 10, now + 3600, *keys, ("guest",), TEMPERATURES
     )
-    text = enarmor(CERTIFICATE_TITLE, club.issuer.certify(certificate).encode())
+    text = enarmor(CERTIFICATE_TITLE, ca.issuer.certify(certificate).encode())
     path = folder / "a" / "reader.guest"
     return member, path, lambda: _put(path, text)
 

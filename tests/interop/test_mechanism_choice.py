@@ -26,7 +26,7 @@ async def test_libzmq_and_a_member_talk_to_the_same_port(libzmq: LibzmqFactory) 
         return AuthenticationReply(200 if is_known else 400)
 
     security = ServerChoice(covey.NoiseServer(home, judge), GuestServer(home, judge))
-    stranger_public, stranger_private = await peer.curve_keypair()
+    outsider_public, outsider_private = await peer.curve_keypair()
     async with (
         asyncio.timeout(60),
         covey.Pull(security=security, peer_info=True) as pull,
@@ -35,7 +35,7 @@ async def test_libzmq_and_a_member_talk_to_the_same_port(libzmq: LibzmqFactory) 
         endpoint = await pull.bind("tcp://127.0.0.1:*")
         server = {"curve_serverkey": home.public}
         outsider = await peer.open(
-            "PUSH", **server, curve_publickey=stranger_public, curve_secretkey=stranger_private
+            "PUSH", **server, curve_publickey=outsider_public, curve_secretkey=outsider_private
         )
         await outsider.connect(endpoint)
         foreign = await peer.open("PUSH", **server, curve_publickey=public, curve_secretkey=private)

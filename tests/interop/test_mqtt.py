@@ -51,8 +51,8 @@ async def peers(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
             await accepts("127.0.0.1", 1883)
         yield found
     finally:
-        for one in (*found.all, *running):
-            await one.close()
+        for process in (*found.all, *running):
+            await process.close()
 
 
 async def accepts(host: str, port: int) -> None:

@@ -57,8 +57,8 @@ async def test_home_assistant_discovers_a_device_and_sees_when_it_is_lost(broker
         async with asyncio.timeout(30):
             got = {}
             while len(got) < len(expected):
-                one = await anext(messages)
-                got[str(one.topic)] = one.payload.decode(), one.retain
+                message = await anext(messages)
+                got[str(message.topic)] = message.payload.decode(), message.retain
         assert got == {topic: (payload, retain) for topic, payload, retain in expected}
 
     here, there, _ = brokers
@@ -119,7 +119,7 @@ async def test_node_red_reads_and_publishes_with_the_mesh(brokers, loopback, ver
         lost = await anext(flows)
         assert (lost.topic, lost.value) == ("flows/state", "offline")
     got = [json.loads(line) for line in output.splitlines()]
-    assert [(one["topic"], one["payload"], one["retain"]) for one in got] == [
+    assert [(message["topic"], message["payload"], message["retain"]) for message in got] == [
         ("robot/state", "up", True),
         ("robot/pose", '{"x":1.5}', False),
         ("robot/end", "1", False),

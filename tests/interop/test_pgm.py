@@ -213,7 +213,7 @@ async def test_several_libzmq_publishers_share_a_group(
     got = await process.digest(link, 100)
     for number in range(2):
         wanted = expected(100, 50, seed=1000 * number)
-        assert [each for each in got if each in wanted] == wanted
+        assert [received for received in got if received in wanted] == wanted
 
 
 @pytest.mark.interop
@@ -231,7 +231,7 @@ async def test_two_senders_on_one_host_both_hear_their_naks(
     got = await socket.digest(400, 30.0)
     for number in range(2):
         wanted = expected(900, 200, seed=1000 * number)
-        assert [each for each in got if each in wanted] == wanted
+        assert [received for received in got if received in wanted] == wanted
 
 
 @pytest.mark.interop
@@ -346,7 +346,7 @@ async def test_ipv6_works_both_ways(lan: LanFactory, debian_libzmq: LibzmqFactor
     await process.send_pattern(outlet, 900, count=20, seed=100, pause=0.005)
     assert await sub.digest(20) == expected(900, 20, seed=100)
     got = await process.digest(inlet, 40)
-    assert [each for each in got if each in expected(900, 20)] == expected(900, 20)
+    assert [received for received in got if received in expected(900, 20)] == expected(900, 20)
 
 
 async def test_receivers_on_the_senders_own_host_hear_it_too(lan: LanFactory, pgm: PgmFactory) -> None:

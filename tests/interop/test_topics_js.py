@@ -37,7 +37,7 @@ async def test_a_program_in_javascript_reads_and_writes_values(loopback: str) ->
             await node.publish(topic, value)
         output, _ = await program.communicate()
     read = [json.loads(line) for line in output.splitlines()]
-    written = [decode_value(Encoding.MSGPACK, b64decode(one.pop("again"))) for one in read]
+    written = [decode_value(Encoding.MSGPACK, b64decode(text.pop("again"))) for text in read]
     assert written[:2] == values[:2]
     assert (written[2].dtype, written[2].tolist()) == (values[2].dtype, values[2].tolist())
     assert read == [

@@ -71,7 +71,7 @@ class _Scene:
         self._clear = set[str]()
         self._recorded: dict[str, list[bytes]] = {}
         self._tried = Counter[str]()
-        self._processor = 0.0
+        self._cpu = 0.0
         self._addresses = [lan.hosts[2].address]
 
     def give_addresses(self, count: int) -> None:
@@ -111,15 +111,15 @@ class _Scene:
     async def round(self, count: int) -> _Round:
         """Send one round of messages from the first member to the second."""
         a, b = self._members[:2]
-        before = [(await _tell(one))["processor"] for one in (a, b)]
+        before = [(await _report(member))["cpu"] for member in (a, b)]
         seconds = await _speak(a, "b", count)
-        after = [(await _tell(one))["processor"] for one in (a, b)]
+        after = [(await _report(member))["cpu"] for member in (a, b)]
         return seconds, max(late - early for early, late in zip(before, after, strict=True))
 
     async def round_under_attack(self, count: int, rates: Mapping[str, float]) -> _Round:
         """Send one round under attack. During the first such round, another member joins."""
         outsider = await self._lan.hosts[2].start([sys.executable, str(_PROGRAMS / "outsider.py")])
-        recorded = {kind: [one.hex() for one in taken] for kind, taken in self._recorded.items()}
+        recorded = {kind: [frame.hex() for frame in taken] for kind, taken in self._recorded.items()}
         settings = {"broadcast": "10.77.0.255", "ports": self._ports, "rates": dict(rates), **recorded}
         settings["addresses"] = self._addresses
         await outsider.write_json(settings)
@@ -138,27 +138,30 @@ class _Scene:
         found = await self.round(count)
         seen = await _ask(outsider)
         self._tried.update(seen["tried"])
-        self._processor += seen["processor"]
+        self._cpu += seen["cpu"]
         await outsider.close()
         return found
 
     async def outcome(self, attacked: Sequence[_Round]) -> dict[str, Any]:
         """Return the attacker's attempts, and their effect on the members."""
-        after = [await _tell(member) for member in self._members]
+        after = [await _report(member) for member in self._members]
         return {
             "rounds": len(attacked),
             "seconds": round(sum(took for took, _ in attacked), 1),
             "tried": dict(self._tried),
-            "stranger_processor": round(self._processor / sum(one[0] for one in attacked), 2),
+            "attacker_cpu": round(self._cpu / sum(outcome[0] for outcome in attacked), 2),
             "recorded": {kind: len(taken) for kind, taken in self._recorded.items()},
             "clear": sorted(self._clear),
-            **{name: [one[name] for one in after] for name in ("strange", "refused", "malformed", "memory")},
+            **{
+                name: [report[name] for report in after]
+                for name in ("anomalies", "refused", "malformed", "memory")
+            },
         }
 
 
 async def _speak(member: Program, name: str, count: int) -> float:
     await member.write(f"{name} {count}\n")
-    seconds: float = (await member.read_json(spoken=count, timeout=120.0))["seconds"]
+    seconds: float = (await member.read_json(sent=count, timeout=120.0))["seconds"]
     return seconds
 
 
@@ -171,7 +174,7 @@ def _compared(count: int, quiet: list[_Round], attacked: list[_Round]) -> dict[s
         "quiet": round(count / calm[0]),
         "attacked": round(count / stormy[0]),
         "share": round(calm[0] / stormy[0], 2),
-        "member_processor": round((stormy[1] - calm[1]) / stormy[0], 3),
+        "member_cpu": round((stormy[1] - calm[1]) / stormy[0], 3),
     }
 
 
@@ -180,9 +183,9 @@ async def _ask(outsider: Program) -> dict[str, Any]:
     return await outsider.read_json()
 
 
-async def _tell(member: Program) -> dict[str, Any]:
-    await member.write("tell\n")
-    while "strange" not in (said := await member.read_json()):
+async def _report(member: Program) -> dict[str, Any]:
+    await member.write("report\n")
+    while "anomalies" not in (said := await member.read_json()):
         pass
     return said
 

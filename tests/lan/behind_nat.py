@@ -82,7 +82,7 @@ def isolated_clients(lan: LanFactory) -> tuple[Host, Host, Host]:
     """Return a wired host, and two clients of a Wi-Fi with client isolation."""
     network = lan(["wired", "one", "other"])
     for name in ("one", "other"):
-        network.yard.run(f"bridge link set dev {network[name].links['eth0'].port} isolated on")
+        network.switch.run(f"bridge link set dev {network[name].links['eth0'].port} isolated on")
     wired, one, other = network.hosts
     return wired, one, other
 

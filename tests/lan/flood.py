@@ -35,12 +35,12 @@ async def flood(
         addresses: number of source addresses.
     """
     first, second, third = lan.hosts
-    with _ear(third) as ear:
+    with _sniffer(third) as sniffer:
         members = [await RemoteNode.launch("a", first, *words), await RemoteNode.launch("b", second, *words)]
         try:
             await _met(members)
-            recorded = _recorded(ear)
-            ear.close()
+            recorded = _recorded(sniffer)
+            sniffer.close()
             memory = [_memory(member) for member in members]
             sources = _more_addresses(third, addresses)
             attacker = await third.start(_command(recorded, rate, seconds, sources))
@@ -56,7 +56,7 @@ async def flood(
                 "whisper": sorted(trips)[len(trips) // 2],
                 "whisper_after": after,
                 "peers": [sorted(peer["name"] for peer in await member.ask("peers")) for member in members],
-                "strange": [event for member in members for event in _strange(member)],
+                "anomalies": [event for member in members for event in _anomalies(member)],
                 "memory_before": memory,
                 "memory": [_memory(member) for member in members],
             }
@@ -65,19 +65,19 @@ async def flood(
                 await member.close()
 
 
-def _ear(host: Host) -> socket.socket:
-    ear = host.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    ear.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    ear.setblocking(False)
-    ear.bind(("", _PORT))
-    return ear
+def _sniffer(host: Host) -> socket.socket:
+    sniffer = host.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    sniffer.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    sniffer.setblocking(False)
+    sniffer.bind(("", _PORT))
+    return sniffer
 
 
-def _recorded(ear: socket.socket) -> list[str]:
+def _recorded(sniffer: socket.socket) -> list[str]:
     recorded: list[str] = []
     while len(recorded) < 64:
         try:
-            recorded.append(ear.recv(2048).hex())
+            recorded.append(sniffer.recv(2048).hex())
         except BlockingIOError:
             break
     return recorded
@@ -85,9 +85,9 @@ def _recorded(ear: socket.socket) -> list[str]:
 
 def _more_addresses(host: Host, number: int) -> list[str]:
     """Return that many addresses of a host, adding them if necessary."""
-    more = [f"10.77.{1 + one // 250}.{one % 250 + 1}" for one in range(number - 1)]
+    more = [f"10.77.{1 + host // 250}.{host % 250 + 1}" for host in range(number - 1)]
     if more:
-        script = "".join(f"addr add {one}/32 dev eth0\n" for one in more)
+        script = "".join(f"addr add {address}/32 dev eth0\n" for address in more)
         host.shell(f"ip -batch - <<'ADDRESSES'\n{script}ADDRESSES")
     return [host.address, *more]
 
@@ -122,7 +122,7 @@ async def _trip(members: Sequence[RemoteNode]) -> float:
     return round(time.monotonic() - start, 4)
 
 
-def _strange(member: RemoteNode) -> list[str]:
+def _anomalies(member: RemoteNode) -> list[str]:
     """Return unexpected events: a lost member, or one that was never started."""
     queue = member.driver.events
     events = [queue.get_nowait() for _ in range(queue.qsize())]
@@ -150,5 +150,5 @@ def _counts(sent: dict[str, float], host: Host, member: RemoteNode) -> dict[str,
         "rate": round(sent["sent"] / sent["seconds"]),
         "dropped_by_kernel": dropped,
         "processor_seconds": (int(ticks[11]) + int(ticks[12])) / 100,
-        "attacker_seconds": sent["processor"],
+        "attacker_seconds": sent["cpu"],
     }

@@ -156,22 +156,22 @@ class Host:
         """Cut the cable in both directions until `heal`; with `carrier`, the host also loses the carrier."""
         link = self.links[interface]
         if carrier:
-            self._lan.yard.run(f"ip link set {link.port} down")
+            self._lan.switch.run(f"ip link set {link.port} down")
         else:
-            link.lose(self._lan.yard, "both", "", "")
+            link.lose(self._lan.switch, "both", "", "")
 
     async def interrupt(self, seconds: float, *, interface: str = "eth0") -> None:
         """Cut the cable silently for a time. The kernel ends the outage, so a busy machine does not prolong it."""
-        self.links[interface].lose_for(self._lan.yard, seconds)
+        self.links[interface].lose_for(self._lan.switch, seconds)
         await asyncio.sleep(seconds)
 
     def heal(self, *, interface: str = "eth0") -> None:
         """Undo `cut`, `drop` and `drop_every`, but not a delay."""
         link = self.links[interface]
         link.rules.clear()
-        link.apply_rules(self._lan.yard)
-        self._lan.yard.run(f"ip link set {link.port} up")
-        link.settle(self._lan.yard)
+        link.apply_rules(self._lan.switch)
+        self._lan.switch.run(f"ip link set {link.port} up")
+        link.settle(self._lan.switch)
 
     def drop(
         self, percent: float, *, match: str = "", direction: Direction = "both", interface: str = "eth0"
@@ -184,17 +184,17 @@ class Host:
             direction: of the frames as the host sees it; "both" drops independently in each direction.
             interface: the host's interface.
         """
-        self.links[interface].lose_share(self._lan.yard, direction, match, percent)
+        self.links[interface].lose_share(self._lan.switch, direction, match, percent)
 
     def drop_every(
         self, nth: int, *, match: str = "", direction: Direction = "both", interface: str = "eth0"
     ) -> None:
         """Drop every nth matching frame, deterministically, until `heal`."""
-        self.links[interface].lose_every(self._lan.yard, direction, match, nth)
+        self.links[interface].lose_every(self._lan.switch, direction, match, nth)
 
     def delay(self, ms: float, *, interface: str = "eth0") -> None:
         """Delay every frame by `ms` milliseconds in each direction; 0 removes the delay."""
-        self.links[interface].set_delay(self._lan.yard, ms / 1000)
+        self.links[interface].set_delay(self._lan.switch, ms / 1000)
 
     # Interfaces
 
@@ -213,7 +213,7 @@ class Host:
         """Remove an interface."""
         link = self.links.pop(name)
         link.close()
-        self._lan.yard.run(f"ip link del {link.port}")
+        self._lan.switch.run(f"ip link del {link.port}")
 
     def pretend_wireless(self, interface: str = "eth0") -> None:
         """Make an interface look like Wi-Fi to the programs of this host, though not `inside`."""
@@ -232,7 +232,7 @@ class Host:
             script += f"\nip route replace default dev {interface}"
             self._address = address
         self.shell(script)
-        self.links[interface].settle(self._lan.yard)
+        self.links[interface].settle(self._lan.switch)
 
     # Teardown
 

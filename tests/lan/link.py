@@ -42,21 +42,21 @@ class Link:
     def _name(self) -> str:
         return self.port.replace("-", "_").replace(".", "_")
 
-    def lose(self, yard: Holder, direction: Direction, match: str, chance: str) -> None:
+    def lose(self, switch: Holder, direction: Direction, match: str, chance: str) -> None:
         """Drop frames that satisfy the nftables expressions `match` (empty for all) and `chance`."""
         self.rules.append((direction, f"{match} {chance} drop"))
-        self.apply_rules(yard)
+        self.apply_rules(switch)
 
-    def lose_share(self, yard: Holder, direction: Direction, match: str, percent: float) -> None:
+    def lose_share(self, switch: Holder, direction: Direction, match: str, percent: float) -> None:
         """Drop a random fraction of the matching frames."""
         share = f"numgen random mod {_SAMPLES} < {round(percent * _SAMPLES / 100)}"
-        self.lose(yard, direction, match, "" if percent >= 100 else share)
+        self.lose(switch, direction, match, "" if percent >= 100 else share)
 
-    def lose_every(self, yard: Holder, direction: Direction, match: str, nth: int) -> None:
+    def lose_every(self, switch: Holder, direction: Direction, match: str, nth: int) -> None:
         """Drop every nth matching frame, starting with the nth."""
-        self.lose(yard, direction, match, f"numgen inc mod {nth} == {nth - 1}")
+        self.lose(switch, direction, match, f"numgen inc mod {nth} == {nth - 1}")
 
-    def lose_for(self, yard: Holder, seconds: float) -> None:
+    def lose_for(self, switch: Holder, seconds: float) -> None:
         """Drop all frames until the kernel expires the only element of a set, which every frame matches."""
         element = f"0 timeout {round(seconds * 1000)}ms"
         script = [f"table netdev outage_{self._name} {{"]
@@ -64,9 +64,9 @@ class Link:
         for hook in ("ingress", "egress"):
             chain = f'type filter hook {hook} device "{self.bridge_side}" priority 0; meta mark @marks drop;'
             script.append(f"chain on_{hook} {{ {chain} }}")
-        yard.run("nft -f - <<'RULES'\n" + "\n".join(script) + "\n}\nRULES")
+        switch.run("nft -f - <<'RULES'\n" + "\n".join(script) + "\n}\nRULES")
 
-    def apply_rules(self, yard: Holder) -> None:
+    def apply_rules(self, switch: Holder) -> None:
         """Apply `rules` to the kernel."""
         table = f"netdev {self._name}"
         script = [f"table {table}", f"delete table {table}"]
@@ -77,40 +77,40 @@ class Link:
                 script += [f"chain {name} {{"]
                 script += [f'type filter hook {hook} device "{self.bridge_side}" priority 0', *chosen, "}"]
             script.append("}")
-        yard.run("nft -f - <<'RULES'\n" + "\n".join(script) + "\nRULES")
+        switch.run("nft -f - <<'RULES'\n" + "\n".join(script) + "\nRULES")
 
-    def set_delay(self, yard: Holder, seconds: float) -> None:
+    def set_delay(self, switch: Holder, seconds: float) -> None:
         """Delay frames by `seconds` in each direction; zero removes the delay."""
         self.close()
         behind = f"{self.port}.b"
-        yard.run(f"ip link del {behind} 2>/dev/null || true")
+        switch.run(f"ip link del {behind} 2>/dev/null || true")
         if seconds == 0:
-            yard.run(f"ip link set {self.port} master {self.bridge}")
+            switch.run(f"ip link set {self.port} master {self.bridge}")
         else:
             front = f"{self.port}.a"
-            yard.run(
+            switch.run(
                 f"ip link set {self.port} nomaster\n"
                 f"ip link add {front} type veth peer name {behind}\n"
                 f"ip link set {behind} master {self.bridge} up\n"
                 f"ip link set {front} up"
             )
             with (
-                packet_socket(yard.pid, self.port, _QUEUE, _OFFLOAD_HEADER) as outer,
-                packet_socket(yard.pid, front, _QUEUE, _OFFLOAD_HEADER) as inner,
+                packet_socket(switch.pid, self.port, _QUEUE, _OFFLOAD_HEADER) as outer,
+                packet_socket(switch.pid, front, _QUEUE, _OFFLOAD_HEADER) as inner,
             ):
                 numbers = (outer.fileno(), inner.fileno())
                 command = [sys.executable, "-IS", str(_FORWARDER), *map(str, numbers), str(seconds)]
                 self.forwarder = subprocess.Popen(command, pass_fds=numbers)
-        self.settle(yard)
-        self.apply_rules(yard)
+        self.settle(switch)
+        self.apply_rules(switch)
 
-    def settle(self, yard: Holder) -> None:
+    def settle(self, switch: Holder) -> None:
         """Wait until the bridge forwards: a new link drops frames for a few milliseconds.
 
         Raises:
             LanError: it does not within a few seconds.
         """
-        yard.run(
+        switch.run(
             f"for _ in $(seq 500); do\n"
             f"  if bridge link show dev {self.bridge_side} | grep -q 'state forwarding'; then exit 0; fi\n"
             f"  sleep 0.01\n"

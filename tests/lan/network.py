@@ -17,7 +17,7 @@ from .link import Link
 
 __all__ = ["Lan"]
 
-_YARD = """
+_SWITCH = """
 for scope in all default; do echo 1 > /proc/sys/net/ipv6/conf/$scope/disable_ipv6 || true; done
 mount -t sysfs sysfs /sys || true
 """
@@ -35,7 +35,7 @@ ip link set lo up
 class Lan:
     """Hosts on one Ethernet, as a context manager (`with` or `async with`).
 
-    The bridges live in their own namespace (`yard`), so LANs are isolated from each other and from the machine.
+    The bridges live in their own namespace (`switch`), so LANs are isolated from each other and from the machine.
     The process that builds one leaves the machine's network first (`isolate`).
 
     Raises:
@@ -78,7 +78,7 @@ class Lan:
 
     def capture(self, network: str = "br0") -> Capture:
         """Return a context manager that captures every frame on a bridge."""
-        return Capture(self.yard.pid, network)
+        return Capture(self.switch.pid, network)
 
     def plug(self, host: Host, interface: str, network: str) -> None:
         """Connect a new interface of a host to a bridge, which is created if necessary."""
@@ -94,7 +94,7 @@ class Lan:
             f"link add {port} type veth peer name {interface} address {mac} netns {host.holder.pid}"
         )
         commands.append(f"link set {port} master {network} up")
-        self.yard.run("ip -batch - <<'LINKS'\n" + "\n".join(commands) + "\nLINKS")
+        self.switch.run("ip -batch - <<'LINKS'\n" + "\n".join(commands) + "\nLINKS")
         host.links[interface] = Link(port, network)
 
     async def aclose(self) -> None:
@@ -107,8 +107,8 @@ class Lan:
         """Kill all processes on the hosts, and remove the network."""
         while self.hosts:
             self.hosts.pop().close()
-        if hasattr(self, "yard"):
-            self.yard.close()
+        if hasattr(self, "switch"):
+            self.switch.close()
 
     def publish_names(self) -> None:
         """Write the current address of every host to the shared hosts file."""
@@ -118,13 +118,13 @@ class Lan:
         # All hosts mount the same file, so they see later changes. The mounts keep it alive once it is unlinked.
         with tempfile.NamedTemporaryFile("w", prefix="covey-lan-names-") as names:
             os.fchmod(names.fileno(), 0o644)
-            self.yard = Holder()
-            self.yard.send(_YARD)
+            self.switch = Holder()
+            self.switch.send(_SWITCH)
             for name, address in zip(self._names, self._subnet.hosts(), strict=False):
                 host = Host(self, name, IPv4Interface(f"{address}/{self._subnet.prefixlen}"))
                 self.hosts.append(host)
                 host.holder.send(_HOST.format(name=name, names=names.name))
-            for holder in (self.yard, *(host.holder for host in self.hosts)):
+            for holder in (self.switch, *(host.holder for host in self.hosts)):
                 holder.collect()
         for host in self.hosts:
             self.plug(host, host.interface, "br0")

@@ -19,7 +19,7 @@ from tests.lan import Lan
 from tests.lan.capture import Capture
 from tests.lan.routed import two_lans
 from tests.mesh.conftest import RemoteFactory, remote
-from tests.mesh.key_helpers import Club
+from tests.mesh.key_helpers import CertificateAuthority
 from tests.waiting import until
 
 __all__ = ["remote"]
@@ -74,8 +74,8 @@ async def until_unreadable(network: Lan, can_read: Callable[[bytes], bool]) -> N
 async def test_a_revoked_member_cannot_read_announcements(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path
 ) -> None:
-    club = Club(tmp_path)
-    members = {name: club.member(name) for name in ("a", "b", "bad", "away")}
+    ca = CertificateAuthority(tmp_path)
+    members = {name: ca.member(name) for name in ("a", "b", "bad", "away")}
     bad_can_read = reader(tmp_path / "bad")
     network = lan(hosts=4)
     with network.capture() as capture:
@@ -88,7 +88,7 @@ async def test_a_revoked_member_cannot_read_announcements(
                 await node.wait_event("Entered")
         assert await several(capture, bad_can_read)
 
-    text = enarmor(REVOCATIONS_TITLE, club.revoke(members["bad"]))
+    text = enarmor(REVOCATIONS_TITLE, ca.revoke(members["bad"]))
     (tmp_path / "b" / REVOCATIONS_FILE).write_text(text)
     a, b, bad = nodes
     for node in (a, b):
@@ -121,10 +121,10 @@ async def test_a_new_member_and_one_that_missed_a_revocation_find_each_other(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path, *, by_seed: bool
 ) -> None:
     """The newcomer's membership has the new revocation list and secret, which the other member has not received."""
-    club = Club(tmp_path)
-    unaware, bad = club.member("unaware"), club.member("bad")
-    club.revoke(bad)
-    club.member("newcomer")
+    ca = CertificateAuthority(tmp_path)
+    unaware, bad = ca.member("unaware"), ca.member("bad")
+    ca.revoke(bad)
+    ca.member("newcomer")
     first, second = two_lans(lan)[::2] if by_seed else lan(hosts=2).hosts
     seeds = ["gossip_bind=tcp://*:5670"], [f"seeds={first.address}"]
     options = seeds if by_seed else ([], [])

@@ -9,7 +9,7 @@ import pytest
 from covey.security.secret import Secret
 from tests.conftest import LanFactory
 from tests.lan.attack import attack
-from tests.mesh.key_helpers import Club
+from tests.mesh.key_helpers import CertificateAuthority
 
 pytestmark = pytest.mark.lan
 
@@ -23,11 +23,11 @@ async def test_members_keep_working_and_accept_nothing_from_an_attacker(
         Secret.generate().save(trust)
     else:
         trust.mkdir()
-        club = Club(trust, "attacked")
+        ca = CertificateAuthority(trust, "attacked")
         for name in ("a", "b", "late"):
-            club.member(name)
+            ca.member(name)
     seen = await attack(lan(3), trust, 2000, addresses=addresses)
-    assert seen["strange"] == [[], [], []]
+    assert seen["anomalies"] == [[], [], []]
     assert seen["clear"] == []
     assert min(seen["recorded"].values()) > 0
     assert min(seen["tried"].get(kind, 0) for kind in ("datagram", "connection", "syn")) >= 20

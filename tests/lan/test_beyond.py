@@ -14,7 +14,7 @@ from tests.lan import Host
 from tests.lan.routed import connections_to, pods, two_lans
 from tests.lan.test_changes import talk, until_at
 from tests.mesh.conftest import RemoteFactory, remote
-from tests.mesh.key_helpers import Club, Pins
+from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.mesh.remote import RemoteNode
 from tests.waiting import until
 
@@ -39,9 +39,9 @@ def trust(request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, list[str]
                 pins.member(name)
             return {name: ["mesh=lab", f"pinned={pins.pinned},{pins.keys / name}"] for name in names}
         case "authority":
-            club = Club(tmp_path)
+            ca = CertificateAuthority(tmp_path)
             for name in names:
-                club.member(name)
+                ca.member(name)
             return {name: [f"authority={tmp_path / name}"] for name in names}
     return {name: ["mesh=lab"] for name in names}
 

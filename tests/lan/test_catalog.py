@@ -170,7 +170,7 @@ async def test_haproxy_loses_no_request_while_servers_stop_and_agents_restart(la
     async with asyncio.TaskGroup() as tasks:
         load = tasks.create_task(send_requests())
         await served_by("h2", "h3")
-        for result in [one for one in results if one[0] != 200]:
+        for result in [outcome for outcome in results if outcome[0] != 200]:
             del results[result]
         await restart(balancer, signal.SIGKILL)
         await served_by("h2", "h3")
@@ -225,7 +225,7 @@ async def test_unhealthy_and_vanished_servers_leave_dns_but_not_prometheus(lan):
 
     async def is_lost():
         status = json.loads((await get(monitor, 8670, "/status.json"))[1])
-        return [one["state"] for one in status["offers"]] == ["up", "lost"]
+        return [offer["state"] for offer in status["offers"]] == ["up", "lost"]
 
     await until(is_lost, **SLOWLY)
     second.heal()

@@ -17,7 +17,7 @@ from covey.security.trust.certificate import REVOCATIONS_TITLE
 from covey.security.trust.signing import enarmor
 from tests.conftest import LanFactory
 from tests.lan import Host
-from tests.mesh.key_helpers import Club
+from tests.mesh.key_helpers import CertificateAuthority
 
 pytestmark = pytest.mark.lan
 
@@ -79,9 +79,9 @@ async def test_a_healthy_lan_has_no_fault(lan: LanFactory) -> None:
 async def test_a_revoked_machine_is_reported_although_its_certificate_looks_valid(
     lan: LanFactory, tmp_path: Path
 ) -> None:
-    club = Club(tmp_path)
-    good, bad = club.member("good"), club.member("bad")
-    revocations = enarmor(REVOCATIONS_TITLE, club.revoke(bad))
+    ca = CertificateAuthority(tmp_path)
+    good, bad = ca.member("good"), ca.member("bad")
+    revocations = enarmor(REVOCATIONS_TITLE, ca.revoke(bad))
     (Path(good.directory) / REVOCATIONS_FILE).write_text(revocations)
     first, second = lan(2).hosts
     agent = await first.start([*COVEY, "agent", "--json", "--mesh", "lab", "--authority", good.directory])

@@ -30,7 +30,7 @@ async def test_members_stay_together_in_a_flood_and_one_more_joins(
         words.append(f"secret={tmp_path / 'secret'}")
     seen = await flood(lan(3), words, 100_000, 2.5, addresses=addresses)
     # A member on a starved machine is rightly evasive.
-    assert [event for event in seen["strange"] if " Evasive " not in event] == []
+    assert [event for event in seen["anomalies"] if " Evasive " not in event] == []
     assert seen["peers"] == [["b", "late"], ["a", "late"], ["a", "b"]]
     assert seen["sent"] > 1000
     assert max(seen["memory"]) < 80

@@ -42,7 +42,7 @@ async def test_killed_nodes_are_gone_because_their_host_refuses_connections(
     for victim in victims.values():
         victim.driver.program.kill()
     gone = [await a.wait_event("Exited") for _ in victims]
-    assert {one["name"]: one["reason"] for one in gone} == dict.fromkeys(victims, "link lost")
+    assert {event["name"]: event["reason"] for event in gone} == dict.fromkeys(victims, "link lost")
 
 
 async def test_a_vanished_host_is_removed_but_a_briefly_unplugged_one_is_not(
@@ -62,7 +62,10 @@ async def test_a_vanished_host_is_removed_but_a_briefly_unplugged_one_is_not(
         assert exits(node) == []
     hosts[2].cut()
     gone = [await node.wait_event("Exited") for node in watching for _ in vanishing]
-    assert {(one["name"], one["reason"]) for one in gone} == {("known", "expired"), ("connected", "expired")}
+    assert {(event["name"], event["reason"]) for event in gone} == {
+        ("known", "expired"),
+        ("connected", "expired"),
+    }
 
 
 async def test_a_host_that_is_frozen_and_thawed_loses_nobody_and_is_not_lost(

@@ -136,7 +136,9 @@ async def test_we_list_what_avahi_lists(lan: LanFactory) -> None:
         names = {json.loads(line)["name"] for line in done.output.splitlines()}
         assert names == {name for name, its_kind, *_ in published if its_kind == kind}
     types = await first.run(browse)
-    assert {json.loads(line)["type"] for line in types.output.splitlines()} == {one[1] for one in published}
+    assert {json.loads(line)["type"] for line in types.output.splitlines()} == {
+        record[1] for record in published
+    }
 
 
 async def test_an_advertised_service_moves_with_its_host(lan: LanFactory) -> None:

@@ -17,7 +17,7 @@ from covey.security.trust.authority import REVOCATIONS_FILE
 from covey.security.trust.certificate import REVOCATIONS_TITLE
 from covey.security.trust.signing import enarmor
 from tests.lan.programs.feed import MARKER
-from tests.mesh.key_helpers import Club
+from tests.mesh.key_helpers import CertificateAuthority
 
 pytestmark = pytest.mark.lan
 
@@ -49,7 +49,7 @@ class Studio:
         await self.ask(subscribers=self.subscribers, stream=load)
 
     def logs(self):
-        return "".join(one.errors() for one in (self.camera, *self.viewers))
+        return "".join(program.errors() for program in (self.camera, *self.viewers))
 
     async def ask(self, **request):
         await self.camera.write_json(request)
@@ -83,17 +83,17 @@ class Studio:
     async def flow(self, messages=20, viewers=None):
         """Wait until the subscribers have received this many more messages."""
         number = (await self.ask())["published"] + messages
-        return await self.wait(lambda one: one["last"] >= number, viewers)
+        return await self.wait(lambda state: state["last"] >= number, viewers)
 
     async def settle(self, viewers=None, **last_request):
         """Stop publishing, check that every message arrived or was counted, and return the numbers of missed ones."""
         state = await self.ask(stream=None, **last_request)
         published = state["published"]
-        states = await self.wait(lambda one: _accounted(one) >= published, viewers)
-        assert [(_accounted(one), one["wrong"]) for one in states] == [(published, 0)] * len(states)
+        states = await self.wait(lambda state: _accounted(state) >= published, viewers)
+        assert [(_accounted(state), state["wrong"]) for state in states] == [(published, 0)] * len(states)
         assert state["errors"] == 0
         assert "Traceback" not in self.logs()
-        return {one["missed"] for one in states}
+        return {state["missed"] for state in states}
 
 
 def _accounted(state):
@@ -115,7 +115,7 @@ def datagrams_in(capture):
     udp = [
         frame for frame in capture.frames() if frame[12:14] == b"\x08\0" and frame[23] == socket.IPPROTO_UDP
     ]
-    return [(socket.inet_ntoa(one[30:34]), one[42:]) for one in udp if one[36:38] == PORT.to_bytes(2)]
+    return [(socket.inet_ntoa(frame[30:34]), frame[42:]) for frame in udp if frame[36:38] == PORT.to_bytes(2)]
 
 
 async def test_a_busy_topic_survives_loss_a_cut_and_a_stall(studio):
@@ -156,21 +156,21 @@ async def test_forged_and_replayed_datagrams_are_reported_and_cost_no_message(st
     await studio.wait_multicast(4)
     with studio.network.capture() as capture:
         await studio.flow(5)
-    group, recorded = next(one for one in datagrams_in(capture) if one[1][12] & FIRST)
+    group, recorded = next(datagram for datagram in datagrams_in(capture) if datagram[1][12] & FIRST)
     feed, number, flags = DATAGRAM.unpack_from(recorded)
     forged = [DATAGRAM.pack(feed, number + ahead, flags) + recorded[DATAGRAM.size :] for ahead in range(400)]
 
     with outsider.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         for datagram in forged[:100]:
             sock.sendto(datagram, (group, PORT))
-    before = min(one["tampering"] for one in await studio.wait(lambda one: one["tampering"] >= 100))
+    before = min(state["tampering"] for state in await studio.wait(lambda state: state["tampering"] >= 100))
     await studio.flow()
     assert "forged" not in studio.camera.errors()
 
     with studio.camera_host.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:  # The source address is right.
         for datagram in forged:
             sock.sendto(datagram, (group, PORT))
-    await studio.wait(lambda one: one["tampering"] > before)
+    await studio.wait(lambda state: state["tampering"] > before)
     await studio.wait_logged("it received forged datagrams")
     await studio.flow()
     assert await studio.settle() == {0}
@@ -182,7 +182,7 @@ async def test_a_publisher_whose_address_changes_is_not_taken_for_a_forger(studi
     await studio.wait_multicast(4)
     studio.camera_host.change_address("10.77.0.99/24")
     await studio.flow()
-    assert {one["tampering"] for one in await studio.wait(lambda _: True)} == {0}
+    assert {state["tampering"] for state in await studio.wait(lambda _: True)} == {0}
 
 
 async def test_a_killed_publisher_leaves_a_count_of_the_gap_and_its_last_words(studio):
@@ -199,7 +199,7 @@ async def test_a_killed_publisher_leaves_a_count_of_the_gap_and_its_last_words(s
     await studio.ask(burst=1, size=20_000)
     await studio.settle(burst=5, size=100, last_words="camera lost", then="kill")
     single.heal()
-    await studio.wait(lambda one: one["last_words"] == "camera lost")
+    await studio.wait(lambda state: state["last_words"] == "camera lost")
 
 
 @pytest.mark.parametrize("wait", [False, True])
@@ -222,9 +222,9 @@ async def test_a_subscriber_that_stalls_while_its_publisher_leaves_gets_or_count
     published = (await studio.ask(stream=None, burst=300, size=50_000, then="exit"))["published"]
     await studio.camera.wait()
     stalled.send_signal(signal.SIGCONT)
-    assert {_accounted(one) for one in await studio.wait(lambda one: _accounted(one) >= published)} == {
-        published
-    }
+    assert {
+        _accounted(state) for state in await studio.wait(lambda state: _accounted(state) >= published)
+    } == {published}
 
 
 async def test_a_link_saturated_by_unicast_copies_recovers_when_multicast_begins(studio):
@@ -233,10 +233,10 @@ async def test_a_link_saturated_by_unicast_copies_recovers_when_multicast_begins
     viewers.drop(100, match=f"udp dport {PORT}")
     await studio.start(viewers, 4)
     await studio.stream([150_000, 10])
-    await studio.wait(lambda one: one["delay"] > 2)
+    await studio.wait(lambda state: state["delay"] > 2)
     viewers.heal()
     await studio.wait_multicast(4)
-    await studio.wait(lambda one: one["delay"] < 1)
+    await studio.wait(lambda state: state["delay"] < 1)
     assert min(await studio.settle()) > 0
 
 
@@ -246,7 +246,7 @@ async def test_latest_subscriptions_share_a_feed_that_skips_what_the_link_cannot
     await studio.stream([150_000, 50])
     await studio.wait_multicast(4)
     await studio.flow(100)
-    await studio.wait(lambda one: one["delay"] < 1 and one["skipped"] > 0)
+    await studio.wait(lambda state: state["delay"] < 1 and state["skipped"] > 0)
     assert await studio.settle() == {0}
 
 
@@ -282,8 +282,8 @@ async def test_topics_go_by_multicast_over_ipv6_in_an_open_mesh(studio):
 
 
 async def test_a_member_that_is_revoked_in_mid_stream_gets_nothing_more(studio, tmp_path):
-    club, (viewers, spy_host) = Club(tmp_path), studio.hosts
-    members = {name: club.member(name) for name in ("camera", "viewer", "spy")}
+    ca, (viewers, spy_host) = CertificateAuthority(tmp_path), studio.hosts
+    members = {name: ca.member(name) for name in ("camera", "viewer", "spy")}
     environments = {name: {"COVEY_AUTHORITY": str(tmp_path / name)} for name in members}
     honest = await studio.start(viewers, 3, environments["viewer"])
     spy = await studio.start(spy_host, 1, environments["spy"])
@@ -293,9 +293,7 @@ async def test_a_member_that_is_revoked_in_mid_stream_gets_nothing_more(studio, 
     # The spy does not learn that its connection was closed, so it keeps its socket and its keys.
     spy_host.drop(100, match=f"udp dport != {PORT}", direction="received")
     spy_host.drop(100, match="ip protocol tcp", direction="received")
-    (tmp_path / "camera" / REVOCATIONS_FILE).write_text(
-        enarmor(REVOCATIONS_TITLE, club.revoke(members["spy"]))
-    )
+    (tmp_path / "camera" / REVOCATIONS_FILE).write_text(enarmor(REVOCATIONS_TITLE, ca.revoke(members["spy"])))
     await studio.wait_multicast(3)
     revoked_at = (await studio.ask())["published"]
     await studio.flow(viewers=[honest])

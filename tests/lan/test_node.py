@@ -47,7 +47,7 @@ async def test_a_killed_node_is_evasive_then_gone_and_a_terminated_one_is_gone_a
     await a.wait_event("Evasive", name="killed")
     ended.driver.program.send_signal(signal.SIGTERM)
     gone = [await a.wait_event("Exited") for _ in range(2)]
-    assert {one["name"]: one["reason"] for one in gone} == {"killed": "link lost", "ended": "goodbye"}
+    assert {event["name"]: event["reason"] for event in gone} == {"killed": "link lost", "ended": "goodbye"}
     assert await ended.driver.program.wait() == 0
 
 
@@ -78,16 +78,16 @@ async def test_ten_nodes_on_four_hosts_form_a_full_mesh(
         entered = {(await node.wait_event("Entered"))["name"] for _ in range(9)}
         assert len(entered) == 9
     statistics = [await node.ask("statistics") for node in nodes]
-    assert all(one["malformed"] == 0 for one in statistics)
+    assert all(counters["malformed"] == 0 for counters in statistics)
 
 
 @pytest.fixture
-def ear() -> Iterator[list[socket.socket]]:
+def sniffers() -> Iterator[list[socket.socket]]:
     """Sockets that a test opens on hosts."""
     opened: list[socket.socket] = []
     yield opened
-    for one in opened:
-        one.close()
+    for sock in opened:
+        sock.close()
 
 
 def _beacon_socket(host: Host, port: int = 5670) -> socket.socket:
@@ -100,12 +100,12 @@ def _beacon_socket(host: Host, port: int = 5670) -> socket.socket:
 
 
 async def test_replayed_beacons_and_departures_disturb_nobody_in_a_secret_mesh(
-    remote: RemoteFactory, lan: LanFactory, ear: list[socket.socket], tmp_path: Path
+    remote: RemoteFactory, lan: LanFactory, sniffers: list[socket.socket], tmp_path: Path
 ) -> None:
     Secret.generate().save(tmp_path / "secret")
     options = ["mesh=lab", f"secret={tmp_path / 'secret'}"]
     hosts = lan(hosts=3).hosts
-    ear.append(_beacon_socket(hosts[2]))
+    sniffers.append(_beacon_socket(hosts[2]))
     loop = asyncio.get_running_loop()
     a = await remote("a", hosts[0], *options)
     b = await remote("b", hosts[1], *options)
@@ -114,20 +114,20 @@ async def test_replayed_beacons_and_departures_disturb_nobody_in_a_secret_mesh(
     short.driver.program.terminate()
     await a.wait_event("Exited", name="short")
     async with asyncio.timeout(60):
-        recorded = [await loop.sock_recv(ear[0], 2048) for _ in range(6)]
+        recorded = [await loop.sock_recv(sniffers[0], 2048) for _ in range(6)]
     while True:
         try:
-            recorded.append(ear[0].recv(2048))
+            recorded.append(sniffers[0].recv(2048))
         except BlockingIOError:
             break
     assert all(a.uuid not in datagram.hex() and b.uuid not in datagram.hex() for datagram in recorded)
     for datagram in recorded * 3:
-        await loop.sock_sendto(ear[0], datagram, ("10.77.0.255", 5670))
+        await loop.sock_sendto(sniffers[0], datagram, ("10.77.0.255", 5670))
     for garbage in (b"", b"ZRE", b"CVY\x01" + bytes(104), bytes(512)):
-        await loop.sock_sendto(ear[0], garbage, ("10.77.0.255", 5670))
+        await loop.sock_sendto(sniffers[0], garbage, ("10.77.0.255", 5670))
     late = await remote("late", hosts[0], *options)
     for datagram in recorded * 3:
-        await loop.sock_sendto(ear[0], datagram, ("10.77.0.255", 5670))
+        await loop.sock_sendto(sniffers[0], datagram, ("10.77.0.255", 5670))
     names = {(await late.wait_event("Entered"))["name"] for _ in range(2)}
     assert names == {"a", "b"}
     await asyncio.sleep(1.5)

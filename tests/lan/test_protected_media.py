@@ -16,7 +16,7 @@ from tests.conftest import LanFactory
 from tests.discovery.etcd_server import EtcdServer
 from tests.lan import Lan
 from tests.mesh.conftest import RemoteFactory, remote
-from tests.mesh.key_helpers import Club, Pins
+from tests.mesh.key_helpers import CertificateAuthority, Pins
 
 __all__ = ["remote"]
 
@@ -69,9 +69,9 @@ def members_of(mode: str, folder: Path, names: tuple[str, ...]) -> list[list[str
         for name in names:
             pins.member(name)
         return [["mesh=hushmesh", f"pinned={pins.pinned},{pins.keys / name}"] for name in names]
-    club = Club(folder, "hushmesh")
+    ca = CertificateAuthority(folder, "hushmesh")
     for name in names:
-        club.member(name)
+        ca.member(name)
     return [[f"authority={folder / name}"] for name in names]
 
 
@@ -112,9 +112,9 @@ async def test_a_capture_of_any_medium_contains_no_plaintext(
 async def test_a_revoked_member_is_excluded_on_every_medium(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path, stack: AsyncExitStack, name: str
 ) -> None:
-    club = Club(tmp_path)
+    ca = CertificateAuthority(tmp_path)
     names = ("a", "b", "c", "bad")
-    members = {member: club.member(member) for member in names}
+    members = {member: ca.member(member) for member in names}
     network = lan(hosts=4)
     medium = Medium(name, network, tmp_path, stack)
     nodes = {}
@@ -127,7 +127,7 @@ async def test_a_revoked_member_is_excluded_on_every_medium(
         await node.wait_event("Entered", name="bad")
     for node in nodes.values():
         await node.ask("wait_subscribed", topic="t", count=3)
-    (tmp_path / "b" / REVOCATIONS_FILE).write_text(enarmor(REVOCATIONS_TITLE, club.revoke(members["bad"])))
+    (tmp_path / "b" / REVOCATIONS_FILE).write_text(enarmor(REVOCATIONS_TITLE, ca.revoke(members["bad"])))
     for node in honest:
         assert (await node.wait_event("Exited", name="bad"))["reason"] == "revoked"
     assert await nodes["a"].ask("publish", topic="t", data="for members") == 2

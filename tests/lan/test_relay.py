@@ -85,7 +85,7 @@ async def test_a_direct_connection_is_used_as_soon_as_it_works(remote, lan, opti
     nodes = await meet(remote, wired, others, options)
     network = wired._lan
     for host in others:
-        network.yard.run(f"bridge link set dev {host.links['eth0'].port} isolated off")
+        network.switch.run(f"bridge link set dev {host.links['eth0'].port} isolated off")
     await talk(nodes)
     wired.cut()
     first, second = nodes[1:]

@@ -12,7 +12,7 @@ from covey.security.trust.certificate import REVOCATIONS_TITLE
 from covey.security.trust.signing import enarmor
 from tests.conftest import LanFactory
 from tests.mesh.conftest import RemoteFactory, remote
-from tests.mesh.key_helpers import Club, Pins
+from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.mesh.remote import RemoteNode
 from tests.waiting import until
 
@@ -34,11 +34,11 @@ def pinned(folder: Path) -> tuple[list[list[str]], Callable[[], None]]:
 
 def certified(folder: Path) -> tuple[list[list[str]], Callable[[], None]]:
     """Return the options of members with certificates, and a function that removes `bad`."""
-    club = Club(folder)
-    members = {name: club.member(name) for name in NAMES}
+    ca = CertificateAuthority(folder)
+    members = {name: ca.member(name) for name in NAMES}
 
     def revoke() -> None:
-        text = enarmor(REVOCATIONS_TITLE, club.revoke(members["bad"]))
+        text = enarmor(REVOCATIONS_TITLE, ca.revoke(members["bad"]))
         (folder / "b" / REVOCATIONS_FILE).write_text(text)
 
     return [[f"authority={folder / name}"] for name in NAMES], revoke

@@ -13,7 +13,7 @@ from covey.security.trust.certificate import REVOCATIONS_TITLE
 from covey.security.trust.signing import enarmor
 from tests.conftest import LanFactory
 from tests.mesh.conftest import RemoteFactory, remote
-from tests.mesh.key_helpers import Club, Pins
+from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.mesh.remote import RemoteNode
 
 __all__ = ["remote"]
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.lan
 async def test_a_capture_contains_no_plaintext(
     remote: RemoteFactory, lan: LanFactory, tmp_path: Path, mode: str
 ) -> None:
-    pins, club = Pins(tmp_path), Club(tmp_path, "hushmesh")
+    pins, ca = Pins(tmp_path), CertificateAuthority(tmp_path, "hushmesh")
     names = ("nodename-a", "nodename-b")
     options, keys = [], []
     for name in names:
@@ -33,7 +33,7 @@ async def test_a_capture_contains_no_plaintext(
             keys.append(pins.member(name).keys)
             options.append(["mesh=hushmesh", f"pinned={pins.pinned},{pins.keys / name}"])
         else:
-            keys.append(club.member(name).keys)
+            keys.append(ca.member(name).keys)
             options.append([f"authority={tmp_path / name}"])
     network = lan(hosts=2)
     with network.capture() as capture:
@@ -81,9 +81,9 @@ async def test_pins_take_effect_while_nodes_run(
 
 
 async def test_a_revoked_member_is_cut_off(remote: RemoteFactory, lan: LanFactory, tmp_path: Path) -> None:
-    club = Club(tmp_path)
+    ca = CertificateAuthority(tmp_path)
     names = ("a", "b", "c", "bad")
-    members = {name: club.member(name) for name in names}
+    members = {name: ca.member(name) for name in names}
     hosts = lan(hosts=4).hosts
     nodes: dict[str, RemoteNode] = {}
     for name, host in zip(names, hosts, strict=True):
@@ -95,7 +95,7 @@ async def test_a_revoked_member_is_cut_off(remote: RemoteFactory, lan: LanFactor
         while (await node.wait_event("Entered"))["name"] != "bad":
             pass
         await node.ask("wait_subscribed", topic="t", count=3)
-    text = enarmor(REVOCATIONS_TITLE, club.revoke(members["bad"]))
+    text = enarmor(REVOCATIONS_TITLE, ca.revoke(members["bad"]))
     (tmp_path / "b" / REVOCATIONS_FILE).write_text(text)
     for node in honest:
         assert (await node.wait_event("Exited", name="bad"))["reason"] == "revoked"
@@ -121,9 +121,9 @@ async def test_members_on_one_link_track_each_other_without_a_connection(
             pins.member(name)
             options[name] = ["mesh=lab", f"pinned={pins.pinned},{pins.keys / name}"]
     else:
-        club = Club(tmp_path)
+        ca = CertificateAuthority(tmp_path)
         for name in names:
-            club.member(name)
+            ca.member(name)
             options[name] = [f"authority={tmp_path / name}"]
     network = lan(hosts=3)
     with network.capture() as capture:

@@ -26,8 +26,8 @@ def crowd(remote: RemoteFactory, options: list[str]) -> Crowd:
 
     async def start(hosts: Sequence[Host]) -> list[EventLog]:
         made = [EventLog(await remote(f"n{number}", host, *options)) for number, host in enumerate(hosts)]
-        for one in made:
-            await one.node.ask("join", group="g")
+        for node in made:
+            await node.node.ask("join", group="g")
         await all_met(*made)
         await made[0].node.ask("whisper", uuid=made[1].node.uuid, frames=["connected"])
         await made[1].heard("connected", "n0")
@@ -43,7 +43,7 @@ async def talk(nodes: Sequence[EventLog], word: str) -> None:
             if node is not other:
                 await node.node.ask("whisper", uuid=other.node.uuid, frames=[word])
     for other in nodes:
-        await other.heard(word, *(f"n{number}" for number, one in enumerate(nodes) if one is not other))
+        await other.heard(word, *(f"n{number}" for number, node in enumerate(nodes) if node is not other))
 
 
 def assert_calm(nodes: Sequence[EventLog]) -> None:
@@ -58,10 +58,10 @@ async def test_nodes_killed_at_once_on_several_hosts_are_gone(lan: LanFactory, c
     for node in nodes[1:5]:
         node.node.driver.program.kill()
     await all_met(nodes[0], nodes[5])
-    for one in (nodes[0], nodes[5]):
-        assert sorted(one.exits()) == ["n1", "n2", "n3", "n4"]
-        assert {event["reason"] for event in one.events("Exited")} == {"link lost"}
-        assert one.contradictions() == []
+    for survivor in (nodes[0], nodes[5]):
+        assert sorted(survivor.exits()) == ["n1", "n2", "n3", "n4"]
+        assert {event["reason"] for event in survivor.events("Exited")} == {"link lost"}
+        assert survivor.contradictions() == []
 
 
 async def test_a_partition_heals(lan: LanFactory, crowd: Crowd) -> None:
@@ -77,9 +77,9 @@ async def test_a_partition_heals(lan: LanFactory, crowd: Crowd) -> None:
         host.heal()
     await all_met(*nodes)
     await talk(nodes, "one again")
-    for one, lost in zip(nodes, (["n2", "n3"], ["n2", "n3"], ["n0", "n1"], ["n0", "n1"]), strict=True):
-        assert sorted(one.exits()) == lost
-        assert one.contradictions() == []
+    for node, lost in zip(nodes, (["n2", "n3"], ["n2", "n3"], ["n0", "n1"], ["n0", "n1"]), strict=True):
+        assert sorted(node.exits()) == lost
+        assert node.contradictions() == []
 
 
 async def test_the_only_interface_may_be_replaced_by_one_with_another_name(

@@ -17,7 +17,7 @@ from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.security.trust.pinned import Pinned
 from covey.security.trust.signing import Signer, enarmor
 
-__all__ = ["Club", "Pins"]
+__all__ = ["CertificateAuthority", "Pins"]
 
 
 class Pins:
@@ -55,7 +55,7 @@ def advance_clocks(seconds: float, *nodes: Node) -> None:
         node._config.trust._clock = lambda: time.time() + seconds
 
 
-class Club:
+class CertificateAuthority:
     """An authority, and the folders of members that it certified."""
 
     def __init__(self, folder: Path, mesh: str = "lab") -> None:

@@ -76,7 +76,7 @@ async def talk(node: covey.Node, name: str) -> None:
     assert await node.call(f"echo {name}", b"called") == b"called"
     await node.whisper(name, b"hello")
     assert await node.shout("all", b"hello") == 1
-    assert [one.value for one in await node.get("state") if one.sender.name == name] == [name]
+    assert [message.value for message in await node.get("state") if message.sender.name == name] == [name]
 
 
 async def main(mode: str, path: str) -> None:
@@ -99,8 +99,8 @@ async def main(mode: str, path: str) -> None:
                 taken = take_descriptors()
                 await next_of(events, covey.Entered)
                 await asyncio.sleep(1)  # Operations that need a connection fail in the meantime.
-                for one in taken:
-                    os.close(one)
+                for message in taken:
+                    os.close(message)
             await talk(node, "first")
             peers["first"].kill()
             assert (await next_of(events, covey.Exited)).reason == "link lost"

@@ -31,12 +31,12 @@ class RemoteNode:
         name: str,
         host: Host | None = None,
         *options: str,
-        patience: float = 60,
+        start_timeout: float = 60,
         python: Sequence[str] = (sys.executable,),
     ) -> RemoteNode:
         """Start a node on a LAN host or next to the test, and wait until it is running."""
         driver = await Driver.launch([*python, str(_PROGRAM), name, *options], host)
-        async with asyncio.timeout(patience):
+        async with asyncio.timeout(start_timeout):
             ready = await driver.events.get()
         return cls(driver, ready["uuid"], ready["topics_port"])
 

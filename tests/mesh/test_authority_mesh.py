@@ -23,7 +23,7 @@ from covey.security.trust.certificate import REVOCATIONS_TITLE, document_text
 from covey.security.trust.patterns import NOTHING, Patterns
 from covey.security.trust.permissions import Permissions
 from covey.security.trust.signing import enarmor
-from tests.mesh.key_helpers import Club, advance_clocks
+from tests.mesh.key_helpers import CertificateAuthority, advance_clocks
 from tests.mesh.test_node import take
 from tests.mesh.timings import with_timings
 from tests.security.trust.helpers import next_list
@@ -36,8 +36,8 @@ SENSOR = Permissions(Patterns(("temp/**",)), Patterns(("temp/*", "alarm")), Patt
 
 
 @pytest.fixture
-def club(tmp_path: Path) -> Club:
-    return Club(tmp_path)
+def ca(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
 
 
 @pytest.fixture
@@ -60,9 +60,9 @@ async def meet(*nodes: Node) -> None:
 
 
 async def test_certified_members_discover_each_other_and_exchange_messages(
-    club: Club, enter: Factory
+    ca: CertificateAuthority, enter: Factory
 ) -> None:
-    a, b = await enter(club.member("a")), await enter(club.member("b"))
+    a, b = await enter(ca.member("a")), await enter(ca.member("b"))
     await meet(a, b)
     assert a.mesh == "lab"
     async with a.subscribe("") as everything:
@@ -77,9 +77,9 @@ async def test_certified_members_discover_each_other_and_exchange_messages(
 
 
 async def test_flush_returns_although_a_subscriber_may_not_get_every_topic(
-    club: Club, enter: Factory
+    ca: CertificateAuthority, enter: Factory
 ) -> None:
-    sensor, b = await enter(club.member("a", SENSOR)), await enter(club.member("b"))
+    sensor, b = await enter(ca.member("a", SENSOR)), await enter(ca.member("b"))
     async with sensor.subscribe("") as everything, sensor.subscribe("temp/", latest=True) as newest:
         await b.wait_subscribed("alarm", timeout=60)
         for topic in ("secret", "temp/deep/down", "temp/a", "alarm"):
@@ -90,20 +90,20 @@ async def test_flush_returns_although_a_subscriber_may_not_get_every_topic(
 
 
 async def test_programs_of_one_member_know_each_other_without_a_connection(
-    club: Club, enter: Factory
+    ca: CertificateAuthority, enter: Factory
 ) -> None:
-    member = club.member("a")
+    member = ca.member("a")
     nodes = [await enter(member), await enter(Authority(member.directory))]
     await meet(*nodes)
     assert [node._runtime.links.open().core.peers() for node in nodes] == [(), ()]
 
 
 async def test_members_of_another_authority_do_not_even_see_each_other(
-    club: Club, enter: Factory, tmp_path: Path
+    ca: CertificateAuthority, enter: Factory, tmp_path: Path
 ) -> None:
     (tmp_path / "other").mkdir()
-    other = Club(tmp_path / "other")
-    a, b, c = await enter(club.member("a")), await enter(other.member("b")), await enter(club.member("c"))
+    other = CertificateAuthority(tmp_path / "other")
+    a, b, c = await enter(ca.member("a")), await enter(other.member("b")), await enter(ca.member("c"))
     await meet(a, c)
     assert b.peers() == ()
     assert b.directory() == ()
@@ -111,16 +111,16 @@ async def test_members_of_another_authority_do_not_even_see_each_other(
 
 
 async def test_a_revocation_in_one_folder_spreads_and_disconnects_the_member(
-    club: Club, enter: Factory
+    ca: CertificateAuthority, enter: Factory
 ) -> None:
-    members = {name: club.member(name) for name in ("a", "b", "c", "bad")}
+    members = {name: ca.member(name) for name in ("a", "b", "c", "bad")}
     a, b, c, bad = [await enter(member) for member in members.values()]
     await meet(a, b, c, bad)
     events = [node.events() for node in (a, b, c)]
     async with bad.subscribe("") as overheard, a.subscribe("") as heard:
         await a.wait_subscribed("t", 1, timeout=60)
-        text = enarmor(REVOCATIONS_TITLE, club.revoke(members["bad"]))
-        (club.folder / "b" / REVOCATIONS_FILE).write_text(text)
+        text = enarmor(REVOCATIONS_TITLE, ca.revoke(members["bad"]))
+        (ca.folder / "b" / REVOCATIONS_FILE).write_text(text)
         for stream in events:
             gone = await event_of(stream, Exited, reason="revoked")
             assert gone.peer.name == "bad"
@@ -134,17 +134,17 @@ async def test_a_revocation_in_one_folder_spreads_and_disconnects_the_member(
                     await anext(queue)
     assert {peer.name for peer in c.peers()} == {"a", "b"}
     kept = asyncio.Event()
-    async with DirectoryWatch(str(club.folder / "c"), kept.set), asyncio.timeout(60):
-        while not (club.folder / "c" / REVOCATIONS_FILE).exists():
+    async with DirectoryWatch(str(ca.folder / "c"), kept.set), asyncio.timeout(60):
+        while not (ca.folder / "c" / REVOCATIONS_FILE).exists():
             await kept.wait()
             kept.clear()
 
 
-async def test_a_returning_member_learns_of_revocations(club: Club, enter: Factory) -> None:
-    members = {name: club.member(name) for name in ("a", "away", "bad")}
+async def test_a_returning_member_learns_of_revocations(ca: CertificateAuthority, enter: Factory) -> None:
+    members = {name: ca.member(name) for name in ("a", "away", "bad")}
     a = await enter(members["a"])
-    text = enarmor(REVOCATIONS_TITLE, club.revoke(members["bad"]))
-    (club.folder / "a" / REVOCATIONS_FILE).write_text(text)
+    text = enarmor(REVOCATIONS_TITLE, ca.revoke(members["bad"]))
+    (ca.folder / "a" / REVOCATIONS_FILE).write_text(text)
     events = a.events()
     away = await enter(members["away"])
     await enter(members["bad"])
@@ -158,11 +158,11 @@ async def test_a_returning_member_learns_of_revocations(club: Club, enter: Facto
 
 
 async def test_forged_and_old_lists_are_ignored_and_reported(
-    club: Club, enter: Factory, tmp_path: Path
+    ca: CertificateAuthority, enter: Factory, tmp_path: Path
 ) -> None:
     (tmp_path / "other").mkdir()
-    other = Club(tmp_path / "other")
-    members = {name: club.member(name) for name in "ab"}
+    other = CertificateAuthority(tmp_path / "other")
+    members = {name: ca.member(name) for name in "ab"}
     a, b = [await enter(member) for member in members.values()]
     await meet(a, b)
     events = a.events()
@@ -171,21 +171,21 @@ async def test_forged_and_old_lists_are_ignored_and_reported(
     for _ in range(2):
         refused = await event_of(events, Refused)
         assert (refused.offence, refused.who) == (Offence.REVOCATIONS, "b")
-    await b.whisper("a", [REVOCATIONS_PREFIX, club.issuer.revocations().encode()])
+    await b.whisper("a", [REVOCATIONS_PREFIX, ca.issuer.revocations().encode()])
     await b.whisper("a", b"and on")
     assert (await event_of(events, Whisper)).data == b"and on"
     assert a.statistics().offences["revocations"] == 2
 
 
 async def test_an_older_list_in_the_folder_is_replaced_by_the_current_one(
-    club: Club, enter: Factory, caplog: pytest.LogCaptureFixture
+    ca: CertificateAuthority, enter: Factory, caplog: pytest.LogCaptureFixture
 ) -> None:
-    member, lost = club.member("a"), club.member("lost")
+    member, lost = ca.member("a"), ca.member("lost")
     folder = Path(member.directory)
-    older = enarmor(REVOCATIONS_TITLE, club.issuer.revocations().encode())
-    backup = next_list(club.issuer.revocations(), [member.keys.public_bytes], 1).signed(club.issuer._signer)
-    club.revoke(lost)
-    newest = enarmor(REVOCATIONS_TITLE, club.issuer.revocations().encode())
+    older = enarmor(REVOCATIONS_TITLE, ca.issuer.revocations().encode())
+    backup = next_list(ca.issuer.revocations(), [member.keys.public_bytes], 1).signed(ca.issuer._signer)
+    ca.revoke(lost)
+    newest = enarmor(REVOCATIONS_TITLE, ca.issuer.revocations().encode())
     (folder / "revocations").write_text(newest)
     await enter(Authority(folder))
     changed = asyncio.Event()
@@ -199,8 +199,8 @@ async def test_an_older_list_in_the_folder_is_replaced_by_the_current_one(
         caplog.clear()
 
 
-async def test_certificates_expire_while_nodes_are_running(club: Club, enter: Factory) -> None:
-    a, b = await enter(club.member("a")), await enter(club.member("b", seconds=600))
+async def test_certificates_expire_while_nodes_are_running(ca: CertificateAuthority, enter: Factory) -> None:
+    a, b = await enter(ca.member("a")), await enter(ca.member("b", seconds=600))
     await meet(a, b)
     async with a.sealed_group("weather") as first, b.sealed_group("weather"):
         await first.wait_members(timeout=60)
@@ -211,20 +211,22 @@ async def test_certificates_expire_while_nodes_are_running(club: Club, enter: Fa
         assert not first.keys.sender.is_renewing
 
 
-async def test_a_renewed_certificate_is_loaded_from_the_folder(club: Club, enter: Factory) -> None:
-    a, b = await enter(club.member("a")), await enter(club.member("b", seconds=600))
+async def test_a_renewed_certificate_is_loaded_from_the_folder(
+    ca: CertificateAuthority, enter: Factory
+) -> None:
+    a, b = await enter(ca.member("a")), await enter(ca.member("b", seconds=600))
     await meet(a, b)
     events = a.events()
     advance_clocks(1000, a, b)
     assert (await event_of(events, Exited)).reason == "certificate expired"
     refused = await event_of(events, Refused, offence=Offence.EXPIRED)
     assert "an expired certificate of b" in refused.reason
-    club.certify("b")
+    ca.certify("b")
     assert (await event_of(events, Entered)).peer.name == "b"
 
 
-async def test_permissions_are_enforced_locally(club: Club, enter: Factory) -> None:
-    sensor = await enter(club.member("sensor", SENSOR))
+async def test_permissions_are_enforced_locally(ca: CertificateAuthority, enter: Factory) -> None:
+    sensor = await enter(ca.member("sensor", SENSOR))
     with pytest.raises(PermissionDenied, match=r"publish on temp/\*\*, not 'alarm'"):
         await sensor.publish("alarm", b"")
     with pytest.raises(PermissionDenied, match="subscribe"):
@@ -240,10 +242,10 @@ async def test_permissions_are_enforced_locally(club: Club, enter: Factory) -> N
 
 
 async def test_permissions_are_enforced_by_peers(
-    club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
+    ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    a = await enter(club.member("a"))
-    cheat = await enter(club.member("cheat", SENSOR))
+    a = await enter(ca.member("a"))
+    cheat = await enter(ca.member("cheat", SENSOR))
     await meet(a, cheat)
     # Disable this member's own checks, so that only its peers enforce its certificate.
     monkeypatch.setattr(cheat, "_authorize", lambda action, subject: cheat._runtime)
@@ -268,10 +270,10 @@ async def test_permissions_are_enforced_by_peers(
 
 
 async def test_last_words_need_permission_too(
-    club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
+    ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    a = await enter(club.member("a"))
-    cheat = await enter(club.member("cheat", SENSOR))
+    a = await enter(ca.member("a"))
+    cheat = await enter(ca.member("cheat", SENSOR))
     await meet(a, cheat)
     with pytest.raises(PermissionDenied, match="publish"):
         await cheat.last_words("alarm", "fire")
@@ -281,16 +283,16 @@ async def test_last_words_need_permission_too(
     async with a.subscribe("") as heard:
         await cheat.wait_subscribed("temp/kitchen", timeout=60)
         await cheat.publish("temp/kitchen", "online")
-        assert [one.value for one in await take(heard)] == ["online"]
+        assert [message.value for message in await take(heard)] == ["online"]
         a._runtime.topics._reader.peer_exited(cheat.uuid, has_died=True)
         assert [message.topic for message in heard.take_all()] == ["temp/kitchen"]
 
 
 async def test_long_topics_are_cheap_to_check_and_not_cached(
-    club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
+    ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    a = await enter(club.member("a"))
-    cheat = await enter(club.member("cheat", SENSOR))
+    a = await enter(ca.member("a"))
+    cheat = await enter(ca.member("cheat", SENSOR))
     await meet(a, cheat)
     monkeypatch.setattr(cheat, "_authorize", lambda action, subject: cheat._runtime)
     events = a.events()
@@ -307,10 +309,10 @@ async def test_long_topics_are_cheap_to_check_and_not_cached(
 
 
 async def test_subscribers_receive_only_permitted_topics(
-    club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
+    ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    a = await enter(club.member("a"))
-    cheat = await enter(club.member("cheat", SENSOR))
+    a = await enter(ca.member("a"))
+    cheat = await enter(ca.member("cheat", SENSOR))
     await meet(a, cheat)
     monkeypatch.setattr(cheat, "_authorize", lambda action, subject: cheat._runtime)
     monkeypatch.setattr(cheat._runtime.topics._reader, "access", UNRESTRICTED)
@@ -322,24 +324,28 @@ async def test_subscribers_receive_only_permitted_topics(
         assert await a.publish("temp/x/y", b"") == 0
         assert await a.publish("alarm", b"") == 1
         assert await a.publish("temp/x", b"") == 1
-        assert [one.topic for one in await take(everything, 2)] == ["alarm", "temp/x"]
+        assert [message.topic for message in await take(everything, 2)] == ["alarm", "temp/x"]
 
 
-async def test_a_receiver_enforces_its_own_subscribe_permission(club: Club, enter: Factory) -> None:
+async def test_a_receiver_enforces_its_own_subscribe_permission(
+    ca: CertificateAuthority, enter: Factory
+) -> None:
     quiet = Permissions(subscribe=Patterns(("temp/*",)))
-    a, listener = await enter(club.member("a")), await enter(club.member("listener", quiet))
+    a, listener = await enter(ca.member("a")), await enter(ca.member("listener", quiet))
     await meet(a, listener)
     a._runtime.topics.publisher._access = UNRESTRICTED
     async with listener.subscribe("") as everything:
         await a.wait_subscribed("temp/x", timeout=60)
         await a.publish("secret", b"")
         await a.publish("temp/x", b"")
-        assert [one.topic for one in await take(everything)] == ["temp/x"]
+        assert [message.topic for message in await take(everything)] == ["temp/x"]
 
 
-async def test_members_without_any_permission_remain_members(club: Club, enter: Factory) -> None:
-    a = await enter(club.member("a"))
-    guest = await enter(club.member("guest", Permissions(NOTHING, NOTHING, NOTHING)))
+async def test_members_without_any_permission_remain_members(
+    ca: CertificateAuthority, enter: Factory
+) -> None:
+    a = await enter(ca.member("a"))
+    guest = await enter(ca.member("guest", Permissions(NOTHING, NOTHING, NOTHING)))
     await meet(a, guest)
     events = guest.events()
     await a.whisper("guest", b"hello")
@@ -348,18 +354,18 @@ async def test_members_without_any_permission_remain_members(club: Club, enter: 
         await guest.publish("t", b"")
 
 
-def test_incomplete_folders_are_reported(club: Club, tmp_path: Path) -> None:
-    member = club.member("a")
+def test_incomplete_folders_are_reported(ca: CertificateAuthority, tmp_path: Path) -> None:
+    member = ca.member("a")
     with pytest.raises(OptionError, match="membership of 'lab', not 'home'"):
         Node("a", mesh="home", trust=member)
-    other = club.member("b")
+    other = ca.member("b")
     (tmp_path / "a" / MEMBERSHIP_FILE).write_text((tmp_path / "b" / MEMBERSHIP_FILE).read_text())
     with pytest.raises(OptionError, match="other keys"):
         Authority(tmp_path / "a")
     (tmp_path / "b" / MEMBERSHIP_FILE).unlink()
     with pytest.raises(KeyFileError, match="approve"):
         Authority(tmp_path / "b")
-    expired = club.member("c", seconds=-5)
+    expired = ca.member("c", seconds=-5)
     with pytest.raises(OptionError, match="expired"):
         Node("c", trust=expired)
     for keys in (member.keys, other.keys):
@@ -367,11 +373,11 @@ def test_incomplete_folders_are_reported(club: Club, tmp_path: Path) -> None:
 
 
 async def test_whispers_that_a_certificate_does_not_permit_are_refused_at_both_ends(
-    club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
+    ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The receiver refuses and counts them, even if the sender skips its own check."""
-    robot, display = await enter(club.member("robot")), await enter(club.member("display"))
-    sensor = await enter(club.member("sensor", Permissions(whisper=Patterns(("disp*",)))))
+    robot, display = await enter(ca.member("robot")), await enter(ca.member("display"))
+    sensor = await enter(ca.member("sensor", Permissions(whisper=Patterns(("disp*",)))))
     await meet(robot, display, sensor)
     with pytest.raises(PermissionDenied, match=r"whisper to disp\*, not 'robot'"):
         await sensor.whisper(robot.uuid, b"stop all motors")
@@ -387,9 +393,11 @@ async def test_whispers_that_a_certificate_does_not_permit_are_refused_at_both_e
     assert (await event_of(shown, Whisper)).data == b"21.5"
 
 
-async def test_services_and_group_keys_work_without_whisper_permission(club: Club, enter: Factory) -> None:
-    robot = await enter(club.member("robot"))
-    sensor = await enter(club.member("sensor", Permissions(whisper=NOTHING)))
+async def test_services_and_group_keys_work_without_whisper_permission(
+    ca: CertificateAuthority, enter: Factory
+) -> None:
+    robot = await enter(ca.member("robot"))
+    sensor = await enter(ca.member("sensor", Permissions(whisper=NOTHING)))
     await meet(robot, sensor)
 
     async def echo(call: Call) -> bytes:
@@ -403,10 +411,10 @@ async def test_services_and_group_keys_work_without_whisper_permission(club: Clu
 
 
 async def test_a_member_without_group_permission_gets_no_keys_and_is_ignored(
-    club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
+    ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    a, b = await enter(club.member("a")), await enter(club.member("b"))
-    cheat = await enter(club.member("cheat", SENSOR))
+    a, b = await enter(ca.member("a")), await enter(ca.member("b"))
+    cheat = await enter(ca.member("cheat", SENSOR))
     await meet(a, b, cheat)
     events = a.events()
     with pytest.raises(PermissionDenied, match="sealed/weather"):
@@ -427,8 +435,8 @@ async def test_a_member_without_group_permission_gets_no_keys_and_is_ignored(
 COOK = Permissions(offer=Patterns(("oven/*",)), call=Patterns(("fridge",)))
 
 
-async def test_service_permissions_are_enforced_locally(club: Club, enter: Factory) -> None:
-    a, cook = await enter(club.member("a")), await enter(club.member("cook", COOK))
+async def test_service_permissions_are_enforced_locally(ca: CertificateAuthority, enter: Factory) -> None:
+    a, cook = await enter(ca.member("a")), await enter(ca.member("cook", COOK))
     await meet(a, cook)
     with pytest.raises(PermissionDenied, match=r"offer services oven/\*, not 'safe'"):
         cook.serve("safe", bytes_of)
@@ -445,9 +453,9 @@ async def test_service_permissions_are_enforced_locally(club: Club, enter: Facto
 
 
 async def test_service_permissions_are_enforced_by_peers(
-    club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
+    ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    a, cook = await enter(club.member("a")), await enter(club.member("cook", COOK))
+    a, cook = await enter(ca.member("a")), await enter(ca.member("cook", COOK))
     await meet(a, cook)
     # Disable this member's own checks, so that only its peers enforce its certificate.
     monkeypatch.setattr(cook, "_authorize", lambda action, subject: cook._runtime)
@@ -474,8 +482,10 @@ async def test_service_permissions_are_enforced_by_peers(
     assert cook.statistics().served == 0
 
 
-async def test_a_revoked_member_is_neither_called_nor_answered(club: Club, enter: Factory) -> None:
-    members = {name: club.member(name) for name in ("a", "bad")}
+async def test_a_revoked_member_is_neither_called_nor_answered(
+    ca: CertificateAuthority, enter: Factory
+) -> None:
+    members = {name: ca.member(name) for name in ("a", "bad")}
     a, bad = [await enter(member) for member in members.values()]
     await meet(a, bad)
     started = asyncio.Event()
@@ -490,8 +500,8 @@ async def test_a_revoked_member_is_neither_called_nor_answered(club: Club, enter
         calls = [asyncio.create_task(a.call("theirs")), asyncio.create_task(bad.call("ours"))]
         async with asyncio.timeout(60):
             await started.wait()
-        text = enarmor(REVOCATIONS_TITLE, club.revoke(members["bad"]))
-        (club.folder / "a" / REVOCATIONS_FILE).write_text(text)
+        text = enarmor(REVOCATIONS_TITLE, ca.revoke(members["bad"]))
+        (ca.folder / "a" / REVOCATIONS_FILE).write_text(text)
         with pytest.raises(ProviderGone):
             await calls[0]
         assert a.services() == {}
@@ -503,9 +513,9 @@ def bytes_of(call: Call) -> bytes:
     return call.data
 
 
-async def test_members_know_each_other_without_a_connection(club: Club, enter: Factory) -> None:
+async def test_members_know_each_other_without_a_connection(ca: CertificateAuthority, enter: Factory) -> None:
     kitchen = Permissions(groups=Patterns(("sensors",)))
-    members = [club.member("a"), club.member("b"), club.member("c", kitchen)]
+    members = [ca.member("a"), ca.member("b"), ca.member("c", kitchen)]
     a, b, c = [await enter(member) for member in members]
     await meet(a, b, c)
     events = a.events()
@@ -524,9 +534,9 @@ async def test_members_know_each_other_without_a_connection(club: Club, enter: F
 
 
 async def test_announced_groups_are_filtered_by_permission(
-    club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
+    ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    a, cheat = await enter(club.member("a")), await enter(club.member("cheat", SENSOR))
+    a, cheat = await enter(ca.member("a")), await enter(ca.member("cheat", SENSOR))
     await meet(a, cheat)
     monkeypatch.setattr(cheat, "_authorize", lambda action, subject: cheat._runtime)
     events = a.events()
@@ -545,10 +555,10 @@ async def test_announced_groups_are_filtered_by_permission(
 
 
 async def test_a_member_with_an_oversized_certificate_is_discovered_by_connecting(
-    club: Club, enter: Factory
+    ca: CertificateAuthority, enter: Factory
 ) -> None:
     much = Permissions(Patterns(tuple(f"a/topic/of/many/{number}" for number in range(64))))
-    a, large = await enter(club.member("a")), await enter(club.member("large", much))
+    a, large = await enter(ca.member("a")), await enter(ca.member("large", much))
     await meet(a, large)
     assert large.uuid.version == 4
     assert [peer.name for peer in a._runtime.links.open().core.peers()] == ["large"]
@@ -556,38 +566,44 @@ async def test_a_member_with_an_oversized_certificate_is_discovered_by_connectin
     assert (await event_of(large.events(), Whisper)).data == b"hello"
 
 
-async def test_a_missing_folder_is_reported_once(club: Club, caplog: pytest.LogCaptureFixture) -> None:
-    member = club.member("a")
+async def test_a_missing_folder_is_reported_once(
+    ca: CertificateAuthority, caplog: pytest.LogCaptureFixture
+) -> None:
+    member = ca.member("a")
     trust = AuthorityTrust(member, "lab")
-    (club.folder / "a").rename(club.folder / "away")
+    (ca.folder / "a").rename(ca.folder / "away")
     for _ in range(3):
         await trust._reload()
     assert caplog.text.count("continues with the files that it read before") == 1
 
 
-async def test_an_authority_key_rotation_spreads_without_exits(club: Club, enter: Factory) -> None:
+async def test_an_authority_key_rotation_spreads_without_exits(
+    ca: CertificateAuthority, enter: Factory
+) -> None:
     """This includes members that were offline, and members that join with the new key."""
-    a, b, away = club.member("a"), club.member("b"), club.member("away")
+    a, b, away = ca.member("a"), ca.member("b"), ca.member("away")
     first, second = await enter(a), await enter(b)
     await meet(first, second)
     events = first.events()
-    club.issuer.rotate(None, int(time.time()))
-    b.save_revocations(club.issuer.revocations().encode(), club.issuer.rotation_data)
-    await until(lambda: Authority(a.directory).papers.authority == club.issuer.public_key)
-    newcomer = await enter(club.member("newcomer"))
+    ca.issuer.rotate(None, int(time.time()))
+    b.save_revocations(ca.issuer.revocations().encode(), ca.issuer.rotation_data)
+    await until(lambda: Authority(a.directory).papers.authority == ca.issuer.public_key)
+    newcomer = await enter(ca.member("newcomer"))
     late = await enter(away)
     assert {(await event_of(events, Entered)).peer.name for _ in range(3)} == {"b", "newcomer", "away"}
     await meet(first, second, newcomer, late)
-    stolen = club.revoke(b)
-    a.save_revocations(stolen, club.issuer.rotation_data)
+    stolen = ca.revoke(b)
+    a.save_revocations(stolen, ca.issuer.rotation_data)
     assert (await event_of(events, Exited)).peer.name == "b"
     await until(lambda: Authority(away.directory).papers.revocations.number == 2)
 
 
-async def test_a_traffic_watch_reports_only_permitted_topics(club: Club, enter: Factory) -> None:
+async def test_a_traffic_watch_reports_only_permitted_topics(
+    ca: CertificateAuthority, enter: Factory
+) -> None:
     limited, deaf = Permissions(subscribe=Patterns(("temp/*",))), Permissions(subscribe=NOTHING)
-    watching, publisher = await enter(club.member("a", permissions=limited)), await enter(club.member("b"))
-    outsider = await enter(club.member("c", permissions=deaf))
+    watching, publisher = await enter(ca.member("a", permissions=limited)), await enter(ca.member("b"))
+    outsider = await enter(ca.member("c", permissions=deaf))
     await meet(watching, publisher, outsider)
     await publisher.publish("temp/kitchen", 21)
     await publisher.publish("door", "open")
@@ -601,34 +617,34 @@ async def test_a_traffic_watch_reports_only_permitted_topics(club: Club, enter: 
 
 
 async def test_a_key_rotation_overrides_a_high_numbered_list_from_a_stolen_key(
-    club: Club, enter: Factory
+    ca: CertificateAuthority, enter: Factory
 ) -> None:
-    members = [club.member("a"), club.member("b")]
+    members = [ca.member("a"), ca.member("b")]
     a, b = [await enter(member) for member in members]
     await meet(a, b)
-    former = club.issuer.revocations()
-    forged = replace(former, number=999).signed(club.issuer._signer)
+    former = ca.issuer.revocations()
+    forged = replace(former, number=999).signed(ca.issuer._signer)
     members[1].save_revocations(forged.encode())
     await until(lambda: a._config.trust.list_number == b._config.trust.list_number == 999)
-    club.issuer.rotate(None, int(time.time()))
-    newest = club.issuer.revocations()
-    text = document_text(REVOCATIONS_TITLE, newest.encode(), club.issuer.rotation_data)
-    (club.folder / "a" / REVOCATIONS_FILE).write_text(text)
+    ca.issuer.rotate(None, int(time.time()))
+    newest = ca.issuer.revocations()
+    text = document_text(REVOCATIONS_TITLE, newest.encode(), ca.issuer.rotation_data)
+    (ca.folder / "a" / REVOCATIONS_FILE).write_text(text)
     await until(lambda: b._config.trust.list_data == newest.encode())
     await until(lambda: members[1].read().revocations == newest)
 
 
 async def test_a_revoked_machine_logs_its_revocation(
-    club: Club, enter: Factory, caplog: pytest.LogCaptureFixture, timings: dict[str, float]
+    ca: CertificateAuthority, enter: Factory, caplog: pytest.LogCaptureFixture, timings: dict[str, float]
 ) -> None:
     """It does so even if nobody connects to it, and even if its own programs still see each other."""
     timings.update(new_secret=0.1, certificate_check=0.5)
-    members = {name: club.member(name) for name in ("a", "away", "bad")}
+    members = {name: ca.member(name) for name in ("a", "away", "bad")}
     a, bad = await enter(members["a"]), await enter(members["bad"])
     await enter(Authority(members["bad"].directory))
     await meet(a, bad)
-    text = enarmor(REVOCATIONS_TITLE, club.revoke(members["bad"]))
-    (club.folder / "a" / REVOCATIONS_FILE).write_text(text)
+    text = enarmor(REVOCATIONS_TITLE, ca.revoke(members["bad"]))
+    (ca.folder / "a" / REVOCATIONS_FILE).write_text(text)
     away = await enter(members["away"])  # it has the old list, too, but is given the new one
     await away.wait_for_peers(1, timeout=60)
     await until(lambda: "its key was probably revoked" in caplog.text)

@@ -60,10 +60,10 @@ async def test_a_member_that_announces_thousands_of_nodes_fills_neither_log_nor_
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     places = {f"tcp://10.0.{number >> 8}.{number & 255}:1": "does not answer" for number in range(5000)}
-    one = diagnosis.Diagnosis("lab", (), None, lambda: True, tuple, lambda: places, log_after=0.0)
-    one._report()
-    one.stop()
-    assert len(caplog.records) == len(one._logged) == 256
+    diagnosed = diagnosis.Diagnosis("lab", (), None, lambda: True, tuple, lambda: places, log_after=0.0)
+    diagnosed._report()
+    diagnosed.stop()
+    assert len(caplog.records) == len(diagnosed._logged) == 256
 
 
 @pytest.mark.integration

@@ -20,7 +20,7 @@ from covey.testing import network
 from covey.tools.commands import play
 from covey.tools.nodes import open_node, secret_of
 from covey.tools.options import mesh_options
-from tests.mesh.key_helpers import Club, Pins
+from tests.mesh.key_helpers import CertificateAuthority, Pins
 
 HOME, LAB, FILE = (covey.Secret(bytes([number]) * 32) for number in (1, 2, 3))
 
@@ -36,7 +36,7 @@ def machine(tmp_path, monkeypatch):
     join("lab", LAB)
     save_seeds("lab", ["127.0.0.1:7001"])
     FILE.save("file")
-    shutil.copytree(Club(tmp_path, "farm").member("tractor").directory, member_folder("farm"))
+    shutil.copytree(CertificateAuthority(tmp_path, "farm").member("tractor").directory, member_folder("farm"))
     Pins(tmp_path).member("me")
 
 

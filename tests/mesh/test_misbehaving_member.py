@@ -18,7 +18,7 @@ from covey.security.group.messages import Want, encode
 from covey.security.trust.authority import Authority
 from covey.security.trust.patterns import NOTHING, Patterns
 from covey.security.trust.permissions import Permissions
-from tests.mesh.key_helpers import Club
+from tests.mesh.key_helpers import CertificateAuthority
 from tests.waiting import event_of, until
 
 pytestmark = pytest.mark.integration
@@ -28,8 +28,8 @@ LIMITED = Permissions(Patterns(("x",)), Patterns(("x",)), NOTHING, NOTHING, NOTH
 
 
 @pytest.fixture
-def club(tmp_path: Path) -> Club:
-    return Club(tmp_path)
+def ca(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
 
 
 @pytest.fixture
@@ -51,9 +51,11 @@ async def meet(*nodes: Node) -> None:
     await asyncio.gather(*(node.wait_for_peers(len(nodes) - 1, timeout=60) for node in nodes))
 
 
-async def test_it_deletes_nothing_that_others_published(club: Club, enter: Factory, tmp_path: Path) -> None:
+async def test_it_deletes_nothing_that_others_published(
+    ca: CertificateAuthority, enter: Factory, tmp_path: Path
+) -> None:
     """This holds both for topics on which it may publish and for those on which it may not."""
-    members = [club.member("keeper"), club.member("robot"), club.member("unruly", LIMITED)]
+    members = [ca.member("keeper"), ca.member("robot"), ca.member("unruly", LIMITED)]
     keeper, robot, unruly = [await enter(member) for member in members]
     await meet(keeper, robot, unruly)
     async with keeper.keeper("**", tmp_path / "kept.db") as kept, asyncio.timeout(60):
@@ -66,16 +68,16 @@ async def test_it_deletes_nothing_that_others_published(club: Club, enter: Facto
             await unruly.forget(topic)
         await unruly.publish("x", "the end")  # Once this has arrived, so has everything before it.
         await until(lambda: kept.stored >= 3)
-        stored = [(one.topic, one.value) for one in await keeper.get("**", since=1)]
+        stored = [(message.topic, message.value) for message in await keeper.get("**", since=1)]
     assert stored == [("robot/pose", "here"), ("x", "here"), ("x", "the end")]
     assert keeper.statistics().offences["permission"] >= 1
 
 
 async def test_it_serves_nothing_stored_on_topics_that_it_may_not_publish(
-    club: Club, enter: Factory, tmp_path: Path
+    ca: CertificateAuthority, enter: Factory, tmp_path: Path
 ) -> None:
     hears_all = Permissions(Patterns(("x",)))
-    robot, unruly = await enter(club.member("robot")), await enter(club.member("unruly", hears_all))
+    robot, unruly = await enter(ca.member("robot")), await enter(ca.member("unruly", hears_all))
     await meet(robot, unruly)
     async with unruly.keeper("**", tmp_path / "kept.db") as kept, asyncio.timeout(60):
         for topic in ("robot/pose", "x"):
@@ -83,18 +85,18 @@ async def test_it_serves_nothing_stored_on_topics_that_it_may_not_publish(
             await robot.publish(topic, "here", keep=1)
         await until(lambda: kept.stored >= 2)
         await robot.__aexit__(None, None, None)
-        reader = await enter(club.member("reader"))
+        reader = await enter(ca.member("reader"))
         await reader.wait_for_peers(1)
-        assert [one.topic for one in await reader.get("**")] == ["x"]
-        assert [one.topic for one in await reader.get("**", since=1)] == ["x"]
+        assert [message.topic for message in await reader.get("**")] == ["x"]
+        assert [message.topic for message in await reader.get("**", since=1)] == ["x"]
 
 
 async def test_its_whispers_reach_no_application_disguised_as_keys_of_a_sealed_group(
-    club: Club, enter: Factory, monkeypatch: pytest.MonkeyPatch
+    ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     robot, unruly, boss = [
         await enter(member)
-        for member in (club.member("robot"), club.member("unruly", LIMITED), club.member("boss"))
+        for member in (ca.member("robot"), ca.member("unruly", LIMITED), ca.member("boss"))
     ]
     await meet(robot, unruly, boss)
     monkeypatch.setattr("covey.mesh.trust.permissions.PermissionChecks.require_whisper", lambda *_: None)
@@ -109,8 +111,10 @@ async def test_its_whispers_reach_no_application_disguised_as_keys_of_a_sealed_g
     assert (await event_of(events, Whisper)).data == b"go on"
 
 
-async def test_its_counters_are_shown_only_for_topics_that_it_may_publish(club: Club, enter: Factory) -> None:
-    watching, unruly = await enter(club.member("watching")), await enter(club.member("unruly", LIMITED))
+async def test_its_counters_are_shown_only_for_topics_that_it_may_publish(
+    ca: CertificateAuthority, enter: Factory
+) -> None:
+    watching, unruly = await enter(ca.member("watching")), await enter(ca.member("unruly", LIMITED))
     await meet(watching, unruly)
     async with watching.traffic(nodes=True) as traffic, asyncio.timeout(60):
         for topic in ("robot/pose", "x"):

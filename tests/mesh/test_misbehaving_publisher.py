@@ -9,21 +9,21 @@ import pytest
 
 from covey.mesh.topics.wire import HEAD, STAMP, Kind
 
-from .test_misbehaving_member import LIMITED, club, enter, meet
+from .test_misbehaving_member import LIMITED, ca, enter, meet
 
-__all__ = ["club", "enter"]
+__all__ = ["ca", "enter"]
 
 
 @pytest.mark.integration
-async def test_its_loss_reports_and_replies_count_only_for_permitted_topics(club, enter):
-    reader, unruly = await enter(club.member("reader")), await enter(club.member("unruly", LIMITED))
+async def test_its_loss_reports_and_replies_count_only_for_permitted_topics(ca, enter):
+    reader, unruly = await enter(ca.member("reader")), await enter(ca.member("unruly", LIMITED))
     await meet(reader, unruly)
     async with reader.subscribe("robot/**") as heard, reader.subscribe("x") as others, asyncio.timeout(30):
         await unruly.publish("x", b"1", keep=True)
         assert (await anext(others)).data == b"1"
         (subscriber,) = unruly._runtime.topics.start_publishing().subscribers.values()
         number = next(
-            one for one, asked in subscriber.patterns.items() if asked.fits(b"robot/pose")
+            number for number, asked in subscriber.patterns.items() if asked.fits(b"robot/pose")
         ).to_bytes(4)
         subscriber.send_control(struct.pack("!BQ", Kind.MISSED, 10**15) + b"robot/pose")
         for _ in range(9):

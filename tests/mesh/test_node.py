@@ -258,8 +258,8 @@ async def test_meshes_do_not_see_each_other(loopback: str) -> None:
     ]
     async with AsyncExitStack() as stack:
         nodes = [
-            await stack.enter_async_context(Node(f"{index} {number}", interface=loopback, **one))
-            for index, one in enumerate(options)
+            await stack.enter_async_context(Node(f"{index} {number}", interface=loopback, **settings))
+            for index, settings in enumerate(options)
             for number in range(2)
         ]
         await asyncio.gather(*(node.wait_for_peers(1, timeout=60) for node in nodes))

@@ -31,7 +31,7 @@ async def test_a_node_reports_refused_connections(loopback: str, monkeypatch: py
         while len(reports) < 2:
             event = await anext(events)
             reports += [event] if isinstance(event, Refused) else []
-        assert [one.offence for one in reports] == [Offence.HANDSHAKE] * 2
+        assert [report.offence for report in reports] == [Offence.HANDSHAKE] * 2
         assert "failed handshakes" in reports[1].reason
         assert reports[1].source.startswith("127.0.0.1:")
         assert node.statistics().refused == 2

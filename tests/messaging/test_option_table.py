@@ -29,7 +29,10 @@ def test_every_libzmq_option_is_supported_or_explained() -> None:
         name = option.name.lower()
         if name in ours or name in ("identity", "xreq", "xrep"):
             continue
-        if any(name == one or (one.endswith("*") and name.startswith(one[:-1])) for one in explained):
+        if any(
+            name == pattern or (pattern.endswith("*") and name.startswith(pattern[:-1]))
+            for pattern in explained
+        ):
             continue
         missing.append(name)
     assert missing == []

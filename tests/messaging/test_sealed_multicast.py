@@ -78,8 +78,8 @@ async def test_an_outsider_receives_nothing_and_its_messages_are_reported() -> N
     ):
         dish.join("weather")
         endpoint = await dish.bind(UDP)
-        for one in (clear, forger, radio):
-            await one.connect(endpoint)
+        for sock in (clear, forger, radio):
+            await sock.connect(endpoint)
         await clear.send(b"\x11" * 60, group="")
         await clear.send(b"clear", group="weather")
         await clear.send(b"short", group="")

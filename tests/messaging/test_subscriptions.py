@@ -22,7 +22,7 @@ def test_the_table_agrees_with_a_set_of_pairs(
     table: SubscriptionTable[int] = SubscriptionTable()
     model: set[tuple[bytes, int]] = set()
     for action, topic, peer in script:
-        have = {one for one, _ in model}
+        have = {prefix for prefix, _ in model}
         if action == "add":
             new = (topic, peer) not in model
             assert table.add(topic, peer) == (topic not in have, new)
@@ -30,19 +30,19 @@ def test_the_table_agrees_with_a_set_of_pairs(
         elif action == "remove":
             had = (topic, peer) in model
             model.discard((topic, peer))
-            last = had and topic not in {one for one, _ in model}
+            last = had and topic not in {prefix for prefix, _ in model}
             assert table.remove(topic, peer) == (last, had)
         else:
-            mine = {one for one, whose in model if whose == peer}
-            model = {(one, whose) for one, whose in model if whose != peer}
-            left = {one for one, _ in model}
+            mine = {prefix for prefix, owner in model if owner == peer}
+            model = {(prefix, owner) for prefix, owner in model if owner != peer}
+            left = {prefix for prefix, _ in model}
             assert set(table.remove_peer(peer)) == mine - left
         for message in asked:
-            expected = {whose for one, whose in model if message.startswith(one)}
+            expected = {owner for prefix, owner in model if message.startswith(prefix)}
             matched = table.match(message)
             assert set(matched) == expected
             assert len(matched) == len(expected)
-    assert len(table) == len({one for one, _ in model})
+    assert len(table) == len({prefix for prefix, _ in model})
 
 
 @pytest.mark.integration
@@ -60,7 +60,7 @@ def test_prefixes_agree_with_a_list(script: list[tuple[bool, bytes]], message: b
             if had:
                 model.remove(topic)
             assert prefixes.remove(topic) == (had and topic not in model)
-        assert prefixes.matches(message) == any(message.startswith(one) for one in model)
+        assert prefixes.matches(message) == any(message.startswith(prefix) for prefix in model)
         assert prefixes.matches_all == (b"" in model)
         assert sorted(prefixes.topics()) == sorted(set(model))
 

@@ -46,5 +46,5 @@ async def connect():
         return client
 
     yield connect
-    for one in clients:
-        one.writer.close()
+    for client in clients:
+        client.writer.close()

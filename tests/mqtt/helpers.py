@@ -57,7 +57,7 @@ class Client:
         head = field("MQTT") + bytes((version, flags)) + keep_alive.to_bytes(2)
         if version == 5:
             head += encode_properties(({0x11: expiry} if expiry else {}) | (properties or {}))
-        last = b"".join(field(one) for one in (user, password) if one is not None)
+        last = b"".join(field(text) for text in (user, password) if text is not None)
         where = {"host": "127.0.0.1", "port": port} if isinstance(port, int) else {"sock": port}
         reader, writer = await asyncio.open_connection(**where)
         client = cls(reader, writer, version)

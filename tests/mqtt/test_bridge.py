@@ -62,8 +62,8 @@ async def start_mosquitto(tmp_path):
 
     start.running = []
     yield start
-    for one in start.running:
-        await one.close()
+    for bridge in start.running:
+        await bridge.close()
 
 
 @pytest.fixture
@@ -74,32 +74,32 @@ async def mosquitto(start_mosquitto):
 @asynccontextmanager
 async def client(address, topics="#", name="", **options):
     """Connect a client of mosquitto. Its `heard` lists (topic, payload, is retained); `sync()` is a round trip."""
-    one = await asyncio.to_thread(paho.Client, paho.CallbackAPIVersion.VERSION2, name, **options)
-    one.heard, replies = [], set()
-    one.on_subscribe = one.on_unsubscribe = lambda _c, _u, mid, *_: replies.add(mid)
-    one.on_message = lambda _c, _u, message: one.heard.append(
+    mqtt = await asyncio.to_thread(paho.Client, paho.CallbackAPIVersion.VERSION2, name, **options)
+    mqtt.heard, replies = [], set()
+    mqtt.on_subscribe = mqtt.on_unsubscribe = lambda _c, _u, mid, *_: replies.add(mid)
+    mqtt.on_message = lambda _c, _u, message: mqtt.heard.append(
         (message.topic, message.payload, message.retain)
     )
 
     async def sync():
-        mid = one.unsubscribe("none")[1]
+        mid = mqtt.unsubscribe("none")[1]
         await until(lambda: mid in replies)
 
-    one.sync = sync
-    await asyncio.to_thread(one.connect, address.host, address.port)
-    await asyncio.to_thread(one.loop_start)
-    one.subscribe(topics, 0)
+    mqtt.sync = sync
+    await asyncio.to_thread(mqtt.connect, address.host, address.port)
+    await asyncio.to_thread(mqtt.loop_start)
+    mqtt.subscribe(topics, 0)
     try:
         await sync()
-        yield one
+        yield mqtt
     finally:
-        one.disconnect()
-        await asyncio.to_thread(one.loop_stop)
+        mqtt.disconnect()
+        await asyncio.to_thread(mqtt.loop_stop)
 
 
 async def retained(address):
-    async with client(address) as one:
-        return {topic: payload for topic, payload, is_retained in one.heard if is_retained}
+    async with client(address) as mqtt:
+        return {topic: payload for topic, payload, is_retained in mqtt.heard if is_retained}
 
 
 async def becomes_retained(address, expected):
@@ -110,13 +110,13 @@ async def becomes_retained(address, expected):
 
 
 async def retain(address, messages):
-    async with client(address, "none") as one:
-        sent = [one.publish(topic, payload, 1, retain=True) for topic, payload in messages.items()]
+    async with client(address, "none") as mqtt:
+        sent = [mqtt.publish(topic, payload, 1, retain=True) for topic, payload in messages.items()]
         await until(lambda: all(info.is_published() for info in sent))
 
 
 async def kept(node, pattern=""):
-    return {one.topic: one.data for one in await node.get(pattern)}
+    return {message.topic: message.data for message in await node.get(pattern)}
 
 
 @pytest.fixture
@@ -148,7 +148,7 @@ async def robot(loopback):
 async def test_messages_pass_both_ways_once(mosquitto, bridges, robot, caplog):
     options = {"inward": ("#", "lamp/+"), "outward": ("", "robot/"), "wait": False}
     both = [await bridges(mosquitto, **options), await bridges(mosquitto, **options)]
-    active, spare = sorted(both, key=lambda one: one.node.uuid)
+    active, spare = sorted(both, key=lambda bridge: bridge.node.uuid)
     await until(lambda: "is a spare" in caplog.text and active.is_synchronized and not spare.is_synchronized)
     async with robot.subscribe("lamp/") as lamps, client(mosquitto, "robot/#") as lamp:
         await active.node.wait_subscribed("lamp/state", timeout=60)
@@ -159,7 +159,7 @@ async def test_messages_pass_both_ways_once(mosquitto, bridges, robot, caplog):
             await robot.publish("robot/count", number)
         assert [(await anext(lamps)).data for _ in numbers] == numbers
         await until(lambda: len(lamp.heard) >= 100)
-        assert [one[1] for one in lamp.heard] == numbers
+        assert [heard[1] for heard in lamp.heard] == numbers
 
 
 async def test_properties_pass_both_ways(mosquitto, bridges, robot):
@@ -168,7 +168,7 @@ async def test_properties_pass_both_ways(mosquitto, bridges, robot):
     texts = {"unit": "m", "content-type": "text/plain"}
     bridge = await bridges(mosquitto)
     async with robot.subscribe("lamp/") as lamps, client(mosquitto, "robot/#", protocol=paho.MQTTv5) as lamp:
-        lamp.on_message = lambda _c, _u, one: lamp.heard.append(one.properties)
+        lamp.on_message = lambda _c, _u, message: lamp.heard.append(message.properties)
         await robot.publish("robot/height", 2, keep=True, properties=texts)
         (got,) = await until(lambda: lamp.heard)
         assert (got.ContentType, ("unit", "m") in got.UserProperty) == ("text/plain", True)
@@ -256,12 +256,12 @@ async def test_a_spare_bridge_neither_exports_nor_clears_imported_values(mosquit
         await bridges(mosquitto, wait=False),
         await bridges(BrokerAddress("localhost", mosquitto.port), wait=False),
     ]
-    active, spare = sorted(both, key=lambda one: one.node.uuid)
+    active, spare = sorted(both, key=lambda bridge: bridge.node.uuid)
     await until(lambda: active.is_synchronized and not spare.is_synchronized)
     await retain(mosquitto, {"lamp/state": "on"})
 
     async def only_the_new_state_is_kept():
-        return [one.data for one in await robot.get("lamp/")] == [b"on"]
+        return [message.data for message in await robot.get("lamp/")] == [b"on"]
 
     await until(only_the_new_state_is_kept)
     await active.stop()
@@ -412,7 +412,7 @@ async def test_a_broker_with_a_private_authority_and_client_certificates(
     start_mosquitto, bridges, tmp_path, caplog
 ):
     def make():
-        server, own = (own_certificate(str(tmp_path / one)) for one in ("server", "client"))
+        server, own = (own_certificate(str(tmp_path / name)) for name in ("server", "client"))
         return server, own
 
     server, own = await asyncio.to_thread(make)

@@ -161,7 +161,9 @@ async def test_brokers_take_over_the_retained_messages_of_a_lost_one_in_turn(ser
             last = node
             expected = [(b"on", node.uuid)]
             async with asyncio.timeout(20):
-                while [(one.data, one.sender.uuid) for one in await program.get("lamp")] != expected:
+                while [
+                    (message.data, message.sender.uuid) for message in await program.get("lamp")
+                ] != expected:
                     pass
 
 
@@ -374,15 +376,15 @@ async def test_a_broker_without_the_update_service_takes_part_through_the_topic(
         invalid = [{"properties": b"\xff"}, {"qos": 3}, {"topic": "a\0"}, {"topic": "$SYS/x"}]
         await old.publish(wire.TOPIC, b"\xc1")
         await old.publish(wire.TOPIC, encode([message | {"topic": "bad", "at": float("nan")}]))
-        await old.publish(wire.TOPIC, encode([message | {"topic": "bad"} | one for one in invalid]))
+        await old.publish(wire.TOPIC, encode([message | {"topic": "bad"} | fields for fields in invalid]))
         await old.publish(wire.TOPIC, encode([message | {"topic": "old/2"}]))
         await until(lambda: retained_at(serve, node, "old/2"))
         assert len(serve.brokers[node].exchange.retained) == 2
         client = await connect(port, "c", clean=False)
         assert await client.message() == ("q", b"waited", False)
         await client.ack("new", b"x", retain=True)
-        async for one in statements:
-            if any(statement.get("topic") == "new" for statement in decode(one.data)):
+        async for update in statements:
+            if any(statement.get("topic") == "new" for statement in decode(update.data)):
                 break
 
 

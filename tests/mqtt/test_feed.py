@@ -59,8 +59,8 @@ async def test_nothing_is_lost_repeated_or_reordered_while_filters_are_merged(
                 await program.publish(topic, payload)
             assert [await steady.message() for _ in sent] == sent
             await node.get("nothing")  # The publisher now knows all subscriptions, so the overlap can end.
-            for one in [one for one in covers._open if one not in covers._active]:
-                covers._close(one)
+            for cover in [cover for cover in covers._open if cover not in covers._active]:
+                covers._close(cover)
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -69,7 +69,9 @@ async def test_each_message_arrives_once_whatever_the_filters_are(serve, connect
     port, node = await serve()
     client, rng = await connect(port, "c"), random.Random(seed)
     levels = ["a", "b", "", "*", "$a"]
-    topics = [name for count in (1, 2, 3) for one in product(levels, repeat=count) if (name := "/".join(one))]
+    topics = [
+        name for count in (1, 2, 3) for parts in product(levels, repeat=count) if (name := "/".join(parts))
+    ]
     filters = ["a", "a/b", "end"]  # The mesh's pattern for the first one also brings the second.
     await client.subscribe(*filters)
     for _ in range(6):
@@ -111,20 +113,20 @@ async def test_a_wide_filter_does_not_outlive_its_client(serve, connect, program
 async def test_a_kept_value_reaches_each_present_subscriber_once(serve, connect, loopback):
     port, node = await serve()
     gone, first, second = [await connect(port, name) for name in ("gone", "first", "second")]
-    for one in (gone, first, second):
-        await one.subscribe("robot/#")
+    for client in (gone, first, second):
+        await client.subscribe("robot/#")
     await unsubscribe(gone, "robot/#")
     async with covey.Node("robot", interface=loopback) as robot:
         await robot.keep("robot/state", "ready", sent=time.time() - 60)
-        for one in (first, second):
-            assert await one.message() == ("robot/state", b"ready", True)
+        for client in (first, second):
+            assert await client.message() == ("robot/state", b"ready", True)
         for name in ("robot/state", "#"):
             late = await connect(port, name)
             await late.subscribe(name)
             assert await late.message() == ("robot/state", b"ready", True)
         await node.get("robot/")
-        for one in (gone, first, second, late):
-            await one.sync()
+        for client in (gone, first, second, late):
+            await client.sync()
 
 
 async def test_clients_get_only_topics_that_match_and_that_mqtt_allows(serve, connect, program):

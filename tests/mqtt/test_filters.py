@@ -85,10 +85,10 @@ def test_a_generalized_filter_matches_all_that_its_two_filters_match():
     rng = random.Random(9)
     for _ in range(3000):
         pair = [names(rng, ["a", "b", "+"]) + rng.choice(["", "/#"]) for _ in range(2)]
-        levels = [tuple(one.split("/")) for one in pair]
+        levels = [tuple(topic_filter.split("/")) for topic_filter in pair]
         wide, topic = generalize(*levels), names(rng, ["a", "b"])
         assert all(includes(wide, narrow) for narrow in levels), pair
-        if any(fits(one, topic) for one in pair):
+        if any(fits(topic_filter, topic) for topic_filter in pair):
             assert fits("/".join(wide), topic), (pair, topic)
         if includes(*levels) and fits(pair[1], topic):
             assert fits(pair[0], topic), (pair, topic)

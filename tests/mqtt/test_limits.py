@@ -304,8 +304,8 @@ async def test_clients_that_do_not_read_make_room_for_others(
 ):
     port, node = await serve(limits=small_buffers)
     deaf, boss = [await connect(port, f"d{number}") for number in range(3)], await connect(port, "boss")
-    for one in deaf:
-        await one.subscribe("frames")
+    for client in deaf:
+        await client.subscribe("frames")
     for _ in range(2):
         await boss.ack("frames", bytes(8 << 20))
     assert serve.brokers[node].buffers._waiting

@@ -20,7 +20,7 @@ from covey.mqtt.web import WebApi
 from covey.security.sodium import public_key_of
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
-from tests.mesh.key_helpers import Club
+from tests.mesh.key_helpers import CertificateAuthority
 from tests.waiting import until
 
 from .helpers import meet
@@ -251,13 +251,13 @@ async def test_revocation_ends_everything_that_a_guest_has_open(site):
 
 
 async def test_a_member_gains_nothing_by_acting_as_a_broker(serve, connect, loopback, tmp_path):
-    club, topics = Club(tmp_path), Patterns(("lamp/**", "$covey/**"))
-    (port, node), (_, other) = [await serve(name, trust=club.member(name)) for name in ("one", "other")]
+    ca, topics = CertificateAuthority(tmp_path), Patterns(("lamp/**", "$covey/**"))
+    (port, node), (_, other) = [await serve(name, trust=ca.member(name)) for name in ("one", "other")]
     await meet(serve, node, other)
     forged = {"type": "retained", "topic": "door/1", "payload": b"x", "qos": 1, "properties": b"", "at": 1.0}
     asked = []
     async with (
-        covey.Node(trust=club.member("lamp", Permissions(topics, topics)), interface=loopback) as lamp,
+        covey.Node(trust=ca.member("lamp", Permissions(topics, topics)), interface=loopback) as lamp,
         lamp.subscribe("$covey/") as overheard,
         lamp.serve(wire.CLAIM, asked.append),
         lamp.serve(wire.TELL, asked.append),
@@ -279,19 +279,21 @@ async def test_a_member_gains_nothing_by_acting_as_a_broker(serve, connect, loop
                 await lamp.call(service, request, peer=node.uuid)
         await client.sync()
         await until(lambda: len(serve.brokers[other].exchange.retained))
-        assert [one.batch.topic for one in serve.brokers[node].exchange.retained.all()] == ["safe/code"]
+        assert [retained.batch.topic for retained in serve.brokers[node].exchange.retained.all()] == [
+            "safe/code"
+        ]
         assert (asked, overheard.take_all()) == ([], [])
 
 
 async def test_a_broker_with_a_limited_certificate_serves_its_topics_and_refuses_others(
     serve, connect, loopback, tmp_path
 ):
-    club, topics = Club(tmp_path), Patterns(("temp/*",))
-    port, node = await serve(trust=club.member("limited", Permissions(topics, topics)))
+    ca, topics = CertificateAuthority(tmp_path), Patterns(("temp/*",))
+    port, node = await serve(trust=ca.member("limited", Permissions(topics, topics)))
     client = await connect(port, "c", version=5)
     assert await client.subscribe("door/#", "temp/kitchen") == b"\x87\0"
     assert await client.ack("door/1", b"open") == 0x87
-    async with covey.Node(trust=club.member("sensor"), interface=loopback) as sensor:
+    async with covey.Node(trust=ca.member("sensor"), interface=loopback) as sensor:
         await sensor.wait_subscribed("temp/kitchen")
         await sensor.publish("temp/kitchen", 21.5)
         assert await client.message() == ("temp/kitchen", b"21.5", False)

@@ -60,9 +60,9 @@ async def test_streams_in_any_pieces_reach_every_kind_of_subscriber(serve, conne
         return [await reader.message() for _ in sent]
 
     async with asyncio.TaskGroup() as tasks:
-        got = [tasks.create_task(read(one)) for one in readers]
+        got = [tasks.create_task(read(reader)) for reader in readers]
         tasks.create_task(write())
-    assert [one.result() == sent for one in got] == [True] * 4
+    assert [task.result() == sent for task in got] == [True] * 4
 
 
 @pytest.mark.integration
@@ -126,7 +126,7 @@ async def test_random_clients_at_two_brokers_cause_no_error_and_leave_nothing_be
     brokers = [serve.brokers[node] for node in (one, other)]
 
     def retained(broker):
-        return {one.batch.topic: one.batch.payloads for one in broker.exchange.retained.all()}
+        return {retained.batch.topic: retained.batch.payloads for retained in broker.exchange.retained.all()}
 
     await until(
         lambda: not any(broker.accounts.state_bytes or broker.accounts.queue_bytes for broker in brokers)

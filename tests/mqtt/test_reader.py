@@ -63,7 +63,7 @@ def test_messages_of_one_topic_in_a_row_are_one_batch():
 def test_a_run_that_ends_with_properties_is_read_once():
     data = publish(5, "t", b"x") * 3000 + publish(5, "t", b"", properties={0x01: 1}) * 3000
     found = list(reader_of(5).read(data))
-    assert sum(len(one.batch.payloads) for one in found) == 6000
+    assert sum(len(packet.batch.payloads) for packet in found) == 6000
 
 
 def test_acknowledgements_in_a_row_are_read_together():
@@ -74,7 +74,7 @@ def test_acknowledgements_in_a_row_are_read_together():
 
 def test_aliases_stand_for_topics():
     data = publish(5, "t", b"1", properties={0x23: 3}) + publish(5, "", b"2", properties={0x23: 3})
-    assert [one.batch.topic for one in reader_of(5).read(data)] == ["t", "t"]
+    assert [packet.batch.topic for packet in reader_of(5).read(data)] == ["t", "t"]
 
 
 @pytest.mark.parametrize(

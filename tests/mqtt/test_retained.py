@@ -29,8 +29,8 @@ async def test_the_will_of_a_client_whose_broker_died_stays_as_long_as_other_mes
     exchange = serve.brokers[node].exchange
     exchange.presume_will(Batch("state", [b"offline"], retain=True), UUID(int=2))
     exchange.stand_in([])
-    assert [one.batch.payloads for one in exchange.retained.within("#")] == [[b"offline"]]
-    assert [one.data for one in await node.get("state")] == [b"offline"]
+    assert [retained.batch.payloads for retained in exchange.retained.within("#")] == [[b"offline"]]
+    assert [message.data for message in await node.get("state")] == [b"offline"]
 
 
 @pytest.mark.integration

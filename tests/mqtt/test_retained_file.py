@@ -29,8 +29,8 @@ async def test_retained_messages_outlive_a_restart_and_cleared_ones_do_not_come_
     client = await connect(port, "d", version=5)
     await client.subscribe("lamp/#")
     got = sorted([await client.read(), await client.read()])
-    assert [one[1] for one in got] == [b"\0\6lamp/%d\7\x26\0\1a\0\1bon" % number for number in (0, 2)]
-    assert [one.topic for one in await node.get("lamp/")] == ["lamp/0", "lamp/2"]
+    assert [heard[1] for heard in got] == [b"\0\6lamp/%d\7\x26\0\1a\0\1bon" % number for number in (0, 2)]
+    assert [message.topic for message in await node.get("lamp/")] == ["lamp/0", "lamp/2"]
 
 
 @pytest.mark.integration

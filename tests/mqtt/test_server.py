@@ -78,7 +78,7 @@ async def test_retained_messages_come_from_clients_and_from_the_mesh(serve, conn
         got = {await second.message(), await second.message()}
         assert got == {("state/first", b"up", True), ("state/program", b"up", True)}
         kept = await node.get("state/")
-        assert [one.data for one in kept if one.topic == "state/first"] == [b"up"]
+        assert [message.data for message in kept if message.topic == "state/first"] == [b"up"]
 
 
 @pytest.mark.integration
@@ -272,9 +272,9 @@ async def test_of_three_connections_only_the_last_stays_and_no_will_is_published
     *former, last = [
         await connect(port, "c", clean=False, will=("will", b"lost", 0, False)) for _ in range(3)
     ]
-    for one in former:
-        await one.ended()
-        one.abort()
+    for client in former:
+        await client.ended()
+        client.abort()
     await last.ack("will", b"here")
     assert (await watcher.message())[1] == b"here"
 

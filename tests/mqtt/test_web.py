@@ -174,7 +174,7 @@ async def test_every_value_is_one_event_and_one_entry(http):
         async with session.get("/topics/t/", headers={"Accept": "text/event-stream"}) as events:
             blocks = [await events.content.readuntil(b"\n\n") for _ in entries]
         parsed = [json.loads(block.removeprefix(b"data: ")) for block in blocks]
-        assert sorted(parsed, key=lambda one: one["topic"]) == entries
+        assert sorted(parsed, key=lambda row: row["topic"]) == entries
         async with session.get("/topics/t/1") as answer:
             assert answer.content_type == "text/plain"
 
@@ -214,7 +214,7 @@ async def test_large_bodies_in_progress_share_a_budget(http, monkeypatch):
 
         async def statuses():
             large = await status_of(session.put("/topics/t", data=bytes(990_000)))
-            return [large, *[await status_of(session.get(f"/topics/{one}")) for one in ("large", "small")]]
+            return [large, *[await status_of(session.get(f"/topics/{name}")) for name in ("large", "small")]]
 
         async def are(expected):
             return await statuses() == expected
@@ -254,7 +254,7 @@ async def test_a_slow_stream_drops_its_oldest_messages_and_says_so(http, monkeyp
             while not seen or seen[-1]["value"] != "end":
                 seen.append(json.loads((await events.content.readuntil(b"\n\n")).removeprefix(b"data: ")))
         assert len(seen) < 20
-        assert len(seen) + sum(one.get("missed", 0) for one in seen) == 101
+        assert len(seen) + sum(row.get("missed", 0) for row in seen) == 101
 
 
 @pytest.mark.integration
@@ -341,7 +341,9 @@ async def test_pahos_client_speaks_mqtt_over_websocket(http, loopback):
         client.ws_set_options(path="/mqtt")
         client.on_connect = lambda *_: client.subscribe("cmd/#")
         client.on_subscribe = lambda *_: loop.call_soon_threadsafe(heard.put_nowait, "subscribed")
-        client.on_message = lambda _, __, one: loop.call_soon_threadsafe(heard.put_nowait, one.payload)
+        client.on_message = lambda _, __, message: loop.call_soon_threadsafe(
+            heard.put_nowait, message.payload
+        )
         await asyncio.to_thread(client.connect, "127.0.0.1", port)
         client.loop_start()
         try:
@@ -392,7 +394,7 @@ async def test_the_example_page_of_a_permitted_site_shows_values_and_publishes_o
         assert await page.until("document.querySelector('td + td')?.textContent", 10) == "21.5", page.errors
         await page.run("lamp.value = 70, lamp.dispatchEvent(new Event('input'))")
         await page.until("document.body.textContent.includes('lamp/brightness70')", 10)
-        assert [one.data for one in await node.get("lamp/")] == [b"70"]
+        assert [message.data for message in await node.get("lamp/")] == [b"70"]
 
 
 MQTT_PAGE = """<script src="/mqtt.js"></script><script>
@@ -429,7 +431,7 @@ async def test_a_page_speaks_mqtt_with_its_usual_library(http):
         await page.run(
             "new Promise((done) => client.publish('lamp/state', 'on', {qos: 1, retain: true}, done))"
         )
-        assert [one.value for one in await node.get("lamp/")] == ["on"]
+        assert [message.value for message in await node.get("lamp/")] == ["on"]
 
 
 @pytest.mark.integration

@@ -115,7 +115,8 @@ def complaints(path: Path) -> list[str]:
                 and record.channel_message_counts == doctor.counts
                 and (record.channel_count, record.schema_count)
                 == tuple(
-                    sum(one == each for one, _ in doctor.data) for each in (Opcode.CHANNEL, Opcode.SCHEMA)
+                    sum(opcode == wanted for opcode, _ in doctor.data)
+                    for wanted in (Opcode.CHANNEL, Opcode.SCHEMA)
                 )
             )
             doctor.say(f"wrong {record}", when=not is_right)

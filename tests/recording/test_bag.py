@@ -31,7 +31,10 @@ def make_bag(folder: Path, names: tuple[str, str] = ("bag_10.mcap", "bag_2.mcap"
     """Make a bag of two files in this order, with the values 0 to 3, and a file that does not belong to it."""
     folder.mkdir()
     for number, name in enumerate(names):
-        write(folder / Path(name).name, [message("/a", 2 * number + one, 2 * number + one) for one in (0, 1)])
+        write(
+            folder / Path(name).name,
+            [message("/a", 2 * number + offset, 2 * number + offset) for offset in (0, 1)],
+        )
     write(folder / "other.mcap", [message("/other", 9)])
     (folder / "metadata.yaml").write_text(BY_ROS.format(*names, mode))
     return folder
@@ -68,8 +71,8 @@ def test_compressed_messages_are_read(tmp_path: Path) -> None:
         writer = Writer(str(path))
         writer.start()
         channel = writer.register_channel("/a", "json", 0)
-        for _, _, one in found:
-            writer.add_message(channel, one.log_time, zstandard.compress(one.data), one.publish_time)
+        for _, _, record in found:
+            writer.add_message(channel, record.log_time, zstandard.compress(record.data), record.publish_time)
         writer.finish()
     assert values(bag) == [{"value": number} for number in range(4)]
     write(bag / "bag_2.mcap.new", [message("/a", 2)]).replace(bag / "bag_2.mcap")

@@ -40,7 +40,7 @@ def times(path: Path) -> list[int]:
     found = []
     for reader in (make_reader, NonSeekingReader):
         with path.open("rb") as stream:
-            found.append([one.log_time for _, _, one in reader(stream).iter_messages()])
+            found.append([message.log_time for _, _, message in reader(stream).iter_messages()])
     assert found[0] == found[1]
     return found[0]
 

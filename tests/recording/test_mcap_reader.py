@@ -73,7 +73,7 @@ def read(content: bytes, begin: int = 0, end: int = 2 * BEGIN) -> tuple[list[Mes
 def test_messages_are_read_in_the_order_of_their_arrival(form: str) -> None:
     expected = messages()
     assert read(sample(form)) == (expected, "")
-    by_topic = written(form, sorted(expected, key=lambda one: one[2]))
+    by_topic = written(form, sorted(expected, key=lambda record: record[2]))
     assert read(by_topic) == (expected, "")
     assert read(by_topic, BEGIN + 50, BEGIN + 90) == (expected[50:90], "")
 

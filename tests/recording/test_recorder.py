@@ -23,7 +23,10 @@ async def test_buffered_messages_follow_the_kept_values(tmp_path: Path) -> None:
     kept = [message("map", 1, kept=True), message("pose", 2, kept=True, **newest)]
     writer = await recent.save(tmp_path / "run.mcap", kept, print)
     read = [message async for message in covey.open_recording(*writer.paths)]
-    assert [(one.topic, one.value, one.kept) for one in read] == [("map", 1, True), ("pose", 2, False)]
+    assert [(message.topic, message.value, message.kept) for message in read] == [
+        ("map", 1, True),
+        ("pose", 2, False),
+    ]
 
 
 async def test_buffered_messages_survive_a_clock_change(
@@ -36,8 +39,8 @@ async def test_buffered_messages_survive_a_clock_change(
     monkeypatch.setattr(time, "time_ns", lambda: now - year)
     recent.put([message("pose", 2)], steady_time())
     writer = await recent.save(tmp_path / "run.mcap", [message("map", 3)], print)
-    read = [one async for one in covey.open_recording(*writer.paths).read_ahead()]
-    assert [one.message.value for one in read] == [3, 1, 2]
+    read = [entry async for entry in covey.open_recording(*writer.paths).read_ahead()]
+    assert [entry.message.value for entry in read] == [3, 1, 2]
     assert read[2].time - read[1].time < 10**9
     assert abs(read[0].time - now + year) < 10**9, "the file has the time of the machine"
 

@@ -32,10 +32,10 @@ async def test_messages_are_read_as_they_were_recorded(tmp_path: Path) -> None:
     recording = covey.open_recording(write(tmp_path / "run.mcap", messages))
     read = [message async for message in recording]
     assert read == messages
-    for one, original in zip(read, messages, strict=True):
+    for copy, original in zip(read, messages, strict=True):
         for field in ("encoding", "kept", "stored", "missed", "keep", "properties"):
-            assert getattr(one, field) == getattr(original, field)
-        assert one.sender.name == original.sender.name
+            assert getattr(copy, field) == getattr(original, field)
+        assert copy.sender.name == original.sender.name
 
 
 def test_a_topic_becomes_a_table(tmp_path: Path) -> None:
@@ -87,8 +87,8 @@ async def test_a_truncated_recording_yields_its_readable_messages(
     read: list[int] = []
 
     async def read_all() -> None:
-        async for one in covey.open_recording(path, other):
-            read.append(one.value["x"])  # noqa: PERF401 - those before the error count
+        async for entry in covey.open_recording(path, other):
+            read.append(entry.value["x"])  # noqa: PERF401 - those before the error count
 
     with pytest.raises(InvalidValue, match=r"run\.mcap is damaged \(.+ byte \d+"):
         await read_all()
@@ -114,20 +114,20 @@ def test_files_that_scripts_have_rewritten_are_read(tmp_path: Path) -> None:
     ):
         writer = Writer(str(copy))
         writer.start(header.profile, header.library)
-        for _, channel, one in found:
+        for _, channel, record in found:
             is_json = channel.message_encoding == "json"
             number = writer.register_channel(
                 channel.topic, encoding or channel.message_encoding, 0, channel.metadata
             )
             writer.add_message(
-                number, one.log_time, encode(one.data) if is_json else one.data, one.publish_time
+                number, record.log_time, encode(record.data) if is_json else record.data, record.publish_time
             )
         writer.finish()
         read = list(covey.open_recording(copy))
         if encoding:
-            assert [one.value for one in read] == [one.data for _, _, one in found]
+            assert [message.value for message in read] == [message.data for _, _, message in found]
         else:
-            assert [one.value for one in read] == values
+            assert [message.value for message in read] == values
 
 
 def test_foreign_metadata_is_ignored(tmp_path: Path) -> None:
@@ -150,7 +150,7 @@ def test_messages_keep_their_intervals_when_a_clock_is_set(tmp_path: Path) -> No
         published = begin + number * second
         writer.add_message(channel, published + int(late * second), b"1", published + set_by * second)
     writer.finish()
-    times = [one.time for one in covey.open_recording(path).read()]
+    times = [entry.time for entry in covey.open_recording(path).read()]
     assert [(time - begin) / second for time in times] == [*range(6)]
 
 
@@ -166,6 +166,6 @@ def test_a_keepers_history_becomes_a_table_too(tmp_path: Path) -> None:
 def test_the_any_encoding_is_resolved_when_recording(tmp_path: Path) -> None:
     sent = [message("t", data, encoding=Encoding.ANY) for data in (b"21.5", b"on", b"\xff")]
     with_others = [*sent, message("t", "on")]
-    read = [one for _, one in covey.open_recording(write(tmp_path / "a.mcap", with_others)).read()]
-    assert [one.value for one in read] == [21.5, "on", b"\xff", "on"]
-    assert [one.data for one in read] == [b"21.5", b"on", b"\xff", b"on"]
+    read = [message for _, message in covey.open_recording(write(tmp_path / "a.mcap", with_others)).read()]
+    assert [message.value for message in read] == [21.5, "on", b"\xff", "on"]
+    assert [message.data for message in read] == [b"21.5", b"on", b"\xff", b"on"]

@@ -121,9 +121,9 @@ def test_each_file_can_be_played_alone_as_it_begins_with_the_kept_values(tmp_pat
         assert complaints(path) == []
         recorded = list(covey.open_recording(path).read())
         first = recorded[:2]
-        assert {one.message.topic: one.message.kept for one in first} == {"map": True, "name": True}
+        assert {entry.message.topic: entry.message.kept for entry in first} == {"map": True, "name": True}
         assert recorded[2].time - first[0].time < 10, "it does not begin before its own messages"
-    assert {one.message.topic: one.message.value for one in first} == {"map": "new", "name": "robot"}
+    assert {entry.message.topic: entry.message.value for entry in first} == {"map": "new", "name": "robot"}
     topics = [message.topic for message in covey.open_recording(*writer.paths)]
     assert (len(topics), topics.count("map"), topics.count("name")) == (103, 2, 1), "none comes twice"
     assert writer.messages == 103

@@ -72,5 +72,8 @@ async def test_a_socket_reports_the_aliases_of_an_interface(lan: LanFactory) -> 
     (host,) = lan(1).hosts
     host.shell("ip addr add 10.9.0.1/20 dev eth0 label eth0:1")
     with host.inside():
-        found = {one.address: (one.name, one.label) for one in linux_interfaces._query_ioctls()}
+        found = {
+            interface.address: (interface.name, interface.label)
+            for interface in linux_interfaces._query_ioctls()
+        }
     assert found["10.9.0.1"] == ("eth0", "eth0:1")

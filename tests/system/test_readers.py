@@ -77,8 +77,8 @@ def test_a_pending_callback_is_not_called_after_its_removal(runner: asyncio.Runn
 
         def stop() -> None:
             calls.append(1)
-            for one, _ in pairs:
-                watcher.remove_writer(one)
+            for reader, _ in pairs:
+                watcher.remove_writer(reader)
             done.set()
 
         for one, _ in pairs:

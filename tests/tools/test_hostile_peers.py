@@ -194,7 +194,7 @@ async def test_text_from_peers_is_always_escaped(verb: str, tmp_path: Path) -> N
         result, notices = await result_of(run, tmp_path)
         printed = result + notices
         assert verb in SILENT or MARK in printed or "play" in run.words, run
-        assert [one for one in CONTROLS if one + MARK in printed] == [], run
+        assert [control for control in CONTROLS if control + MARK in printed] == [], run
         if not run.on_terminal:
             assert all(letter.isprintable() or letter in "\n\t" for letter in printed), run
         if "--json" in run.words and verb not in SILENT:
@@ -207,5 +207,5 @@ def texts_in(value: object) -> Iterator[str]:
     if isinstance(value, str):
         yield value
     elif isinstance(value, (list, dict)):
-        for one in (*value, *(value.values() if isinstance(value, dict) else ())):
-            yield from texts_in(one)
+        for item in (*value, *(value.values() if isinstance(value, dict) else ())):
+            yield from texts_in(item)

@@ -43,7 +43,7 @@ def test_help_lists_a_commands_own_options_first(capsys: pytest.CaptureFixture[s
 def options_of(command: click.Command) -> list[click.Option]:
     inner = command.commands.values() if isinstance(command, click.Group) else ()
     own = [param for param in command.params if isinstance(param, click.Option)]
-    return own + [option for each in inner for option in options_of(each)]
+    return own + [option for command in inner for option in options_of(command)]
 
 
 @pytest.mark.parametrize("verb", main.VERBS)

@@ -141,7 +141,8 @@ def test_the_options_of_the_mesh_may_precede_password(tmp_path):
 
 def test_meshes_that_cannot_meet_are_different_sites(tmp_path, monkeypatch):
     sites = [
-        mqtt._site_of(read_options(one)) for one in ({}, {"seeds": ["127.0.0.1:1"]}, {"discover": ["mdns"]})
+        mqtt._site_of(read_options(settings))
+        for settings in ({}, {"seeds": ["127.0.0.1:1"]}, {"discover": ["mdns"]})
     ]
     for folder in (tmp_path, tmp_path.parent):
         monkeypatch.chdir(folder)
@@ -165,7 +166,7 @@ def rotated(days_ago):
     """Return a secret that was replaced some days ago, and the passwords of both secrets."""
     old, then = Secret(bytes(32)), int(time.time() - days_ago * 86400)
     old.succeed(Successor(bytes([1]) * 32, then - 60, then))
-    return old, *(password_of(one, "covey", "thermo") for one in (old, Secret(bytes([1]) * 32)))
+    return old, *(password_of(secret, "covey", "thermo") for secret in (old, Secret(bytes([1]) * 32)))
 
 
 def test_the_printed_password_is_that_of_the_secret_in_force(tmp_path):
@@ -182,7 +183,7 @@ def test_a_former_password_works_with_a_warning_until_its_grace_period_ends(monk
     secret.turn(now := time.time())
     warned = []
     access = SecretPasswords(secret, "covey", warned.append)
-    guests = [access.admit("thermo", one.encode()) for one in (old, new)]
+    guests = [access.admit("thermo", password.encode()) for password in (old, new)]
     assert ([access.still_admits(guest) for guest in guests], warned) == ([True, True], ["thermo"])
     monkeypatch.setattr(time, "time", lambda: now + 2 * 86400)
     assert [access.still_admits(guest) for guest in guests] == [False, True]

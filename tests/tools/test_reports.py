@@ -116,8 +116,8 @@ def test_names_from_the_network_cannot_control_the_terminal() -> None:
 
 
 def test_a_peer_is_formatted_with_all_fields() -> None:
-    one = replace(peer(groups=["b", "a"]), services=frozenset({"echo"}))
-    assert peer_fields(one) == {
+    sample = replace(peer(groups=["b", "a"]), services=frozenset({"echo"}))
+    assert peer_fields(sample) == {
         **WHO,
         "headers": {"X-ROOM": "kitchen"},
         "groups": ["a", "b"],
@@ -125,7 +125,7 @@ def test_a_peer_is_formatted_with_all_fields() -> None:
         "liveness": "alive",
         "last_seen": 1_700_000_000.25,
     }
-    assert peer_line(one) == "\t".join(
+    assert peer_line(sample) == "\t".join(
         ["thermo-1", WHO["uuid"], "tcp://10.0.0.1:49152", "beacon", "a,b", "echo"]
     )
 

@@ -194,13 +194,13 @@ async def test_a_flood_of_unfinished_handshakes_is_bounded() -> None:
         host, _, port = endpoint.removeprefix("tcp://").rpartition(":")
         loop = asyncio.get_running_loop()
         flood = [socket.socket() for _ in range(600)]
-        for one in flood:
-            one.setblocking(False)
-            await soon(loop.sock_connect(one, (host, int(port))))
+        for sock in flood:
+            sock.setblocking(False)
+            await soon(loop.sock_connect(sock, (host, int(port))))
         await still_serves(pull)
         assert len(pull._connections.handshakes.waiting) <= 512
-        for one in flood:
-            one.close()
+        for sock in flood:
+            sock.close()
 
 
 async def test_a_peer_that_pings_but_never_reads_is_disconnected() -> None:

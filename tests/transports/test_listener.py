@@ -28,8 +28,8 @@ async def test_accepting_pauses_after_many_refusals(belongs: bool, expected: int
             caller = stack.enter_context(socket.socket())
             caller.connect(listening.getsockname())
 
-        def accepted(one: socket.socket) -> bool:
-            came.append(stack.enter_context(one))
+        def accepted(sock: socket.socket) -> bool:
+            came.append(stack.enter_context(sock))
             return belongs
 
         door = Listener(

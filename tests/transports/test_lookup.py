@@ -52,8 +52,8 @@ async def test_unanswered_lookups_do_not_block_others(asked: Counter[str]) -> No
     silent += [asyncio.create_task(lookup(f"late-{number}", 5)) for number in range(10)]
     await asyncio.sleep(0)
     assert await lookup("localhost", 7)
-    for one in silent:
-        one.cancel()
+    for sock in silent:
+        sock.cancel()
     await asyncio.wait(silent)
 
 

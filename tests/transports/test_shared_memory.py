@@ -13,7 +13,9 @@ from covey.transports.shared_memory import MemoryReader, MemoryWriter
 
 
 def restored(reader: MemoryReader, messages: list[Message]) -> list[Message]:
-    return [bytes(one) if isinstance(one, memoryview) else one for one in reader.restore(messages)]
+    return [
+        bytes(message) if isinstance(message, memoryview) else message for message in reader.restore(messages)
+    ]
 
 
 @pytest.mark.integration
@@ -55,7 +57,7 @@ def test_single_frame_messages_are_placed_if_the_peer_accepts_them() -> None:
     writer.accepts_blocks = True
     placed = writer.place(messages)
     assert 0 < len(placed) < len(messages)
-    assert all(isinstance(one, list) for one in placed)
+    assert all(isinstance(message, list) for message in placed)
     assert restored(reader, placed) == messages[: len(placed)]
     writer.release()
 

@@ -195,7 +195,7 @@ class LossDetector:
 
     def drop_before(self, sequence: int, now: float) -> None:
         """Remove all packets older than `sequence`."""
-        for number in [each for each in self._active if each < sequence]:
+        for number in [other for other in self._active if other < sequence]:
             del self._active[number]
             self._timers.cancel(number)
         gone = bisect_right(self._ranges, sequence - 1, key=_FIRST)
@@ -206,7 +206,7 @@ class LossDetector:
 
     def drop_after(self, sequence: int) -> None:
         """Remove all packets newer than `sequence`."""
-        for number in [each for each in self._active if each > sequence]:
+        for number in [other for other in self._active if other > sequence]:
             del self._active[number]
             self._timers.cancel(number)
         kept = bisect_right(self._ranges, sequence, key=_FIRST)

@@ -208,7 +208,7 @@ class Feeds:
         self._busy = busy
         self._loads.clear()
         self._routes.clear()
-        for membership in (one for feed in self._feeds for one in feed.memberships.values()):
+        for membership in (membership for feed in self._feeds for membership in feed.memberships.values()):
             if membership.member.seems_unreached:
                 self._eligibility.explain(membership.subscriber, Failure.UNREACHED.value)
         self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review) if busy else None

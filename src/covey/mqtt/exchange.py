@@ -246,7 +246,7 @@ class Exchange:
     def stand_in(self, brokers: Iterable[UUID]) -> None:
         """Take over the kept values of departed brokers; `brokers` are those that remain."""
         present = {self._uuid, *brokers}
-        for message in [one for one in self.retained.all() if one.keeper not in present]:
+        for message in [retained for retained in self.retained.all() if retained.keeper not in present]:
             self.retained.put(
                 message.batch, message.at, self._uuid, is_own=True, is_presumed=message.is_presumed
             )

@@ -34,7 +34,7 @@ _Subscribers = dict[tuple[ClientSession, str], Subscription]
 
 
 class _Routes(NamedTuple):
-    each: list[Route]
+    direct: list[Route]
     """Sessions that get every message."""
     shared: dict[tuple[str, str], list[Route]]
     """By group and filter, the sessions of which one gets each message."""
@@ -156,8 +156,8 @@ class Router:
 
     def route(self, batch: Batch) -> None:
         """Give new messages to the subscribers of their topic."""
-        each, shared = self._cache.get(batch.topic) or self._routes(batch.topic)
-        for route in each:
+        direct, shared = self._cache.get(batch.topic) or self._routes(batch.topic)
+        for route in direct:
             if not (route.no_local and route.session.key == batch.sender):
                 route.session.deliver(batch, route)
         for key, routes in shared.items():
@@ -199,7 +199,7 @@ class Router:
                     by_session.setdefault(session, []).append(subscription)
                 elif session.accepts(topic):  # A member that may not read the message must not get the turn.
                     found.shared.setdefault((group, subscription.filter), []).append(Route.of([subscription]))
-        found.each.extend(map(Route.of, by_session.values()))
+        found.direct.extend(map(Route.of, by_session.values()))
         if len(topic) > _MAX_CACHED_TOPIC:
             return found
         if self._cache_bytes > _CACHE_BYTES:

@@ -15,15 +15,15 @@ from covey.discovery.beacon.linux import LinuxSocket
 from covey.discovery.beacon.routes import Mode, Route
 from covey.discovery.medium import Announcement
 from covey.errors import InterfaceError, ResourceError
-from tests.discovery.ear import Ear
+from tests.discovery.sighting_log import SightingLog
 
 
-def beacon(ear: Ear, interface: str, uuid: UUID | None = None, port: int = 4000) -> BeaconService:
-    return BeaconService(Announcement(uuid or uuid4(), port), ear, interfaces=[interface])
+def beacon(log: SightingLog, interface: str, uuid: UUID | None = None, port: int = 4000) -> BeaconService:
+    return BeaconService(Announcement(uuid or uuid4(), port), log, interfaces=[interface])
 
 
 async def test_two_nodes_of_a_host_find_each_other_and_leave(loopback: str) -> None:
-    first, second = Ear(), Ear()
+    first, second = SightingLog(), SightingLog()
     one, two = uuid4(), uuid4()
     async with beacon(first, loopback, one, 4001):
         async with beacon(second, loopback, two, 4002):
@@ -36,7 +36,7 @@ async def test_two_nodes_of_a_host_find_each_other_and_leave(loopback: str) -> N
 
 async def test_a_newcomer_is_answered_before_the_interval_is_over(loopback: str) -> None:
     settings = BeaconSettings(interval=3600.0, burst=())
-    first, second = Ear(), Ear()
+    first, second = SightingLog(), SightingLog()
     one, two = uuid4(), uuid4()
     async with (
         BeaconService(Announcement(one, 4001), first, interfaces=[loopback], settings=settings) as old,
@@ -47,14 +47,14 @@ async def test_a_newcomer_is_answered_before_the_interval_is_over(loopback: str)
 
 
 async def test_many_nodes_share_the_port(loopback: str) -> None:
-    ears = {uuid4(): Ear() for _ in range(12)}
-    services = [beacon(ear, loopback, uuid) for uuid, ear in ears.items()]
+    logs = {uuid4(): SightingLog() for _ in range(12)}
+    services = [beacon(log, loopback, uuid) for uuid, log in logs.items()]
     async with asyncio.timeout(60):
         for service in services:
             await service.__aenter__()
-        for uuid, ear in ears.items():
-            for other in ears.keys() - {uuid}:
-                await ear.until(lambda sighting, other=other: sighting.uuid == other)  # type: ignore[misc]
+        for uuid, log in logs.items():
+            for other in logs.keys() - {uuid}:
+                await log.until(lambda sighting, other=other: sighting.uuid == other)  # type: ignore[misc]
         for service in services:
             await service.__aexit__(None, None, None)
 
@@ -65,22 +65,22 @@ async def test_the_first_beacon_leaves_before_entering_returns(loopback: str) ->
         listener.bind(("", PORT))
         listener.setblocking(False)
         uuid = uuid4()
-        async with beacon(Ear(), loopback, uuid):
+        async with beacon(SightingLog(), loopback, uuid):
             assert listener.recv(100) == b"ZRE\x01" + uuid.bytes + (4000).to_bytes(2, "big")
 
 
 async def test_receives_its_own_echo_but_does_not_report_it(loopback: str) -> None:
-    ear, other = Ear(), Ear()
+    log, other = SightingLog(), SightingLog()
     uuid = uuid4()
-    async with beacon(ear, loopback, uuid) as service, beacon(other, loopback):
+    async with beacon(log, loopback, uuid) as service, beacon(other, loopback):
         await other.until(lambda sighting: sighting.uuid == uuid)
-        assert all(sighting.uuid != uuid for sighting in ear.heard)
+        assert all(sighting.uuid != uuid for sighting in log.heard)
         assert service.statistics().own >= 1
 
 
 async def test_an_unknown_interface_is_a_usage_error() -> None:
     with pytest.raises(InterfaceError, match="nosuch0"):
-        async with beacon(Ear(), "nosuch0"):
+        async with beacon(SightingLog(), "nosuch0"):
             pass
 
 
@@ -88,7 +88,7 @@ async def test_a_port_that_is_not_shared_is_named(loopback: str) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as selfish:
         selfish.bind(("", PORT))
         with pytest.raises(ResourceError, match="UDP port 5670: in use") as caught:
-            async with beacon(Ear(), loopback):
+            async with beacon(SightingLog(), loopback):
                 pass
     assert caught.value.errno == errno.EADDRINUSE
 
@@ -114,7 +114,7 @@ async def test_refused_sends_are_counted_logged_once_and_retried(
             asyncio.timeout(60),
             BeaconService(
                 Announcement(uuid4(), 1),
-                Ear(),
+                SightingLog(),
                 interfaces=[loopback],
                 modes=[Mode.BROADCAST],
                 settings=settings,
@@ -128,9 +128,9 @@ async def test_refused_sends_are_counted_logged_once_and_retried(
 
 
 async def test_garbage_and_floods_leave_the_service_alive(loopback: str) -> None:
-    ear, other = Ear(), Ear()
+    log, other = SightingLog(), SightingLog()
     uuid = uuid4()
-    async with beacon(ear, loopback) as service:
+    async with beacon(log, loopback) as service:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as attacker:
             attacker.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
             for number in range(500):
@@ -139,12 +139,12 @@ async def test_garbage_and_floods_leave_the_service_alive(loopback: str) -> None
                 )
                 attacker.sendto(junk, ("127.255.255.255", PORT))
         async with beacon(other, loopback, uuid):
-            await ear.until(lambda sighting: sighting.uuid == uuid)
+            await log.until(lambda sighting: sighting.uuid == uuid)
         assert service.statistics().foreign > 0
 
 
 async def test_leaving_twice_is_harmless_and_entering_again_works(loopback: str) -> None:
-    service = beacon(Ear(), loopback)
+    service = beacon(SightingLog(), loopback)
     async with service:
         pass
     await service.__aexit__(None, None, None)
@@ -175,18 +175,22 @@ async def test_reads_are_delayed_in_a_stable_mesh_but_not_for_newcomers(
     loopback: str, monkeypatch: pytest.MonkeyPatch, calm_after: float, in_a_few: float, in_a_crowd: float
 ) -> None:
     settings = BeaconSettings(segment_rate=1.0, calm_after=calm_after)
-    uuids, ear = [uuid4() for _ in range(3)], Ear()
+    uuids, log = [uuid4() for _ in range(3)], SightingLog()
     async with BeaconService(
-        Announcement(uuid4(), 4000), ear, interfaces=[loopback], settings=settings
+        Announcement(uuid4(), 4000), log, interfaces=[loopback], settings=settings
     ) as old:
         async with (
-            BeaconService(Announcement(uuids[0], 4001), Ear(), interfaces=[loopback], settings=settings),
-            BeaconService(Announcement(uuids[1], 4002), Ear(), interfaces=[loopback], settings=settings),
+            BeaconService(
+                Announcement(uuids[0], 4001), SightingLog(), interfaces=[loopback], settings=settings
+            ),
+            BeaconService(
+                Announcement(uuids[1], 4002), SightingLog(), interfaces=[loopback], settings=settings
+            ),
         ):
             async with asyncio.timeout(60):
                 while old.statistics().interval < 3.0:
-                    await ear.until(lambda sighting: sighting.uuid in uuids)
-                    ear.heard.clear()
+                    await log.until(lambda sighting: sighting.uuid in uuids)
+                    log.heard.clear()
             assert old._read_delay() == pytest.approx(in_a_few)
             monkeypatch.setattr("covey.discovery.beacon.service._LARGE_MESH", 2)
             assert old._read_delay() == pytest.approx(in_a_crowd)
@@ -197,7 +201,7 @@ async def test_reads_are_delayed_in_a_stable_mesh_but_not_for_newcomers(
 
 async def test_a_busy_node_does_not_postpone_due_timers(loopback: str) -> None:
     loop = asyncio.get_running_loop()
-    async with beacon(Ear(), loopback) as service:
+    async with beacon(SightingLog(), loopback) as service:
         overdue = loop.time() - 1.0
         service._wake_at(overdue)
         timer = service._timer
@@ -213,9 +217,9 @@ async def test_a_busy_node_does_not_postpone_due_timers(loopback: str) -> None:
 async def test_beacons_continue_after_an_error_in_their_timer(
     loopback: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with beacon(Ear(), loopback) as service:
+    async with beacon(SightingLog(), loopback) as service:
         monkeypatch.setattr(service, "_transmit", Mock(side_effect=MemoryError))
-        service._due()
+        service._on_timer()
         monkeypatch.undo()
         timer = service._timer
         assert timer is not None
@@ -225,7 +229,7 @@ async def test_beacons_continue_after_an_error_in_their_timer(
 async def test_interfaces_are_watched_once_there_are_descriptors(
     loopback: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with beacon(Ear(), loopback) as service:
+    async with beacon(SightingLog(), loopback) as service:
         for name in ("subscribe", "list_interfaces"):
             monkeypatch.setattr(f"covey.system.interface_watch.{name}", Mock(side_effect=OSError(24, "")))
         service._watch_host()

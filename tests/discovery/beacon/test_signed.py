@@ -31,7 +31,7 @@ def pin(keys: CurveKeys, *, signs: bool = True) -> Pin:
 def sealer(keys: CurveKeys, *pinned: Pin, as_if: CurveKeys | None = None) -> SignedSealer:
     """Return what a member seals with; `as_if` seals with another's key, which is known to everyone who pinned it."""
     pins = PinKeys(as_if or keys, "lab")
-    pins.use({one.public_key: one for one in pinned})
+    pins.use({key.public_key: key for key in pinned})
     return SignedSealer(pins, Signer.of_member(keys), short_id((as_if or keys).public_bytes))
 
 

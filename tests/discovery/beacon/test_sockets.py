@@ -93,8 +93,8 @@ async def test_a_backlog_is_read_without_a_pause(loopback: str) -> None:
     listener = Listener(read_delay=0.0)
     many = [str(number).encode() for number in range(200)]
     with sockets(loopback, listener, flood_pause=3600.0):
-        for one in many:
-            send(one)
+        for sock in many:
+            send(sock)
         await listener.hears(many)
 
 
@@ -102,8 +102,8 @@ async def test_a_flood_is_read_with_pauses(loopback: str) -> None:
     listener = Listener(read_delay=0.0)
     many = [str(number).encode() for number in range(200)]
     with sockets(loopback, listener, full_wakeups=(0.001, 1.0), flood_pause=3600.0):
-        for one in many:
-            send(one)
+        for sock in many:
+            send(sock)
         await listener.hears(many[:128])
         await a_few_iterations()
         assert len(listener.heard) == 128

@@ -25,8 +25,8 @@ from covey.security.mesh_seals import RecordSealer
 from covey.security.secret import Secret
 from covey.tools.doctor.facts import Verdict
 from covey.tools.doctor.servers import check_etcd
-from tests.discovery.ear import Ear
 from tests.discovery.etcd_server import EtcdServer, make_certificates
+from tests.discovery.sighting_log import SightingLog
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -44,10 +44,10 @@ async def server(tmp_path: Path) -> AsyncIterator[EtcdServer]:
         yield running
 
 
-def node(url: str, ear: Ear, uuid: UUID, port: int = 4001, **options: object) -> EtcdSource:
+def node(url: str, log: SightingLog, uuid: UUID, port: int = 4001, **options: object) -> EtcdSource:
     store = options.pop("store", None) or EtcdStore((url,), ttl=TTL)
     return EtcdSource(
-        Announcement(uuid, port, KEY), ear, store, host="10.1.2.3", farewell=FAREWELL, **options
+        Announcement(uuid, port, KEY), log, store, host="10.1.2.3", farewell=FAREWELL, **options
     )  # type: ignore[arg-type]
 
 
@@ -58,7 +58,7 @@ def sealed(mesh: str, name: bytes) -> SealedRecords:
 
 @pytest.mark.interop
 async def test_two_nodes_find_each_other_and_leave(server: EtcdServer) -> None:
-    first, second = Ear(), Ear()
+    first, second = SightingLog(), SightingLog()
     one, two = uuid4(), uuid4()
     async with node(server.url, first, one) as here:
         await here.wait_started()
@@ -76,17 +76,17 @@ async def test_two_nodes_find_each_other_and_leave(server: EtcdServer) -> None:
 
 @pytest.mark.interop
 async def test_a_mesh_does_not_see_another_one(server: EtcdServer) -> None:
-    ears = [Ear() for _ in range(4)]
+    logs = [SightingLog() for _ in range(4)]
     one, two = uuid4(), uuid4()
     async with (
-        node(server.url, ears[0], one, codec=sealed("lab", b"a")),
-        node(server.url, ears[1], two, 4002, codec=sealed("lab", b"b")),
-        node(server.url, ears[2], uuid4(), 4003, codec=sealed("other", b"c")) as other_mesh,
-        node(server.url, ears[3], uuid4(), 4004, codec=OpenRecords("lab")) as outsider,
+        node(server.url, logs[0], one, codec=sealed("lab", b"a")),
+        node(server.url, logs[1], two, 4002, codec=sealed("lab", b"b")),
+        node(server.url, logs[2], uuid4(), 4003, codec=sealed("other", b"c")) as other_mesh,
+        node(server.url, logs[3], uuid4(), 4004, codec=OpenRecords("lab")) as outsider,
     ):
-        seen = await ears[0].meets(two)
+        seen = await logs[0].meets(two)
         assert (seen.endpoint, seen.public_key) == ("tcp://10.1.2.3:4002", KEY)
-        await ears[1].meets(one)
+        await logs[1].meets(one)
         await other_mesh.wait_started()
         await outsider.wait_started()
         printed = await server.control("get", "/", "--prefix", "-w", "json")
@@ -95,26 +95,26 @@ async def test_a_mesh_does_not_see_another_one(server: EtcdServer) -> None:
         lengths = [len(value) for key, value in entries if key.startswith(b"/covey/1/sealed/")]
         assert lengths == [192 + 44] * 3
         assert not any(one.hex.encode() in key + value or one.bytes in value for key, value in entries)
-        assert ears[2].heard == ears[3].heard == []
+        assert logs[2].heard == logs[3].heard == []
 
 
 @pytest.mark.unexpected_errors
 @pytest.mark.interop
 async def test_an_error_about_one_record_affects_no_other(server: EtcdServer) -> None:
-    ear, bad, good = Ear(), uuid4(), uuid4()
+    log, bad, good = SightingLog(), uuid4(), uuid4()
 
     def sink(sighting: Sighting) -> None:
         if sighting.uuid == bad:
             raise ZeroDivisionError
-        ear(sighting)
+        log(sighting)
 
     watching = EtcdSource(
         Announcement(uuid4(), 4000), sink, EtcdStore((server.url,)), host="10.1.2.3", farewell=FAREWELL
     )
-    async with watching, node(server.url, Ear(), bad):
+    async with watching, node(server.url, SightingLog(), bad):
         await until(lambda: watching._contained.errors == 1)
-        async with node(server.url, Ear(), good, 4002):
-            await ear.meets(good)
+        async with node(server.url, SightingLog(), good, 4002):
+            await log.meets(good)
         assert watching.sessions == 1
 
 
@@ -129,7 +129,7 @@ async def test_a_record_moved_to_another_key_is_rejected(server: EtcdServer) -> 
 
 @pytest.mark.interop
 async def test_survives_an_outage_of_the_store(server: EtcdServer, caplog: pytest.LogCaptureFixture) -> None:
-    first, second = Ear(), Ear()
+    first, second = SightingLog(), SightingLog()
     one, two, late = uuid4(), uuid4(), uuid4()
     async with node(server.url, first, one) as here, node(server.url, second, two, 4002) as there:
         await first.meets(two)
@@ -139,7 +139,7 @@ async def test_survives_an_outage_of_the_store(server: EtcdServer, caplog: pytes
         assert not any(sighting.is_departure for sighting in first.heard)
         await server.start()
         await until(lambda: here.following.is_set() and here.sessions == 2)
-        async with node(server.url, Ear(), late, 4003):
+        async with node(server.url, SightingLog(), late, 4003):
             await first.meets(late)
             await second.meets(late)
     warnings = [
@@ -150,37 +150,37 @@ async def test_survives_an_outage_of_the_store(server: EtcdServer, caplog: pytes
 
 @pytest.mark.interop
 async def test_a_store_that_lost_everything_is_filled_again(server: EtcdServer, tmp_path: Path) -> None:
-    one, ear = uuid4(), Ear()
-    async with node(server.url, Ear(), one) as here:
+    one, log = uuid4(), SightingLog()
+    async with node(server.url, SightingLog(), one) as here:
         await here.wait_started()
         await server.kill()
         (tmp_path / "etcd").rename(tmp_path / "lost")
         await server.start()
         await until(lambda: here.sessions == 2)
-        async with node(server.url, ear, uuid4()):
-            await ear.meets(one)
+        async with node(server.url, log, uuid4()):
+            await log.meets(one)
 
 
 @pytest.mark.interop
 async def test_the_record_of_a_dead_node_expires_and_is_not_a_goodbye(server: EtcdServer) -> None:
-    ear, dead = Ear(), uuid4()
-    async with node(server.url, ear, uuid4()) as here:
+    log, dead = SightingLog(), uuid4()
+    async with node(server.url, log, uuid4()) as here:
         lease = (await server.control("lease", "grant", str(TTL))).split()[1]
         record = json.dumps({"uuid": dead.hex, "endpoint": "tcp://10.9.9.9:1"})
         await server.control("put", f"--lease={lease}", f"/covey/1/open/covey/{dead.hex}", record)
-        await ear.meets(dead)
+        await log.meets(dead)
         await until(lambda: here.core.counts["lost"] == 1)
-        departures = [sighting for sighting in ear.heard if sighting.is_departure]
+        departures = [sighting for sighting in log.heard if sighting.is_departure]
         assert [(sighting.uuid, sighting.out_of_reach) for sighting in departures] == [(dead, True)]
 
 
 @pytest.mark.interop
 async def test_recovers_from_compacted_history(server: EtcdServer) -> None:
-    ear, two = Ear(), uuid4()
-    source = node(server.url, ear, uuid4())
+    log, two = SightingLog(), uuid4()
+    source = node(server.url, log, uuid4())
     async with (
         Gateway(EtcdStore((server.url,)), server.url) as gateway,
-        node(server.url, Ear(), two) as other,
+        node(server.url, SightingLog(), two) as other,
     ):
         await other.wait_started()
         for number in range(3):
@@ -189,7 +189,7 @@ async def test_recovers_from_compacted_history(server: EtcdServer) -> None:
         async with asyncio.timeout(60):
             await source._watch(gateway, 1)  # returns, so the records must be listed again
         await source._read_all(gateway)
-    await ear.meets(two)
+    await log.meets(two)
 
 
 @pytest.mark.interop
@@ -199,10 +199,10 @@ async def test_many_records_come_in_pages(server: EtcdServer, monkeypatch: pytes
     for uuid in nodes:
         record = json.dumps({"uuid": uuid.hex, "endpoint": "tcp://10.9.9.9:1"})
         await server.control("put", f"/covey/1/open/covey/{uuid.hex}", record)
-    ear = Ear()
-    async with node(server.url, ear, uuid4()) as here:
+    log = SightingLog()
+    async with node(server.url, log, uuid4()) as here:
         await here.wait_started()
-        assert {sighting.uuid for sighting in ear.heard} == set(nodes)
+        assert {sighting.uuid for sighting in log.heard} == set(nodes)
 
 
 async def put(gateway: Gateway, entries: dict[bytes, bytes]) -> None:
@@ -221,19 +221,19 @@ def records(nodes: list[UUID], port: int = 1) -> dict[bytes, bytes]:
 
 @pytest.mark.interop
 async def test_thousands_of_nodes_are_found_and_followed(server: EtcdServer) -> None:
-    ear, nodes = Ear(), [uuid4() for _ in range(3000)]
+    log, nodes = SightingLog(), [uuid4() for _ in range(3000)]
     async with Gateway(EtcdStore((server.url,)), server.url) as gateway:
         for start in range(0, 3000, 120):
             await put(gateway, records(nodes[start : start + 120]))
-        async with node(server.url, ear, uuid4()) as here:
+        async with node(server.url, log, uuid4()) as here:
             await here.wait_started()
-            assert {sighting.uuid for sighting in ear.heard} == set(nodes)
-            assert len(ear.heard) == len(here.core.known) == 3000
-            ear.heard.clear()
+            assert {sighting.uuid for sighting in log.heard} == set(nodes)
+            assert len(log.heard) == len(here.core.known) == 3000
+            log.heard.clear()
             await put(gateway, records(nodes[:120], port=2))
             changed = f"tcp://10.9.{119}.1:2"
-            await ear.until(lambda sighting: sighting.endpoint == changed)
-            assert len(ear.heard) == 120
+            await log.until(lambda sighting: sighting.endpoint == changed)
+            assert len(log.heard) == 120
             await server.control("del", "--prefix", "/covey/1/open/covey/0")
             await until(lambda: here.core.counts["lost"] == sum(node.hex[0] == "0" for node in nodes))
 
@@ -243,14 +243,14 @@ async def test_an_oversized_answer_is_requested_in_parts(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("covey.discovery.etcd.gateway.MAX_RESPONSE_SIZE", 1 << 20)
-    ear, there = Ear(), uuid4()
+    log, there = SightingLog(), uuid4()
     async with Gateway(EtcdStore((server.url,)), server.url) as gateway:
         for number in range(6):
             await put(gateway, {b"/covey/1/open/covey/%d" % number: bytes(200_000)})
         await put(gateway, records([there]))
-    async with node(server.url, ear, uuid4()) as here:
+    async with node(server.url, log, uuid4()) as here:
         await here.wait_started()
-        await ear.meets(there)
+        await log.meets(there)
         assert (len(here.core.known), here.core.counts["foreign"]) == (1, 6)
         assert here.sessions == 1
 
@@ -260,7 +260,7 @@ async def test_recovers_from_compaction_between_two_pages(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("covey.discovery.etcd.source.PAGE_SIZE", 2)
-    ear, nodes = Ear(), [uuid4() for _ in range(5)]
+    log, nodes = SightingLog(), [uuid4() for _ in range(5)]
     pages, call = 0, Gateway.call
 
     async def forgetful(self: Gateway, path: str, request: dict[str, object]) -> dict[str, Any]:
@@ -276,9 +276,9 @@ async def test_recovers_from_compaction_between_two_pages(
     async with Gateway(EtcdStore((server.url,)), server.url) as gateway:
         await put(gateway, records(nodes))
     monkeypatch.setattr(Gateway, "call", forgetful)
-    async with node(server.url, ear, uuid4()) as here:
+    async with node(server.url, log, uuid4()) as here:
         await here.wait_started()
-        assert {sighting.uuid for sighting in ear.heard} == set(nodes)
+        assert {sighting.uuid for sighting in log.heard} == set(nodes)
         assert pages > 3
         assert here.sessions == 1
 
@@ -287,21 +287,21 @@ async def test_recovers_from_compaction_between_two_pages(
 async def test_a_goodbye_is_sent_even_if_the_token_expired(server: EtcdServer) -> None:
     await server.require_users()
     store = EtcdStore((server.url,), user="node", password="nodepw", ttl=3600)
-    ear, there = Ear(), uuid4()
-    async with node(server.url, ear, uuid4(), store=store):
-        async with node(server.url, Ear(), there, 4002, store=store) as leaving:
-            await ear.meets(there)
+    log, there = SightingLog(), uuid4()
+    async with node(server.url, log, uuid4(), store=store):
+        async with node(server.url, SightingLog(), there, 4002, store=store) as leaving:
+            await log.meets(there)
             await leaving.wait_started()
             assert leaving._gateway is not None
             assert leaving._gateway._session is not None
             leaving._gateway._session.headers["Authorization"] = "ran.out"
-        await ear.loses(there)
+        await log.loses(there)
         assert len(await server.keys(user="root:rootpw")) == 1
 
 
 @pytest.mark.interop
 async def test_leaving_while_the_store_is_down_needs_no_goodbye(server: EtcdServer) -> None:
-    source = node(server.url, Ear(), uuid4())
+    source = node(server.url, SightingLog(), uuid4())
     async with source as here:
         await here.wait_started()
         await server.kill()
@@ -311,15 +311,15 @@ async def test_leaving_while_the_store_is_down_needs_no_goodbye(server: EtcdServ
 @pytest.mark.interop
 async def test_users_authenticate_by_password(server: EtcdServer, caplog: pytest.LogCaptureFixture) -> None:
     await server.require_users()
-    ear, one, two = Ear(), uuid4(), uuid4()
+    log, one, two = SightingLog(), uuid4(), uuid4()
     member = EtcdStore((server.url,), user="node", password="nodepw", ttl=TTL)
     wrong = EtcdStore((server.url,), user="node", password="guess", ttl=TTL)
     async with (
-        node(server.url, ear, one, store=member) as here,
-        node(server.url, Ear(), two, 4002, store=member),
-        node(server.url, Ear(), uuid4(), 4003, store=wrong) as refused,
+        node(server.url, log, one, store=member) as here,
+        node(server.url, SightingLog(), two, 4002, store=member),
+        node(server.url, SightingLog(), uuid4(), 4003, store=wrong) as refused,
     ):
-        await ear.meets(two)
+        await log.meets(two)
         await here.wait_started()
         assert len(await server.keys(user="root:rootpw")) == 2
         assert not refused.registered.is_set()
@@ -338,14 +338,14 @@ async def test_users_authenticate_by_password(server: EtcdServer, caplog: pytest
 async def test_tls_authenticates_the_store(tmp_path: Path) -> None:
     files = make_certificates(tmp_path, "127.0.0.1")
     async with EtcdServer(tmp_path, tls=files) as server:
-        ear, one, two = Ear(), uuid4(), uuid4()
+        log, one, two = SightingLog(), uuid4(), uuid4()
         trusting = EtcdStore((server.url,), ca_file=str(files.ca), ttl=TTL)
         async with (
-            node(server.url, ear, one, store=trusting),
-            node(server.url, Ear(), two, 4002, store=trusting) as there,
-            node(server.url, Ear(), uuid4(), 4003) as wary,
+            node(server.url, log, one, store=trusting),
+            node(server.url, SightingLog(), two, 4002, store=trusting) as there,
+            node(server.url, SightingLog(), uuid4(), 4003) as wary,
         ):
-            await ear.meets(two)
+            await log.meets(two)
             await there.wait_started()
             assert not wary.registered.is_set()
         refusal = r"the system's certificates \(unable to get local issuer certificate\).*COVEY_ETCD_CA"
@@ -385,15 +385,15 @@ async def test_a_node_that_may_not_register_finds_others_and_backs_off(
         return await call(self, path, request)
 
     monkeypatch.setattr(Gateway, "call", count)
-    ear, other = Ear(), uuid4()
+    log, other = SightingLog(), uuid4()
     reader = EtcdStore((server.url,), user="node", password="nodepw", ttl=3)
     writer = EtcdStore((server.url,), user="root", password="rootpw")
-    async with node(server.url, ear, uuid4(), store=reader) as here:
+    async with node(server.url, log, uuid4(), store=reader) as here:
         await until(lambda: here.following.is_set())
         await until(lambda: calls[PUT] >= 2)
         assert calls[AUTHENTICATE] == 1
-        async with node(server.url, Ear(), other, 4002, store=writer):
-            await ear.meets(other)
+        async with node(server.url, SightingLog(), other, 4002, store=writer):
+            await log.meets(other)
         assert not here.registered.is_set()
         assert here.sessions == 1
     warnings = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
@@ -410,14 +410,14 @@ async def test_an_unusable_address_is_refused(host: str) -> None:
     for codec in (OpenRecords("lab"), sealed("lab", b"a")):
         with pytest.raises(OptionError, match="host"):
             async with EtcdSource(
-                Announcement(uuid4(), 1, KEY), Ear(), EtcdStore("a"), codec=codec, host=host
+                Announcement(uuid4(), 1, KEY), SightingLog(), EtcdStore("a"), codec=codec, host=host
             ):  # type: ignore[arg-type]
                 pass
 
 
 async def test_a_name_that_a_sealed_record_cannot_hold_is_refused() -> None:
     source = EtcdSource(
-        *(Announcement(uuid4(), 1, KEY), Ear(), EtcdStore(("a",))),
+        *(Announcement(uuid4(), 1, KEY), SightingLog(), EtcdStore(("a",))),
         codec=sealed("lab", b"a"),
         host="node." * 27 + "lab",
     )
@@ -429,7 +429,7 @@ async def test_a_name_that_a_sealed_record_cannot_hold_is_refused() -> None:
 @pytest.mark.interop
 async def test_fails_over_to_the_next_cluster_member(server: EtcdServer) -> None:
     store = EtcdStore(("http://127.0.0.1:1", server.url), ttl=TTL)
-    async with node(server.url, Ear(), uuid4(), store=store) as here:
+    async with node(server.url, SightingLog(), uuid4(), store=store) as here:
         async with asyncio.timeout(60):
             await here.wait_started()
 
@@ -440,7 +440,7 @@ async def test_each_refusing_cluster_member_is_logged_once(
 ) -> None:
     await server.require_users()
     wrong = EtcdStore(("http://127.0.0.1:1", server.url), user="node", password="guess", ttl=TTL)
-    async with node(server.url, Ear(), uuid4(), store=wrong) as refused:
+    async with node(server.url, SightingLog(), uuid4(), store=wrong) as refused:
         await until(lambda: refused._failures >= 4)
     warnings = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
     assert len(warnings) == 2

@@ -21,70 +21,70 @@ from covey.messaging.dealer_router import Dealer, Router
 from covey.security.mesh_seals import BeaconSealer
 from covey.security.secret import Secret
 from covey.transports.lookup import SocketAddress, lookup, numeric_family
-from tests.discovery.ear import Ear
+from tests.discovery.sighting_log import SightingLog
 from tests.waiting import until
 
 KEY = bytes(range(32))
 
 
-def source(ear: Ear, uuid: UUID, port: int, via: str = "gossip", **place: object) -> GossipSource:
-    return GossipSource(Announcement(uuid, port), ear, GossipNetwork(**place), via=via)  # type: ignore[arg-type]
+def source(log: SightingLog, uuid: UUID, port: int, via: str = "gossip", **place: object) -> GossipSource:
+    return GossipSource(Announcement(uuid, port), log, GossipNetwork(**place), via=via)  # type: ignore[arg-type]
 
 
 async def test_clients_of_a_hub_know_each_other_and_the_hub() -> None:
-    ears = [Ear(), Ear(), Ear()]
-    uuids = [uuid4() for _ in ears]
+    logs = [SightingLog(), SightingLog(), SightingLog()]
+    uuids = [uuid4() for _ in logs]
     async with (
-        source(ears[0], uuids[0], 4000, bind="tcp://127.0.0.1:*", host="127.0.0.1") as hub,
-        source(ears[1], uuids[1], 4001, connect=(hub.endpoint,)),
-        source(ears[2], uuids[2], 4002, connect=(hub.endpoint,)),
+        source(logs[0], uuids[0], 4000, bind="tcp://127.0.0.1:*", host="127.0.0.1") as hub,
+        source(logs[1], uuids[1], 4001, connect=(hub.endpoint,)),
+        source(logs[2], uuids[2], 4002, connect=(hub.endpoint,)),
     ):
-        for ear, mine in zip(ears, uuids, strict=True):
+        for log, mine in zip(logs, uuids, strict=True):
             for number, other in enumerate(uuids):
                 if other != mine:
-                    seen = await ear.about(other)
+                    seen = await log.about(other)
                     assert (seen.endpoint, seen.via) == (f"tcp://127.0.0.1:{4000 + number}", "gossip")
         assert len(hub._core.clients) == 2
 
 
 async def test_a_hub_on_all_interfaces_is_reached_by_ipv4_and_ipv6() -> None:
-    async with source(Ear(), hub := uuid4(), 4000, bind="tcp://*:*", host="127.0.0.1") as gossip:
+    async with source(SightingLog(), hub := uuid4(), 4000, bind="tcp://*:*", host="127.0.0.1") as gossip:
         port = gossip.endpoint.rpartition(":")[2]
         for address in ("127.0.0.1", "[::1]"):
-            async with source(ear := Ear(), uuid4(), 4001, connect=(f"tcp://{address}:{port}",)):
-                await ear.about(hub)
+            async with source(log := SightingLog(), uuid4(), 4001, connect=(f"tcp://{address}:{port}",)):
+                await log.about(hub)
 
 
 @pytest.mark.unexpected_errors
 async def test_an_error_about_one_node_affects_no_other() -> None:
-    ear, bad, good, failed = Ear(), uuid4(), uuid4(), asyncio.Event()
+    log, bad, good, failed = SightingLog(), uuid4(), uuid4(), asyncio.Event()
 
     def sink(sighting: Sighting) -> None:
         if sighting.uuid == bad:
             failed.set()
             raise ZeroDivisionError
-        ear(sighting)
+        log(sighting)
 
     hub = GossipSource(Announcement(uuid4(), 4000), sink, GossipNetwork(bind="tcp://127.0.0.1:*"))
-    async with hub, source(Ear(), bad, 4001, connect=(hub.endpoint,)) as first:
+    async with hub, source(SightingLog(), bad, 4001, connect=(hub.endpoint,)) as first:
         await failed.wait()
-        async with source(Ear(), good, 4002, connect=(hub.endpoint,)):
-            await ear.about(good)
+        async with source(SightingLog(), good, 4002, connect=(hub.endpoint,)):
+            await log.about(good)
         assert len(first._hubs.addresses) == 1
     assert hub.reporter._contained.errors == 1
 
 
 async def test_a_node_has_one_key() -> None:
-    hub, ear = uuid4(), Ear()
-    async with GossipSource(Announcement(hub, 4000), ear, GossipNetwork(bind="tcp://127.0.0.1:*")) as gossip:
+    hub, log = uuid4(), SightingLog()
+    async with GossipSource(Announcement(hub, 4000), log, GossipNetwork(bind="tcp://127.0.0.1:*")) as gossip:
         node = uuid4()
         async with Dealer() as client:
             await client.connect(gossip.endpoint)
             await client.send(encode(ControlMessage.HELLO))
             for number, key in enumerate((node.hex.upper(), node.hex.lower(), uuid4().hex)):
                 await client.send(encode(Publish(key, f"tcp://10.0.0.{number + 1}:5")))
-            await ear.until(lambda sighting: sighting.uuid != node)
-        assert [sighting.endpoint for sighting in ear.heard if sighting.uuid == node] == ["tcp://10.0.0.1:5"]
+            await log.until(lambda sighting: sighting.uuid != node)
+        assert [sighting.endpoint for sighting in log.heard if sighting.uuid == node] == ["tcp://10.0.0.1:5"]
         assert gossip.counts["malformed"] == 1
 
 
@@ -104,29 +104,29 @@ def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, Callable[[], list[str]]]
 
 
 @asynccontextmanager
-async def pods(count: int, port: int, **times: float) -> AsyncIterator[tuple[list[UUID], list[Ear]]]:
+async def pods(count: int, port: int, **times: float) -> AsyncIterator[tuple[list[UUID], list[SightingLog]]]:
     """Nodes at 127.0.0.1, 127.0.0.2 ..., each a hub that is configured only with the name `members`."""
-    uuids, ears = [uuid4() for _ in range(count)], [Ear() for _ in range(count)]
+    uuids, logs = [uuid4() for _ in range(count)], [SightingLog() for _ in range(count)]
     async with AsyncExitStack() as stack:
-        for number, (uuid, ear) in enumerate(zip(uuids, ears, strict=True), 1):
+        for number, (uuid, log) in enumerate(zip(uuids, logs, strict=True), 1):
             bind = f"tcp://127.0.0.{number}:{port}"
             network = GossipNetwork(bind=bind, connect=(f"tcp://members:{port}",))
-            pod = GossipSource(Announcement(uuid, 4000 + number), ear, network, timings=HubTimings(**times))
+            pod = GossipSource(Announcement(uuid, 4000 + number), log, network, timings=HubTimings(**times))
             await stack.enter_async_context(pod)
-        yield uuids, ears
+        yield uuids, logs
 
 
-async def all_meet(uuids: list[UUID], ears: list[Ear]) -> None:
-    for uuid, ear in zip(uuids, ears, strict=True):
+async def all_meet(uuids: list[UUID], logs: list[SightingLog]) -> None:
+    for uuid, log in zip(uuids, logs, strict=True):
         for other in uuids:
             if other != uuid:
-                await ear.about(other)
+                await log.about(other)
 
 
 async def test_a_name_may_resolve_to_all_nodes(names: dict[str, Callable[[], list[str]]]) -> None:
     names["members"] = lambda: ["127.0.0.3", "127.0.0.1", "127.0.0.4", "127.0.0.2"]
-    async with pods(4, 5701) as (uuids, ears):
-        await all_meet(uuids, ears)
+    async with pods(4, 5701) as (uuids, logs):
+        await all_meet(uuids, logs)
 
 
 async def test_a_silent_name_server_delays_neither_start_nor_end(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -137,7 +137,10 @@ async def test_a_silent_name_server_delays_neither_start_nor_end(monkeypatch: py
         return await asyncio.Future()
 
     monkeypatch.setattr(hubs, "lookup", silent)
-    async with asyncio.timeout(60), source(Ear(), uuid4(), 4000, connect=("tcp://away.example:5670",)):
+    async with (
+        asyncio.timeout(60),
+        source(SightingLog(), uuid4(), 4000, connect=("tcp://away.example:5670",)),
+    ):
         await asked.wait()
 
 
@@ -145,35 +148,35 @@ async def test_a_silent_name_server_delays_neither_start_nor_end(monkeypatch: py
 async def test_changes_of_a_name_are_followed(names: dict[str, Callable[[], list[str]]]) -> None:
     addresses = ["127.0.0.9"]
     names["members"] = lambda: addresses
-    async with pods(2, 5702) as (uuids, ears):
+    async with pods(2, 5702) as (uuids, logs):
         await asyncio.sleep(0.1)
         addresses[:] = ["127.0.0.1", "127.0.0.2"]
-        await all_meet(uuids, ears)
+        await all_meet(uuids, logs)
 
 
 async def test_groups_behind_one_balancer_become_one(names: dict[str, Callable[[], list[str]]]) -> None:
     chance = random.Random(1)
     names["members"] = lambda: [f"127.0.0.{chance.randint(1, 6)}"]
-    async with pods(6, 5703, refresh=0.2, first_visit=0.05) as (uuids, ears):
-        await all_meet(uuids, ears)
+    async with pods(6, 5703, refresh=0.2, first_visit=0.05) as (uuids, logs):
+        await all_meet(uuids, logs)
 
 
 async def test_a_long_tuple_of_another_program_does_no_harm() -> None:
-    ear, node = Ear(), uuid4()
-    async with Router() as hub, source(ear, uuid4(), 4001, connect=(await hub.bind("tcp://127.0.0.1:*"),)):
+    log, node = SightingLog(), uuid4()
+    async with Router() as hub, source(log, uuid4(), 4001, connect=(await hub.bind("tcp://127.0.0.1:*"),)):
         client, _ = await hub.recv_multipart()
         long = encode(Publish("config", "x"))[:-9] + (500_000).to_bytes(4, "big") + bytes(500_004)
         for frame in (long, encode(Publish(node.hex.upper(), "tcp://10.0.0.1:5"))):
             await hub.send_multipart([client, frame])
-        await ear.about(node)
+        await log.about(node)
 
 
 async def test_hubs_forward_to_hubs() -> None:
-    first, last = Ear(), Ear()
+    first, last = SightingLog(), SightingLog()
     one, three = uuid4(), uuid4()
     async with (
         source(first, one, 4001, bind="tcp://127.0.0.1:*") as left,
-        source(Ear(), uuid4(), 4002, bind="tcp://127.0.0.1:*", connect=(left.endpoint,)) as middle,
+        source(SightingLog(), uuid4(), 4002, bind="tcp://127.0.0.1:*", connect=(left.endpoint,)) as middle,
         source(last, three, 4003, connect=(middle.endpoint,)),
     ):
         await first.about(three)
@@ -181,10 +184,10 @@ async def test_hubs_forward_to_hubs() -> None:
 
 
 async def test_a_lost_hub_is_survived_and_its_return_noticed() -> None:
-    first, second = Ear(), Ear()
+    first, second = SightingLog(), SightingLog()
     one, two, three = uuid4(), uuid4(), uuid4()
-    async with source(Ear(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as steady:
-        flaky = source(Ear(), uuid4(), 4009, bind="tcp://127.0.0.1:*")
+    async with source(SightingLog(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as steady:
+        flaky = source(SightingLog(), uuid4(), 4009, bind="tcp://127.0.0.1:*")
         async with flaky:
             endpoint = flaky.endpoint
             alone = source(second, two, 4002, connect=(endpoint,))
@@ -200,11 +203,11 @@ async def test_a_lost_hub_is_survived_and_its_return_noticed() -> None:
             ):
                 await second.about(one)
                 await flaky.__aexit__(None, None, None)
-                newcomer = Ear()
+                newcomer = SightingLog()
                 async with source(newcomer, three, 4003, connect=(steady.endpoint,)):
                     await newcomer.about(one)
                     await first.about(three)
-                    again = source(Ear(), uuid4(), 4009, bind=endpoint)
+                    again = source(SightingLog(), uuid4(), 4009, bind=endpoint)
                     async with again:
                         await second.about(three)
             await alone.__aexit__(None, None, None)
@@ -214,49 +217,49 @@ async def test_members_of_a_secret_mesh_read_each_other_alone() -> None:
     def member(mesh: str, tag: str) -> SealedTuples:
         return SealedTuples(SealedBeacons(BeaconSealer(Secret(bytes(32)), mesh), 1), tag)
 
-    hubs_ear, ears, uuids = Ear(), [Ear() for _ in range(4)], [uuid4() for _ in range(4)]
+    hub_log, logs, uuids = SightingLog(), [SightingLog() for _ in range(4)], [uuid4() for _ in range(4)]
     async with (
         GossipSource(
-            Announcement(uuid4(), 4000), hubs_ear, GossipNetwork(bind="tcp://127.0.0.1:*"), codec=OpenTuples()
+            Announcement(uuid4(), 4000), hub_log, GossipNetwork(bind="tcp://127.0.0.1:*"), codec=OpenTuples()
         ) as hub,
         AsyncExitStack() as stack,
     ):
         codecs = [member("lab", "1"), member("lab", "2"), member("other", "3"), member("other", "4")]
-        for uuid, ear, codec in zip(uuids, ears, codecs, strict=True):
+        for uuid, log, codec in zip(uuids, logs, codecs, strict=True):
             network = GossipNetwork((hub.endpoint,))
             await stack.enter_async_context(
-                GossipSource(Announcement(uuid, 4001, KEY), ear, network, codec=codec)
+                GossipSource(Announcement(uuid, 4001, KEY), log, network, codec=codec)
             )
         for one, other in ((0, 1), (1, 0), (2, 3), (3, 2)):
-            assert (await ears[one].about(uuids[other])).public_key == KEY
-            assert {seen.uuid for seen in ears[one].heard} == {uuids[other]}
-        assert hubs_ear.heard == []
+            assert (await logs[one].about(uuids[other])).public_key == KEY
+            assert {seen.uuid for seen in logs[one].heard} == {uuids[other]}
+        assert hub_log.heard == []
         assert hub.counts["foreign"] == 4
 
 
 async def test_one_contact_shares_the_nodes_that_it_has_verified() -> None:
-    ear, friend = Ear(), uuid4()
-    async with source(Ear(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as hub:
+    log, friend = SightingLog(), uuid4()
+    async with source(SightingLog(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as hub:
         hub.share(friend, "tcp://10.0.0.9:4009")
-        async with source(ear, uuid4(), 4001, connect=(hub.endpoint,), via="seed"):
-            seen = await ear.about(friend)
+        async with source(log, uuid4(), 4001, connect=(hub.endpoint,), via="seed"):
+            seen = await log.about(friend)
             assert (seen.endpoint, seen.via) == ("tcp://10.0.0.9:4009", "seed")
         hub.unshare(friend)
         hub.unshare(friend)
 
 
 async def test_a_port_in_use_is_tolerated_if_binding_is_optional() -> None:
-    async with source(Ear(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as hub:
-        async with source(Ear(), uuid4(), 4001, bind=hub.endpoint, must_bind=False) as second:
+    async with source(SightingLog(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as hub:
+        async with source(SightingLog(), uuid4(), 4001, bind=hub.endpoint, must_bind=False) as second:
             assert second.endpoint == ""
         with pytest.raises(ResourceError):
-            async with source(Ear(), uuid4(), 4001, bind=hub.endpoint):
+            async with source(SightingLog(), uuid4(), 4001, bind=hub.endpoint):
                 pass
 
 
 async def test_a_wrong_endpoint_is_the_users_error() -> None:
     with pytest.raises(EndpointError):
-        async with source(Ear(), uuid4(), 4000, connect=("nonsense",)):
+        async with source(SightingLog(), uuid4(), 4000, connect=("nonsense",)):
             pass
 
 
@@ -294,25 +297,25 @@ async def test_a_missing_node_is_reported_again_when_its_tuple_is_renewed(is_mis
 
 @pytest.mark.parametrize("shares_a_hub", [True, False])
 async def test_a_visit_exchanges_tuples_only_with_another_group(shares_a_hub: bool) -> None:
-    ear, visited_uuid = Ear(), uuid4()
-    async with source(Ear(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as seed:
+    log, visited_uuid = SightingLog(), uuid4()
+    async with source(SightingLog(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as seed:
         upstream = (seed.endpoint,) if shares_a_hub else ()
         async with (
-            source(Ear(), visited_uuid, 4001, bind="tcp://127.0.0.1:*", connect=upstream) as visited,
-            source(ear, uuid4(), 4002, connect=(seed.endpoint,)) as visitor,
+            source(SightingLog(), visited_uuid, 4001, bind="tcp://127.0.0.1:*", connect=upstream) as visited,
+            source(log, uuid4(), 4002, connect=(seed.endpoint,)) as visitor,
         ):
             await asyncio.gather(visited.synced, visitor.synced)
             address = socket.AF_INET, ("127.0.0.1", int(visited.endpoint.rpartition(":")[2]))
             visit = visitor._hubs._connect(address, hubs.HubChoice(), is_visit=True)
-            await ear.about(visited_uuid)
+            await log.about(visited_uuid)
             if shares_a_hub:
                 await visit.task
             assert bool(visited._core._synced_at) != shares_a_hub
 
 
 async def test_a_hub_forgets_a_client_that_disconnects() -> None:
-    async with source(Ear(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as hub:
-        async with source(Ear(), uuid4(), 4001, connect=(hub.endpoint,)) as client:
+    async with source(SightingLog(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as hub:
+        async with source(SightingLog(), uuid4(), 4001, connect=(hub.endpoint,)) as client:
             await client.synced
             assert len(hub._core.clients) == 1
         await until(lambda: not hub._core.clients)

@@ -17,19 +17,19 @@ from covey.discovery.medium import Announcement
 from covey.errors import InterfaceError, StateError
 from covey.security.mesh_seals import BeaconSealer
 from covey.security.secret import Secret
-from tests.discovery.ear import Ear
+from tests.discovery.sighting_log import SightingLog
 
 KEY = bytes(range(32))
 
 
-def source(ear: Ear, interface: str, uuid: UUID, port: int, **options: object) -> MdnsSource:
+def source(log: SightingLog, interface: str, uuid: UUID, port: int, **options: object) -> MdnsSource:
     announcement = Announcement(uuid, port, KEY)
-    return MdnsSource(announcement, ear, interfaces=[interface], **options)  # type: ignore[arg-type]
+    return MdnsSource(announcement, log, interfaces=[interface], **options)  # type: ignore[arg-type]
 
 
 @pytest.mark.integration
 async def test_two_nodes_find_each_other_and_leave(loopback: str) -> None:
-    first, second = Ear(), Ear()
+    first, second = SightingLog(), SightingLog()
     one, two = uuid4(), uuid4()
     async with source(first, loopback, one, 4001, name="kitchen") as kitchen:
         assert await kitchen.wait_started()
@@ -49,26 +49,26 @@ async def test_members_of_a_secret_mesh_find_only_each_other(loopback: str) -> N
     def member(mesh: str) -> SealedText:
         return SealedText(SealedBeacons(BeaconSealer(Secret(bytes(32)), mesh), 1))
 
-    ears = [Ear(), Ear(), Ear(), Ear()]
+    logs = [SightingLog(), SightingLog(), SightingLog(), SightingLog()]
     one, two = uuid4(), uuid4()
     async with (
-        source(ears[0], loopback, one, 4001, codec=member("lab"), name="secret name") as hidden,
-        source(ears[1], loopback, two, 4002, codec=member("lab")),
-        source(ears[2], loopback, uuid4(), 4003, codec=member("other")),
-        source(ears[3], loopback, uuid4(), 4004, codec=OpenText()),
+        source(logs[0], loopback, one, 4001, codec=member("lab"), name="secret name") as hidden,
+        source(logs[1], loopback, two, 4002, codec=member("lab")),
+        source(logs[2], loopback, uuid4(), 4003, codec=member("other")),
+        source(logs[3], loopback, uuid4(), 4004, codec=OpenText()),
     ):
-        seen = await ears[0].until(lambda sighting: sighting.uuid == two)
+        seen = await logs[0].until(lambda sighting: sighting.uuid == two)
         assert (seen.endpoint, seen.public_key) == ("tcp://127.0.0.1:4002", KEY)
-        await ears[1].until(lambda sighting: sighting.uuid == one)
+        await logs[1].until(lambda sighting: sighting.uuid == one)
         assert "secret" not in hidden.name
         async with asyncio.timeout(60), browse(SERVICE_TYPE, interfaces=[loopback]) as events:
             while len(events.services) < 4:
                 await anext(events)
-        assert ears[2].heard == ears[3].heard == []
+        assert logs[2].heard == logs[3].heard == []
 
 
 async def test_leaving_while_starting_is_quiet(loopback: str) -> None:
-    async with source(Ear(), loopback, uuid4(), 4001) as waiting:
+    async with source(SightingLog(), loopback, uuid4(), 4001) as waiting:
         assert not waiting.is_running
 
 
@@ -88,20 +88,20 @@ def invented(numbers: range) -> bytes:
 
 @pytest.mark.integration
 async def test_mdns_is_suspended_during_a_flood(loopback: str, caplog: pytest.LogCaptureFixture) -> None:
-    ear, late = Ear(), uuid4()
-    async with source(ear, loopback, uuid4(), 4001, flood=(1.0, 100.0), flood_pause=0.1) as flooded:
+    log, late = SightingLog(), uuid4()
+    async with source(log, loopback, uuid4(), 4001, flood=(1.0, 100.0), flood_pause=0.1) as flooded:
         assert await flooded.wait_started()
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as outsider:
             outsider.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton("127.0.0.1"))
             for start in (0, 60):
                 outsider.sendto(invented(range(start, start + 60)), ("224.0.0.251", 5353))
-        async with source(Ear(), loopback, late, 4002):
-            await ear.until(lambda sighting: sighting.uuid == late)
+        async with source(SightingLog(), loopback, late, 4002):
+            await log.until(lambda sighting: sighting.uuid == late)
     assert "mDNS is flooded" in caplog.text
 
 
 async def test_a_host_without_mdns_logs_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    async with source(Ear(), "nosuch0", uuid4(), 4001) as useless:
+    async with source(SightingLog(), "nosuch0", uuid4(), 4001) as useless:
         assert not await useless.wait_started()
     assert "mDNS does not work here" in caplog.text
 
@@ -176,7 +176,7 @@ async def test_a_simultaneous_name_claim_is_resolved_by_renaming(
         async with asyncio.TaskGroup() as tasks:
             entering = [tasks.create_task(contender.__aenter__()) for contender in contenders]
         try:
-            names = {each.result().service.name: each.result().service.port for each in entering}
+            names = {entry.result().service.name: entry.result().service.port for entry in entering}
             assert set(names) == {"Kitchen", "Kitchen-2"}
             async with asyncio.timeout(60):
                 while {service.name: service.port for service in browser.services} != names:

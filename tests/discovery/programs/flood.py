@@ -82,7 +82,9 @@ class Flood:
         else:
             make = announcement if kind == 1 else beacon
             length = len(make())
-            parts = [one for one in (make() for _ in range(4 * TOGETHER)) if len(one) == length][:TOGETHER]
+            parts = [
+                datagram for datagram in (make() for _ in range(4 * TOGETHER)) if len(datagram) == length
+            ][:TOGETHER]
         return b"".join(parts), length, len(parts)
 
     def send(self, turn: int) -> int:
@@ -113,7 +115,7 @@ class Flood:
 
 
 def main(address: str, port: str, seconds: str, rate: str, sources: str, *recorded_hex: str) -> None:
-    recorded = [bytes.fromhex(each) for each in recorded_hex]
+    recorded = [bytes.fromhex(text) for text in recorded_hex]
     flood = Flood((address, int(port)), sources.split(","), recorded)
     flood.packets = [flood.make() for _ in range(256)]
     print(json.dumps({"ready": True}), flush=True)
@@ -128,9 +130,7 @@ def main(address: str, port: str, seconds: str, rate: str, sources: str, *record
             sent += flood.send(turn)
         now = time.monotonic()
     spent = os.times()
-    print(
-        json.dumps({"sent": sent, "seconds": now - start, "processor": spent.user + spent.system}), flush=True
-    )
+    print(json.dumps({"sent": sent, "seconds": now - start, "cpu": spent.user + spent.system}), flush=True)
 
 
 main(*sys.argv[1:])

@@ -59,7 +59,7 @@ suite.Test.test_subscribe_failure = unittest.expectedFailure(suite.Test.test_sub
 def load_tests(loader: unittest.TestLoader, _tests: Any, _pattern: Any) -> unittest.TestSuite:
     """Return a part of all tests."""
     kinds = [
-        one for one in vars(suite).values() if isinstance(one, type) and issubclass(one, suite._TestBase)
+        item for item in vars(suite).values() if isinstance(item, type) and issubclass(item, suite._TestBase)
     ]
     found = [kind(name) for kind in kinds for name in loader.getTestCaseNames(kind)]
     return unittest.TestSuite(found[part::parts])

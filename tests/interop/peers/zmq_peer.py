@@ -43,8 +43,8 @@ class Worker:
         self._socket.linger = 0
         self._monitor: Any = None
         for option, value in (request.get("options") or {}).items():
-            for each in value if isinstance(value, list) else [value]:
-                self._set(option, each)
+            for item in value if isinstance(value, list) else [value]:
+                self._set(option, item)
         self._requests: queue.SimpleQueue[Request] = queue.SimpleQueue()
         threading.Thread(target=self._work, daemon=True).start()
 

@@ -2,7 +2,7 @@
 
 It prints `{"ready": PORT, "topics": PORT}`, then `{"met": NAME}` for each peer that enters. On the input line `NAME
 COUNT`, it whispers that many numbered messages to the peer, waits for the reply to the last one, and prints the elapsed
-time. Anomalies (a reordered message, an unknown sender, a lost member) are listed in `strange`.
+time. Anomalies (a reordered message, an unknown sender, a lost member) are listed in `anomalies`.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Member:
 
     def __init__(self, node: covey.Node) -> None:
         self.node = node
-        self.strange: list[str] = []
+        self.anomalies: list[str] = []
         self.heard = 0
         self.done = asyncio.Event()
 
@@ -50,26 +50,26 @@ class Member:
             match event:
                 case Entered(peer=peer):
                     if peer.name not in ("a", "b", "late"):
-                        self.strange.append(f"{peer.name} entered")
+                        self.anomalies.append(f"{peer.name} entered")
                     say(met=peer.name)
                 case Exited(peer=peer):
-                    self.strange.append(f"{peer.name} left")
+                    self.anomalies.append(f"{peer.name} left")
                 case Whisper(peer=peer, frames=(data,)):
-                    await self.take(peer, data)
+                    await self.handle_whisper(peer, data)
 
-    async def take(self, peer: Peer, data: bytes) -> None:
+    async def handle_whisper(self, peer: Peer, data: bytes) -> None:
         if data == _DONE:
             self.done.set()
             return
         number, text, left = data[:8], data[8:-8].strip(b"."), data[-8:]
         if int(number, 16) != self.heard % (1 << 32) or text != _TEXT:
-            self.strange.append(f"{data[:40]!r} instead of number {self.heard}")
+            self.anomalies.append(f"{data[:40]!r} instead of number {self.heard}")
         self.heard += 1
         if int(left, 16) == 0:
             self.heard = 0
             await self.node.whisper(peer, _DONE)
 
-    async def speak(self, name: str, count: int) -> None:
+    async def send(self, name: str, count: int) -> None:
         self.done.clear()
         start = time.perf_counter()
         for number in range(count):
@@ -77,17 +77,17 @@ class Member:
                 name, b"%08x%s%08x" % (number, _TEXT.center(_SIZE, b"."), count - 1 - number)
             )
         await self.done.wait()
-        say(spoken=count, seconds=time.perf_counter() - start)
+        say(sent=count, seconds=time.perf_counter() - start)
 
-    def tell(self) -> None:
+    def report(self) -> None:
         usage = resource.getrusage(resource.RUSAGE_SELF)
         statistics = self.node.statistics()
         say(
-            strange=self.strange,
+            anomalies=self.anomalies,
             refused=statistics.refused,
             malformed=statistics.malformed,
             memory=peak_memory(),
-            processor=usage.ru_utime + usage.ru_stime,
+            cpu=usage.ru_utime + usage.ru_stime,
         )
 
 
@@ -100,10 +100,10 @@ async def main(name: str, trust: covey.Authority | covey.Secret) -> None:
         listening = asyncio.create_task(member.listen())
         say(ready=int(node.endpoint.rpartition(":")[2]), topics=node.topics_port)
         while words := (await lines.readline()).split():
-            if words == [b"tell"]:
-                member.tell()
+            if words == [b"report"]:
+                member.report()
             else:
-                await member.speak(words[0].decode(), int(words[1]))
+                await member.send(words[0].decode(), int(words[1]))
         listening.cancel()
 
 

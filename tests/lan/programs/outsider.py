@@ -92,8 +92,8 @@ class Outsider:
     def __init__(self, settings: dict[str, Any]) -> None:
         self.settings = settings
         self.ports = [tuple(door) for door in settings["ports"]]
-        self.datagrams = [bytes.fromhex(one) for one in settings["datagrams"]]
-        self.streams = [bytes.fromhex(one) for one in settings["streams"]]
+        self.datagrams = [bytes.fromhex(datagram) for datagram in settings["datagrams"]]
+        self.streams = [bytes.fromhex(text) for text in settings["streams"]]
         self.tried: Counter[str] = Counter()
         self.kept: deque[tuple[socket.socket, list[bytes]]] = deque()
         self.udp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -117,23 +117,23 @@ class Outsider:
         self.raw.sendto(syn(source, target, port), (host, 0))
 
     def connection(self) -> None:
-        one = socket.socket()
-        one.setblocking(False)
-        one.bind((random.choice(self.settings["addresses"]), 0))
-        one.connect_ex(random.choice(self.ports))
+        sock = socket.socket()
+        sock.setblocking(False)
+        sock.bind((random.choice(self.settings["addresses"]), 0))
+        sock.connect_ex(random.choice(self.ports))
         makers = (noise_hello, curve_hello, oversized, lambda: b"", lambda: greeting(b"NOISE"))
         words = random.choice([*(make() for make in makers), *self.streams])
         slowly = random.random() < 0.3
-        self.kept.append((one, [words[at : at + 1] for at in range(len(words))] if slowly else [words]))
+        self.kept.append((sock, [words[at : at + 1] for at in range(len(words))] if slowly else [words]))
         while len(self.kept) > _KEPT:
             self.kept.popleft()[0].close()
 
     def go_on(self) -> None:
         """Send the next data on each connection; slow ones get one byte at a time."""
-        for one, words in self.kept:
+        for sock, words in self.kept:
             if words:
                 try:
-                    one.send(words[0])
+                    sock.send(words[0])
                 except BlockingIOError:
                     continue
                 except OSError:
@@ -151,7 +151,7 @@ def main() -> None:
         if select.select([sys.stdin], [], [], _TICK)[0]:
             if not sys.stdin.readline():
                 return
-            print(dumps({"tried": outsider.tried, "processor": time.process_time()}), flush=True)
+            print(dumps({"tried": outsider.tried, "cpu": time.process_time()}), flush=True)
         passed = time.monotonic() - start
         for kind, rate in rates.items():
             due = min(int(passed * rate) - outsider.tried[kind], int(rate * 10 * _TICK) + 1)

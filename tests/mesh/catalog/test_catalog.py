@@ -13,7 +13,7 @@ from covey.mesh.headers import HEADER_HOST
 from covey.mesh.trust.revocations import REVOCATIONS_PREFIX
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
-from tests.mesh.key_helpers import Club
+from tests.mesh.key_helpers import CertificateAuthority
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -28,13 +28,15 @@ async def test_ports_have_the_tags_of_their_node_and_their_own(enter):
         server.offer("postgres", 5432, address="10.0.0.9", check="none"),
     ):
         both = await client.find("postgres", tags="gpu=a100", count=2, timeout=60)
-        assert [(str(one), one.machine, one.node) for one in both] == [
+        assert [(str(instance), instance.machine, instance.node) for instance in both] == [
             ("10.0.0.9:5432", "kitchen-pc", server.uuid),
             ("127.0.0.1:5432", "kitchen-pc", server.uuid),
         ]
         assert await client.find("postgres", tags=["gpu=a100", "role=primary"]) == both[1:]
         assert await server.find("postgres") == both
-        assert [(str(one), one.tags) for one in await client.find()] == [("127.0.0.1", ("gpu=a100",))]
+        assert [(str(instance), instance.tags) for instance in await client.find()] == [
+            ("127.0.0.1", ("gpu=a100",))
+        ]
         with pytest.raises(TimeoutError, match="2 of 3 are healthy"):
             await client.find("postgres", count=3, timeout=0)
 
@@ -47,9 +49,9 @@ async def test_a_follower_sees_each_change_without_a_gap(enter):
             assert len(await anext(changes)) == 1
             for version in ("v=1", "v=2"):
                 await offer.set_tags(version)
-                assert [one.tags for one in await anext(changes)] == [(version,)]
+                assert [instance.tags for instance in await anext(changes)] == [(version,)]
             await server.join("blue")
-            assert [one.tags for one in await anext(changes)] == [("blue", "v=2")]
+            assert [instance.tags for instance in await anext(changes)] == [("blue", "v=2")]
             await server.leave("blue")
             await until(lambda: client.instances()[0].tags == ("v=2",))
     assert await anext(changes) == []
@@ -87,12 +89,12 @@ async def test_queries_end_with_the_node(loopback):
 @pytest.fixture
 async def members(tmp_path, loopback):
     """An authority with a client, and with a server that may offer only `postgres` and tags like `rack=7`."""
-    club = Club(tmp_path)
-    trusts = club.member("db1", DATABASE), club.member("client")
+    ca = CertificateAuthority(tmp_path)
+    trusts = ca.member("db1", DATABASE), ca.member("client")
     server = Node(trust=trusts[0], interface=loopback, headers={HEADER_HOST: "gateway"})
     client = Node(trust=trusts[1], interface=loopback)
     async with server, client:
-        yield club, trusts[0], server, client
+        yield ca, trusts[0], server, client
 
 
 async def test_a_certificate_limits_names_and_tags_and_names_the_machine(members):
@@ -113,7 +115,7 @@ async def test_a_certificate_limits_names_and_tags_and_names_the_machine(members
 
 
 async def test_offers_follow_new_certificates(members):
-    club, _, server, client = members
+    ca, _, server, client = members
     async with server.offer("postgres", 5432, tags="rack=7", check="none", check_interval=0.1):
         for permissions, expected in (
             (DATABASE, [("rack=7",)]),
@@ -121,20 +123,20 @@ async def test_offers_follow_new_certificates(members):
             (Permissions(offer=Patterns(())), []),
             (DATABASE, [("rack=7",)]),
         ):
-            club.certify("db1", permissions)
+            ca.certify("db1", permissions)
             await until(
                 lambda expected=expected: [instance.tags for instance in client.instances()] == expected
             )
 
 
 async def test_a_revoked_member_is_removed_even_from_monitoring(members, loopback):
-    club, revoked, server, client = members
+    ca, revoked, server, client = members
     async with (
         server.offer("postgres", 5432, check="none"),
-        Node(trust=club.member("admin"), interface=loopback) as admin,
+        Node(trust=ca.member("admin"), interface=loopback) as admin,
     ):
         await client.find("postgres", count=1, timeout=60)
         await until(lambda: client.uuid in [peer.uuid for peer in admin.peers()])
-        await admin.whisper(client.uuid, [REVOCATIONS_PREFIX, club.revoke(revoked)])
+        await admin.whisper(client.uuid, [REVOCATIONS_PREFIX, ca.revoke(revoked)])
         await until(lambda: not client.instances())
         assert await client.find("", unhealthy=True) == []

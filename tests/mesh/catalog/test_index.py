@@ -27,7 +27,7 @@ def test_two_nodes_of_a_machine_give_one_instance_with_the_best_state():
     index.update(B, [web(B, "up", "role=replica")])
     assert index.named("web") == [web(B, "up", "role=replica")]
     index.update(A, [web(A, "up", "v=2")])
-    assert [one.tags for one in index.named("web", ["v=2"])] == [("role=replica", "v=2")]
+    assert [instance.tags for instance in index.named("web", ["v=2"])] == [("role=replica", "v=2")]
 
 
 def test_silent_instances_are_used_only_if_none_is_up():

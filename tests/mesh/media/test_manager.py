@@ -14,7 +14,7 @@ from covey.errors import ResourceError, UsageError
 from covey.mesh import Node
 from covey.mesh.config import Discover, checked_discovery
 from covey.mesh.media import manager as sources
-from covey.mesh.media.manager import DelayedMdns, is_in_cluster, usual_media
+from covey.mesh.media.manager import DelayedMdns, configured_media, is_in_cluster
 from covey.mesh.medium import DiscoveryContext, ListeningMedium
 from covey.security.secret import Secret
 from covey.transports.tipc import availability
@@ -39,8 +39,8 @@ async def test_the_cluster_is_used_by_those_who_are_in_one(
 ) -> None:
     monkeypatch.setattr(sources, "knows_tipc", lambda: True)
     monkeypatch.setattr(sources, "is_in_cluster", lambda: is_member)
-    chosen = await usual_media(Discover(), DiscoveryContext((), None, "lab"))
-    assert sum(isinstance(each, ListeningMedium) for each in chosen) == is_member
+    chosen = await configured_media(Discover(), DiscoveryContext((), None, "lab"))
+    assert sum(isinstance(medium, ListeningMedium) for medium in chosen) == is_member
 
 
 @pytest.fixture
@@ -66,7 +66,7 @@ async def test_a_node_that_has_others_goes_on_without_tipc_and_says_so(
 
 async def test_tipc_chosen_by_name_is_used_without_a_bearer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(availability, "probe", lambda: Availability(available=True))
-    (medium,) = await usual_media(Discover(("tipc",)), DiscoveryContext((), None, "lab"))
+    (medium,) = await configured_media(Discover(("tipc",)), DiscoveryContext((), None, "lab"))
     assert isinstance(medium, ListeningMedium)
 
 

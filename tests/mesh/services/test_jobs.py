@@ -51,11 +51,11 @@ async def test_every_job_has_one_result_with_the_job_it_belongs_to(enter):
     async with one.serve("double", double), other.serve("double", double, limit=3):
         await boss.wait_for_service("double", 2, timeout=30)
         found = await results(boss.map("double", range(500)))
-    assert sorted(one.job for one in found) == list(range(500))
-    (failed,) = [one for one in found if one.error is not None]
+    assert sorted(result.job for result in found) == list(range(500))
+    (failed,) = [result for result in found if result.error is not None]
     assert (failed.job, failed.error.reason) == (13, "unlucky")
-    assert all(one.value == {"twice": 2 * one.job} for one in found if one.error is None)
-    assert {one.worker for one in found} == {"one", "other"}
+    assert all(result.value == {"twice": 2 * result.job} for result in found if result.error is None)
+    assert {result.worker for result in found} == {"one", "other"}
 
 
 async def test_jobs_are_read_as_they_are_needed(enter):
@@ -87,7 +87,7 @@ async def test_a_late_worker_gets_jobs_from_an_asynchronous_source(enter):
     await boss.wait_for_peers(1, timeout=30)
     async with late.serve("double", double):
         async with asyncio.timeout(30):
-            assert sorted(one.job for one in await working) == list(range(20))
+            assert sorted(result.job for result in await working) == list(range(20))
 
 
 async def test_an_unsendable_job_does_not_affect_the_others(enter):
@@ -95,7 +95,7 @@ async def test_an_unsendable_job_does_not_affect_the_others(enter):
     async with worker.serve("double", double):
         await boss.wait_for_service("double", timeout=30)
         found = await results(boss.map("double", [1, object(), 2]))
-    assert sorted(type(one.error).__name__ for one in found) == ["NoneType", "NoneType", "TypeError"]
+    assert sorted(type(result.error).__name__ for result in found) == ["NoneType", "NoneType", "TypeError"]
 
 
 @pytest.mark.parametrize("retry", [True, False])
@@ -110,8 +110,8 @@ async def test_jobs_of_a_killed_worker_are_retried_on_request(remote, loopback, 
             found.append(result)
             if len(found) == 300:
                 workers[0].driver.program.kill()
-    assert sorted(int(one.job) for one in found) == list(range(3000))
-    errors = [one.error for one in found if one.error is not None]
+    assert sorted(int(result.job) for result in found) == list(range(3000))
+    errors = [result.error for result in found if result.error is not None]
     assert all(isinstance(error, ProviderGone) for error in errors)
     if retry:
         assert not errors
@@ -185,7 +185,7 @@ async def test_jobs_that_shared_workers_with_a_crashing_job_still_succeed(enter)
                 await until(lambda: crash_count == 2 or len(serving.tasks) == 4)  # noqa: B023 - used at once
         async with worker.serve("work", handler):
             found = await working
-    assert {one.job for one in found if one.error} == {"poison"}
+    assert {result.job for result in found if result.error} == {"poison"}
 
 
 async def test_a_thread_that_outlives_its_timeout_keeps_its_slot(enter):
@@ -219,7 +219,7 @@ async def test_a_late_answer_of_a_lost_worker_counts(enter):
         await until(lambda: calls)
         ((_, number),) = serving.tasks
     await worker.whisper("boss", encode(Answer(number, b"late")))
-    assert [one.value for one in await working] == [b"late"]
+    assert [result.value for result in await working] == [b"late"]
 
 
 async def test_a_caller_learns_that_its_provider_had_lost_it(enter):
@@ -252,7 +252,7 @@ async def test_a_worker_that_reports_no_capacity_still_gets_jobs_and_timeouts(en
     boss, worker = await enter("boss"), await enter("worker")
     async with worker.serve("work", lambda _: asyncio.Event().wait()):
         found = await results(boss.map("work", range(2), timeout=0.05))
-    assert [type(one.error) for one in found] == [covey.CallTimeout] * 2
+    assert [type(result.error) for result in found] == [covey.CallTimeout] * 2
 
 
 async def test_a_job_with_a_timeout_does_not_wait_at_a_silent_worker(enter, monkeypatch):
@@ -265,7 +265,7 @@ async def test_a_job_with_a_timeout_does_not_wait_at_a_silent_worker(enter, monk
         await until(lambda: len(serving.tasks) == 2)
         silence(boss, silent, monkeypatch)
         async with other.serve("work", double), asyncio.timeout(60):
-            assert [(one.worker, one.error) for one in await working] == [("other", None)]
+            assert [(result.worker, result.error) for result in await working] == [("other", None)]
         await until(lambda: len(serving.tasks) == 1)
         occupying.cancel()
 

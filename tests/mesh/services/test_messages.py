@@ -33,11 +33,11 @@ said = st.one_of(
 
 
 @given(said)
-def test_messages_round_trip(one: ServiceMessage) -> None:
-    frames = encode(one)
+def test_messages_round_trip(message: ServiceMessage) -> None:
+    frames = encode(message)
     assert frames[0] == SERVICE_PREFIX
-    assert decode(frames) == one
-    assert decode([frames[0], frames[1] + b"later additions", *frames[2:]]) == one
+    assert decode(frames) == message
+    assert decode([frames[0], frames[1] + b"later additions", *frames[2:]]) == message
 
 
 @given(st.binary(max_size=64), st.binary(max_size=8))
@@ -49,9 +49,9 @@ def test_any_input_decodes_or_raises_protocol_error(head: bytes, data: bytes) ->
 
 
 @given(said, st.data())
-def test_truncated_messages_are_refused(one: ServiceMessage, data: st.DataObject) -> None:
-    frames = encode(one)
-    omitted_by_older_nodes = 3 if isinstance(one, Answer) else isinstance(one, Request)
+def test_truncated_messages_are_refused(message: ServiceMessage, data: st.DataObject) -> None:
+    frames = encode(message)
+    omitted_by_older_nodes = 3 if isinstance(message, Answer) else isinstance(message, Request)
     end = len(frames[1]) - omitted_by_older_nodes
     with pytest.raises(ProtocolError):
         decode([frames[0], frames[1][: data.draw(st.integers(0, end - 1))]])
@@ -82,10 +82,10 @@ def test_a_very_long_reason_ends_in_an_ellipsis() -> None:
     assert failure.reason == "x" * (65_536 - 3) + "…"
 
 
-@pytest.mark.parametrize("one", [Offers(("a", "x" * 256)), Request(1, "x" * 256, 1.0, b"")])
-def test_a_service_name_is_never_cut(one: ServiceMessage) -> None:
+@pytest.mark.parametrize("message", [Offers(("a", "x" * 256)), Request(1, "x" * 256, 1.0, b"")])
+def test_a_service_name_is_never_cut(message: ServiceMessage) -> None:
     with pytest.raises(ValueError, match="at most 255 bytes; got 256"):
-        encode(one)
+        encode(message)
 
 
 @pytest.mark.parametrize("frames", [[], [SERVICE_PREFIX]])
@@ -104,4 +104,4 @@ def test_capacities_and_tracking_follow_the_fields_that_older_nodes_read() -> No
     offers, question = Offers(("a", "b"), (1, 16)), Request(1, "echo", 30.0, b"hi", is_tracked=True)
     assert encode(offers)[1] == encode(Offers(("a", "b")))[1] + bytes.fromhex("01 0001 0010")
     assert encode(question)[1] == encode(Request(1, "echo", 30.0, b"hi"))[1] + b"\1"
-    assert [decode(encode(one)) for one in (offers, question)] == [offers, question]
+    assert [decode(encode(message)) for message in (offers, question)] == [offers, question]

@@ -359,10 +359,11 @@ async def test_latest_and_full_subscriptions_stay_ordered_across_random_disconne
     await publisher.flush(bool)
     seen += frames.take_all() + everything.take_all()
     for topic, last in newest.items():
-        found = numbers(one for one in seen if one.topic == topic)
+        found = numbers(message for message in seen if message.topic == topic)
         assert (found, found[-1]) == (sorted(set(found)), last)
     assert (
-        sum(one.topic == "log" for one in seen) + everything.missed == publisher.table.topic("log").messages
+        sum(message.topic == "log" for message in seen) + everything.missed
+        == publisher.table.topic("log").messages
     )
 
 

@@ -12,7 +12,7 @@ import pytest
 from covey.mesh import Node
 from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import Permissions
-from tests.mesh.key_helpers import Club, Pins
+from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -24,7 +24,7 @@ async def test_a_keeper_that_was_away_deletes_what_was_forgotten_meanwhile(
     robot, keeper = await enter("robot"), await enter("keeper")
 
     async def stored(topic: str) -> list[str]:
-        return [one.value for one in await keeper.get(topic, since=1) if one.stored]
+        return [message.value for message in await keeper.get(topic, since=1) if message.stored]
 
     async with asyncio.timeout(60):
         async with keeper.keeper("**", tmp_path / "kept") as kept:
@@ -62,7 +62,7 @@ async def test_subscribers_forward_tombstones_of_a_departed_publisher(
         async with back.keeper("**", tmp_path / "kept"):
 
             async def is_stored() -> bool:
-                return [one.topic for one in await other.get("**")] == ["open"]
+                return [message.topic for message in await other.get("**")] == ["open"]
 
             await until(is_stored)
 
@@ -75,9 +75,9 @@ async def test_tombstones_are_forwarded_where_nodes_have_keys(
         pins = Pins(tmp_path)
         members = {name: pins.member(name) for name in ("robot", "keeper", "other")}
     else:
-        club = Club(tmp_path)
-        members = {name: club.member(name) for name in ("robot", "keeper")}
-        members["other"] = club.member("other", Permissions(publish=NOTHING))
+        ca = CertificateAuthority(tmp_path)
+        members = {name: ca.member(name) for name in ("robot", "keeper")}
+        members["other"] = ca.member("other", Permissions(publish=NOTHING))
 
     def node(name: str) -> Node:
         return Node(name, trust=members[name], interface=loopback, discover="beacon")
@@ -93,7 +93,7 @@ async def test_tombstones_are_forwarded_where_nodes_have_keys(
             await robot.forget("secret")
         async with node("keeper") as keeper, keeper.keeper("**", tmp_path / "kept") as kept:
             await until(lambda: kept.topics == 1)
-            assert [one.topic for one in await keeper.get("**", since=1)] == ["open"]
+            assert [message.topic for message in await keeper.get("**", since=1)] == ["open"]
 
 
 async def test_a_keeper_deletes_what_its_own_node_forgot_while_it_was_closed(
@@ -107,4 +107,4 @@ async def test_a_keeper_deletes_what_its_own_node_forgot_while_it_was_closed(
     await node.forget("secret")
     async with node.keeper("**", tmp_path / "kept") as kept:
         await until(lambda: kept.topics == 1)
-        assert [one.topic for one in await node.get("**", since=1)] == ["open"]
+        assert [message.topic for message in await node.get("**", since=1)] == ["open"]

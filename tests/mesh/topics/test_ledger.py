@@ -95,8 +95,8 @@ def test_values_never_go_back_whichever_route_they_take(seed):
     random, ledger, position, delivered = Random(seed), Ledger(), 0, []
     for newest in range(1, 200):
         if random.random() < 0.3:
-            one = message(ROBOT, random.randint(1, newest), stored=True)
-            delivered += [one] * ledger.admit_stored(one, position)
+            stored = message(ROBOT, random.randint(1, newest), stored=True)
+            delivered += [stored] * ledger.admit_stored(stored, position)
         elif random.random() < 0.2:
             replay = [message(ROBOT, at) for at in range(random.randint(1, newest), newest + 1)]
             delivered += ledger.admit_replayed(replay, position).fresh
@@ -161,8 +161,10 @@ async def test_the_message_after_a_keepers_reports_only_the_gap_since_then(
         publish([10])
         await publisher.flush(bool)
         got += heard.take_all()
-    assert [one.data[0] for one in (*got[:2], got[-1])] == [0, 5, 10]
-    assert all(one.missed == one.data[0] - before.data[0] - 1 for before, one in pairwise(got[1:]))
+    assert [message.data[0] for message in (*got[:2], got[-1])] == [0, 5, 10]
+    assert all(
+        message.missed == message.data[0] - before.data[0] - 1 for before, message in pairwise(got[1:])
+    )
 
 
 async def test_a_keeper_takes_a_value_from_its_publisher_although_another_keeper_has_it(reader, publisher):

@@ -28,7 +28,10 @@ class Record:
 
     def make(self, kind: Any = Any) -> Subscription[Any]:
         return Subscription(
-            "t", lambda one: self.log.append("open"), lambda one: self.log.append("closed"), kind=kind
+            "t",
+            lambda _subscription: self.log.append("open"),
+            lambda _subscription: self.log.append("closed"),
+            kind=kind,
         )
 
 
@@ -77,7 +80,7 @@ async def test_the_oldest_messages_are_dropped_and_are_counted_on_their_own_topi
         subscription.put(TopicMessage(topic, b"", SENDER))
     assert subscription.dropped == 7
     found = await subscription.next_many() if is_waiting else subscription.take_all()
-    assert [(one.topic, one.missed) for one in (found[0], *found[-3:])] == [
+    assert [(message.topic, message.missed) for message in (found[0], *found[-3:])] == [
         ("d", 0),
         ("a", 6),
         ("b", 2),
@@ -151,7 +154,9 @@ async def test_a_waiting_task_gets_messages_at_once_and_later_ones_after_them() 
     def arrive() -> None:
         subscription.lose(2)
         for both in (b"ab", b"cd"):
-            subscription.put_many([TopicMessage("t", bytes([one]), SENDER) for one in both], at_once=True)
+            subscription.put_many(
+                [TopicMessage("t", bytes([number]), SENDER) for number in both], at_once=True
+            )
         found.append("returned")
 
     reading = asyncio.create_task(read())

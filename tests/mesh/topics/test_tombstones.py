@@ -17,7 +17,7 @@ from covey.mesh.trust.pinned import PinnedTrust
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
 from covey.security.trust.pinned import Pinned
-from tests.mesh.key_helpers import Club, Pins
+from tests.mesh.key_helpers import CertificateAuthority, Pins
 
 SENDER = Peer(UUID(int=1), "other", "tcp://127.0.0.1:1")
 
@@ -31,8 +31,8 @@ def take(tombstones: TombstoneLog, frame: bytes) -> tuple[UUID, bytes, int] | No
 def trusts(request: pytest.FixtureRequest, tmp_path: Path) -> list[Any]:
     """Return the security modes of three members that have never met."""
     if request.param == "authority":
-        club = Club(tmp_path)
-        return [AuthorityTrust(club.member(name), "lab") for name in "abc"]
+        ca = CertificateAuthority(tmp_path)
+        return [AuthorityTrust(ca.member(name), "lab") for name in "abc"]
     pins = Pins(tmp_path)
     keys = [pins.member(name).keys for name in "abc"]
     return [PinnedTrust(Pinned(pins.pinned, key), "lab") for key in keys]
@@ -57,15 +57,15 @@ def test_a_tombstone_that_its_node_did_not_sign_is_ignored(trusts: list[Any]) ->
     ]
     # Another time, another node with the same key, and another signature.
     forged += [frame[:at] + bytes((frame[at] ^ 1,)) + frame[at + 1 :] for at in (1, 9, 70)]
-    assert [take(tombstones, one) for one in forged] == [None] * len(forged)
+    assert [take(tombstones, tombstone) for tombstone in forged] == [None] * len(forged)
     assert tombstones.entries() == []
     assert take(tombstones, frame) == (uuid, b"t", 5)
 
 
 def test_a_tombstone_needs_the_permission_to_publish(tmp_path: Path) -> None:
-    club, refusals = Club(tmp_path), []
-    robot = AuthorityTrust(club.member("robot", Permissions(Patterns(("x",)))), "lab")
-    keeper = AuthorityTrust(club.member("keeper"), "lab")
+    ca, refusals = CertificateAuthority(tmp_path), []
+    robot = AuthorityTrust(ca.member("robot", Permissions(Patterns(("x",)))), "lab")
+    keeper = AuthorityTrust(ca.member("keeper"), "lab")
     checks = PermissionChecks(keeper, lambda *refusal: refusals.append(refusal[2:]))
     author, tombstones = TombstoneLog(robot.new_id(), robot), TombstoneLog(keeper.new_id(), keeper)
     for topic in (b"x", b"y"):
@@ -76,10 +76,10 @@ def test_a_tombstone_needs_the_permission_to_publish(tmp_path: Path) -> None:
 
 @pytest.mark.integration
 def test_a_tombstone_of_a_former_member_is_ignored(tmp_path: Path) -> None:
-    club = Club(tmp_path)
-    revoked, expired = club.member("revoked"), club.member("expired", seconds=60)
-    keeper = AuthorityTrust(club.member("keeper", seconds=1e6), "lab", lambda: time.time() + 1800)
-    keeper.apply_list(club.revoke(revoked))
+    ca = CertificateAuthority(tmp_path)
+    revoked, expired = ca.member("revoked"), ca.member("expired", seconds=60)
+    keeper = AuthorityTrust(ca.member("keeper", seconds=1e6), "lab", lambda: time.time() + 1800)
+    keeper.apply_list(ca.revoke(revoked))
     for member in (revoked, expired):
         trust = AuthorityTrust(member, "lab")
         assert (
@@ -102,5 +102,5 @@ def test_tombstones_are_limited_in_number_and_size(length: int, count: int) -> N
         take(tombstones, author.create(b"%0*d" % (length, number), 5))
     held = tombstones.entries()
     assert len(held) <= 10_000
-    assert sum(len(one.frame) + len(one.topic) for one in held) <= 16 << 20
+    assert sum(len(tombstone.frame) + len(tombstone.topic) for tombstone in held) <= 16 << 20
     assert held[-1].topic.endswith(b"%d" % (count - 1))

@@ -145,8 +145,8 @@ def _structures(about: object) -> bytes:
         (Encoding.MSGPACK, _array(b"\x07<m8[0s]\x01" + (1).to_bytes(8) + bytes(8))),
         (Encoding.MSGPACK, _array(b"\x08>M8[00D]\x01" + (1).to_bytes(8) + bytes(8))),
         *(
-            (Encoding.MSGPACK, _structures(one))
-            for one in ("O", 5, [["a", "O"]], [["a"]], [["a", "f4,("]], [["a", "<m8[0s]"]])
+            (Encoding.MSGPACK, _structures(value))
+            for value in ("O", 5, [["a", "O"]], [["a"]], [["a", "f4,("]], [["a", "<m8[0s]"]])
         ),
         (Encoding.MSGPACK, _array(b"\x03<f8\x01" + (1 << 60).to_bytes(8) + bytes(8))),
         (Encoding.JSON, b"{"),

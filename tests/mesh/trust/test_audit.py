@@ -11,7 +11,7 @@ def test_repeats_are_aggregated() -> None:
     audit = Audit(reports.append)
     for second in range(25):
         audit.note(Offence.HANDSHAKE, f"10.0.0.9:{40_000 + second}", "", "unknown key", float(second))
-    assert [(one.source, one.count, one.total) for one in reports] == [
+    assert [(report.source, report.count, report.total) for report in reports] == [
         ("10.0.0.9:40000", 1, 1),
         ("10.0.0.9:40010", 10, 11),
         ("10.0.0.9:40020", 10, 21),
@@ -25,8 +25,8 @@ def test_different_offences_are_reported_separately() -> None:
     audit.note(Offence.PERMISSION, "a:1", "kitchen", "may not publish on 'x'", 0.0)
     audit.note(Offence.PERMISSION, "a:1", "cellar", "may not publish on 'x'", 0.0)
     audit.note(Offence.REPLAY, "a", "", "a recorded announcement", 0.0)
-    assert [one.offence for one in reports] == [Offence.PERMISSION, Offence.PERMISSION, Offence.REPLAY]
-    assert [one.total for one in reports] == [1, 2, 1]
+    assert [report.offence for report in reports] == [Offence.PERMISSION, Offence.PERMISSION, Offence.REPLAY]
+    assert [report.total for report in reports] == [1, 2, 1]
 
 
 def test_reports_are_rate_limited() -> None:
@@ -58,7 +58,7 @@ def test_source_addresses_are_normalized() -> None:
     audit = Audit(reports.append)
     for source in ("10.0.0.9:40000", "tcp://10.0.0.9:5000", "10.0.0.9"):
         audit.note(Offence.PERMISSION, source, "cellar", "may not publish on 'x'", 0.0)
-    assert [one.source for one in reports] == ["10.0.0.9:40000"]
+    assert [report.source for report in reports] == ["10.0.0.9:40000"]
     audit.note(Offence.PERMISSION, "tcp://[fe80::1]:5000", "cellar", "may not publish on 'x'", 0.0)
     assert reports[-1].source == "[fe80::1]:5000"
     assert audit.refusals()["permission", "10.0.0.9", "may not publish on 'x'"] == 3

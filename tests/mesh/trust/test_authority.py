@@ -18,7 +18,7 @@ from covey.security.key_file import STATE_VARIABLE
 from covey.security.trust.authority import Authority
 from covey.security.trust.issuer import Issuer
 from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
-from tests.mesh.key_helpers import Club
+from tests.mesh.key_helpers import CertificateAuthority
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -27,8 +27,8 @@ DAY = 86_400
 
 
 @pytest.fixture
-def club(tmp_path: Path) -> Club:
-    return Club(tmp_path)
+def ca(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
 
 
 async def run_until(
@@ -44,10 +44,10 @@ async def run_until(
 
 
 async def test_a_revocation_is_remembered_though_the_folder_is_read_only(
-    club: Club, mount_read_only: Callable[[str], None], caplog: pytest.LogCaptureFixture
+    ca: CertificateAuthority, mount_read_only: Callable[[str], None], caplog: pytest.LogCaptureFixture
 ) -> None:
-    robot, stolen = club.member("robot"), club.member("stolen")
-    news = club.revoke(stolen)
+    robot, stolen = ca.member("robot"), ca.member("stolen")
+    news = ca.revoke(stolen)
     mount_read_only(robot.directory)
     trust = AuthorityTrust(robot, "lab")
     assert trust.apply_list(news)
@@ -61,13 +61,13 @@ async def test_a_revocation_is_remembered_though_the_folder_is_read_only(
 
 
 async def test_unwritable_state_is_reported(
-    club: Club,
+    ca: CertificateAuthority,
     mount_read_only: Callable[[str], None],
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    robot = club.member("robot")
-    news = club.revoke(club.member("stolen"))
+    robot = ca.member("robot")
+    news = ca.revoke(ca.member("stolen"))
     mount_read_only(robot.directory)
     monkeypatch.setenv(STATE_VARIABLE, robot.directory)
     trust = AuthorityTrust(robot, "lab")
@@ -75,51 +75,53 @@ async def test_unwritable_state_is_reported(
     await run_until(trust, lambda _: f"set {STATE_VARIABLE} to a writable folder" in caplog.text)
 
 
-def test_an_older_list_does_not_overwrite_a_newer_one(club: Club) -> None:
-    robot = club.member("robot")
-    older, newer = (club.revoke(club.member(name)) for name in ("one", "two"))
+def test_an_older_list_does_not_overwrite_a_newer_one(ca: CertificateAuthority) -> None:
+    robot = ca.member("robot")
+    older, newer = (ca.revoke(ca.member(name)) for name in ("one", "two"))
     robot.save_revocations(newer)
     robot.save_revocations(older)
     assert robot.read().revocations.number == 2
 
 
-def test_a_list_of_an_old_key_never_replaces_one_of_the_new_key(club: Club) -> None:
-    robot = club.member("robot")
+def test_a_list_of_an_old_key_never_replaces_one_of_the_new_key(ca: CertificateAuthority) -> None:
+    robot = ca.member("robot")
     for _ in range(3):
-        former = club.issuer.confirm(int(time.time()))
-    forged = replace(former, number=999).signed(club.issuer._signer)
-    newest = club.issuer.rotate(None, int(time.time()))
-    robot.save_revocations(newest.encode(), club.issuer.rotation_data)
+        former = ca.issuer.confirm(int(time.time()))
+    forged = replace(former, number=999).signed(ca.issuer._signer)
+    newest = ca.issuer.rotate(None, int(time.time()))
+    robot.save_revocations(newest.encode(), ca.issuer.rotation_data)
     robot.save_revocations(forged.encode())
     assert robot.read().revocations == newest
 
 
-async def test_setting_the_clock_back_does_not_revive_expired_certificates(club: Club) -> None:
+async def test_setting_the_clock_back_does_not_revive_expired_certificates(ca: CertificateAuthority) -> None:
     """The authority signed a document after the certificate had expired, which proves that the time has passed."""
-    robot, guest = club.member("robot"), club.member("guest", seconds=60)
+    robot, guest = ca.member("robot"), ca.member("guest", seconds=60)
     shown = {CERTIFICATE_PROPERTY: guest.papers.membership.certificate.encode()}
     clock = [time.time()]
     trust = AuthorityTrust(robot, "lab", lambda: clock[0])
     assert trust.verdict(guest.keys.public_bytes, shown) == ""
-    club.issuer.confirm(int(time.time()) + 120)
-    assert trust.apply_list(club.issuer.revocations().encode())
+    ca.issuer.confirm(int(time.time()) + 120)
+    assert trust.apply_list(ca.issuer.revocations().encode())
     for now in (clock[0], clock[0] - 365 * DAY):
         clock[0] = now
         assert "expired" in trust.verdict(guest.keys.public_bytes, shown)
         assert not trust.admits(guest.keys.public_bytes)
     after_restart = AuthorityTrust(Authority(robot.directory), "lab", lambda: clock[0])
-    assert after_restart.apply_list(club.issuer.revocations().encode())
+    assert after_restart.apply_list(ca.issuer.revocations().encode())
     assert "expired" in after_restart.verdict(guest.keys.public_bytes, shown)
 
 
-def test_a_machine_without_a_clock_uses_the_signed_time(club: Club, caplog: pytest.LogCaptureFixture) -> None:
-    trust = AuthorityTrust(club.member("robot"), "lab", lambda: 1000.0)
+def test_a_machine_without_a_clock_uses_the_signed_time(
+    ca: CertificateAuthority, caplog: pytest.LogCaptureFixture
+) -> None:
+    trust = AuthorityTrust(ca.member("robot"), "lab", lambda: 1000.0)
     assert trust.certificate_problem() == ""
     assert "clock is behind" in caplog.text
 
 
-async def test_a_forward_clock_jump_expels_and_a_correction_readmits(club: Club) -> None:
-    robot, other = club.member("robot", seconds=10 * DAY), club.member("other", seconds=3600)
+async def test_a_forward_clock_jump_expels_and_a_correction_readmits(ca: CertificateAuthority) -> None:
+    robot, other = ca.member("robot", seconds=10 * DAY), ca.member("other", seconds=3600)
     clock = [time.time()]
     trust = AuthorityTrust(robot, "lab", lambda: clock[0])
     shown = {CERTIFICATE_PROPERTY: other.papers.membership.certificate.encode()}
@@ -130,36 +132,38 @@ async def test_a_forward_clock_jump_expels_and_a_correction_readmits(club: Club)
     assert trust.verdict(other.keys.public_bytes, shown) == ""
 
 
-async def test_an_old_revocation_list_is_reported_once(club: Club, caplog: pytest.LogCaptureFixture) -> None:
-    robot = club.member("robot", seconds=365 * DAY)
+async def test_an_old_revocation_list_is_reported_once(
+    ca: CertificateAuthority, caplog: pytest.LogCaptureFixture
+) -> None:
+    robot = ca.member("robot", seconds=365 * DAY)
     trust = AuthorityTrust(robot, "lab", lambda: time.time() + 100 * DAY)
     for _ in range(2):
         await run_until(trust, lambda _: "covey authority confirm" in caplog.text)
     assert caplog.text.count("covey authority confirm") == 1
-    assert trust.apply_list(club.issuer.confirm(int(time.time()) + 99 * DAY).encode())
+    assert trust.apply_list(ca.issuer.confirm(int(time.time()) + 99 * DAY).encode())
     await run_until(trust, lambda _: True)
     assert caplog.text.count("covey authority confirm") == 1
 
 
 async def test_announcements_are_sealed_for_the_current_list_despite_a_later_stolen_one(
-    club: Club,
+    ca: CertificateAuthority,
 ) -> None:
-    trust = AuthorityTrust(club.member("robot"), "lab")
-    shutil.copytree(club.issuer.folder, club.folder / "stolen")
-    stolen = Issuer.load(club.folder / "stolen", None)
+    trust = AuthorityTrust(ca.member("robot"), "lab")
+    shutil.copytree(ca.issuer.folder, ca.folder / "stolen")
+    stolen = Issuer.load(ca.folder / "stolen", None)
     for _ in range(5):
         stolen.confirm(int(time.time()))
     assert trust.apply_list(stolen.revocations().encode())
     await run_until(trust, lambda _: trust._epochs.sealing_number == 5, new_secret=0.0)
-    assert trust.apply_list(club.issuer.rotate(None, int(time.time())).encode(), club.issuer.rotation_data)
+    assert trust.apply_list(ca.issuer.rotate(None, int(time.time())).encode(), ca.issuer.rotation_data)
     await run_until(trust, lambda _: trust._epochs.sealing_number == 1, new_secret=0.0)
 
 
 async def test_a_certificate_that_expires_soon_is_reported_once(
-    club: Club, caplog: pytest.LogCaptureFixture
+    ca: CertificateAuthority, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock = [time.time()]
-    trust = AuthorityTrust(club.member("robot", seconds=100 * DAY), "lab", lambda: clock[0])
+    trust = AuthorityTrust(ca.member("robot", seconds=100 * DAY), "lab", lambda: clock[0])
     clock[0] += 89 * DAY
     await run_until(trust, lambda _: True)
     assert "expires at" not in caplog.text
@@ -169,9 +173,9 @@ async def test_a_certificate_that_expires_soon_is_reported_once(
     assert caplog.text.count("this node's certificate expires at") == 1
 
 
-def test_an_expired_certificate_is_reported_with_the_current_time(club: Club) -> None:
+def test_an_expired_certificate_is_reported_with_the_current_time(ca: CertificateAuthority) -> None:
     """The current time is shown because this machine's clock may be wrong."""
-    trust = AuthorityTrust(club.member("robot", seconds=DAY), "lab", lambda: time.time() + 400 * DAY)
+    trust = AuthorityTrust(ca.member("robot", seconds=DAY), "lab", lambda: time.time() + 400 * DAY)
     year = time.localtime(time.time() + 400 * DAY).tm_year
     with pytest.raises(
         OptionError, match=rf"if it really is {year}-.*, renew it: .*; otherwise correct the clock"
@@ -180,21 +184,21 @@ def test_an_expired_certificate_is_reported_with_the_current_time(club: Club) ->
     assert trust.beacons() is not None  # `covey doctor`, which checks clocks, needs them
 
 
-def test_a_list_signed_with_a_wrong_clock_applies_until_the_next_one(club: Club) -> None:
-    trust = AuthorityTrust(club.member("robot"), "lab")
-    assert trust.apply_list(club.issuer.confirm(int(time.time()) + 3650 * DAY).encode())
+def test_a_list_signed_with_a_wrong_clock_applies_until_the_next_one(ca: CertificateAuthority) -> None:
+    trust = AuthorityTrust(ca.member("robot"), "lab")
+    assert trust.apply_list(ca.issuer.confirm(int(time.time()) + 3650 * DAY).encode())
     assert "expired" in trust.certificate_problem()
-    assert trust.apply_list(club.issuer.confirm(int(time.time())).encode())
+    assert trust.apply_list(ca.issuer.confirm(int(time.time())).encode())
     assert trust.certificate_problem() == ""
 
 
 async def test_a_certificate_is_adopted_when_it_becomes_valid(
-    club: Club, caplog: pytest.LogCaptureFixture
+    ca: CertificateAuthority, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock = [time.time()]
-    trust = AuthorityTrust(club.member("robot", seconds=10 * DAY), "lab", lambda: clock[0])
+    trust = AuthorityTrust(ca.member("robot", seconds=10 * DAY), "lab", lambda: clock[0])
     first = trust.certificate
-    club.certify("robot", seconds=20 * DAY, ago=-DAY)
+    ca.certify("robot", seconds=20 * DAY, ago=-DAY)
     watching = asyncio.create_task(trust.watch(lambda _key, _reason: None, Timings(certificate_check=0.02)))
     await until(lambda: "not valid yet" in caplog.text)
     assert trust.certificate == first

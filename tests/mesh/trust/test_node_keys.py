@@ -41,7 +41,7 @@ def test_curve_is_accepted_only_from_guests(tmp_path: Path) -> None:
 def test_a_client_can_claim_only_uuids_of_its_own_key(tmp_path: Path) -> None:
     pins = Pins(tmp_path)
     other, away, home = pins.member("c"), pins.member("b"), pins.member("a")
-    trust, own, foreign = (PinnedTrust(one, "lab") for one in (home, away, other))
+    trust, own, foreign = (PinnedTrust(credentials, "lab") for credentials in (home, away, other))
     for uuid, status in ((own.new_id(), 200), (foreign.new_id(), 400)):
         for claims in ({"Identity": b"\x01" + uuid.bytes}, {NODE_PROPERTY: uuid.bytes}):
             assert trust(AuthenticationRequest("NOISE", (away.keys.public_bytes,), claims)).status == status

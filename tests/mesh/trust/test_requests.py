@@ -15,7 +15,7 @@ from covey.mesh.trust.pinned import PinnedTrust
 from covey.mesh.trust.secret import SecretTrust
 from covey.mesh.trust_mode import Trust
 from covey.security.secret import Secret
-from tests.mesh.key_helpers import Club, Pins
+from tests.mesh.key_helpers import CertificateAuthority, Pins
 
 
 @pytest.fixture(params=["secret", "pinned", "authority"])
@@ -25,8 +25,8 @@ def join(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[str], Trus
         value = os.urandom(32)
         return lambda _: SecretTrust(Secret(value), "lab")
     if request.param == "authority":
-        club = Club(tmp_path)
-        return lambda name: AuthorityTrust(club.member(name), "lab")
+        ca = CertificateAuthority(tmp_path)
+        return lambda name: AuthorityTrust(ca.member(name), "lab")
     pins = Pins(tmp_path)
     members = {name: pins.member(name) for name in ("hub", "robot", "thief")}
     return lambda name: PinnedTrust(type(members[name])(pins.pinned, members[name].keys), "lab")
@@ -55,10 +55,10 @@ def test_a_changed_message_is_refused(join: Callable[[str], Trust]) -> None:
 
 @pytest.mark.integration
 def test_hubs_refuse_revoked_members_and_accept_returning_ones(tmp_path: Path) -> None:
-    club = Club(tmp_path)
-    was_away, former, other = (club.member(name) for name in ("was away", "former", "other"))
-    away, out, hub = (AuthorityTrust(one, "lab") for one in (was_away, former, other))
-    hub.apply_list(club.revoke(former))
+    ca = CertificateAuthority(tmp_path)
+    was_away, former, other = (ca.member(name) for name in ("was away", "former", "other"))
+    away, out, hub = (AuthorityTrust(credentials, "lab") for credentials in (was_away, former, other))
+    hub.apply_list(ca.revoke(former))
     hub._epochs.sealing_number = hub._epochs.newest  # as it does after a few seconds
     with pytest.raises(ProtocolError):
         decode(encode(Wait(out.new_id(), 5), out.requests()), hub.requests())
@@ -70,9 +70,9 @@ def test_a_certificate_of_maximum_size_fits_into_a_message(tmp_path: Path) -> No
     from covey.security.trust.patterns import Patterns
     from covey.security.trust.permissions import Permissions
 
-    club = Club(tmp_path)
+    ca = CertificateAuthority(tmp_path)
     many = Permissions(Patterns(tuple(os.urandom(60).hex() for _ in range(64))))
-    hub, robot = (AuthorityTrust(club.member(*each), "lab") for each in (("hub",), ("robot", many)))
+    hub, robot = (AuthorityTrust(ca.member(*arguments), "lab") for arguments in (("hub",), ("robot", many)))
     assert len(robot.encoded_certificate()) > 7000
     message = Wait(robot.new_id(), 5)
     assert decode(encode(message, robot.requests()), hub.requests()) == message

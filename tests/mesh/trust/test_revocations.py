@@ -21,7 +21,7 @@ from covey.security.trust.certificate import REVOCATIONS_TITLE
 from covey.security.trust.patterns import NOTHING, Patterns
 from covey.security.trust.permissions import Permissions
 from covey.security.trust.signing import enarmor
-from tests.mesh.key_helpers import Club, advance_clocks
+from tests.mesh.key_helpers import CertificateAuthority, advance_clocks
 from tests.mesh.test_node import take
 from tests.waiting import event_of
 
@@ -31,17 +31,17 @@ NARROW = Permissions(*(Patterns(("temp/**",)) for _ in range(5)))
 
 
 @pytest.fixture
-def club(tmp_path: Path) -> Club:
-    return Club(tmp_path)
+def ca(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path)
 
 
 @pytest.fixture
-async def enter(loopback: str, club: Club) -> AsyncIterator[Callable[..., Any]]:
+async def enter(loopback: str, ca: CertificateAuthority) -> AsyncIterator[Callable[..., Any]]:
     """Enter a node on loopback by its name and permissions."""
     async with AsyncExitStack() as stack:
 
         async def enter_one(name: str, *permissions: Permissions) -> Node:
-            member = club.member(name, *permissions)
+            member = ca.member(name, *permissions)
             return await stack.enter_async_context(
                 Node(name, trust=member, interface=loopback, discover="beacon")
             )
@@ -59,19 +59,19 @@ def logged(text: str) -> Iterator[asyncio.Event]:
             if text in record.getMessage():
                 found.set()
 
-    log, ear = logging.getLogger("covey.mesh.trust.authority"), LogWatcher()
+    log, watcher = logging.getLogger("covey.mesh.trust.authority"), LogWatcher()
     level = log.level
     log.setLevel(logging.INFO)
-    log.addHandler(ear)
+    log.addHandler(watcher)
     try:
         yield found
     finally:
-        log.removeHandler(ear)
+        log.removeHandler(watcher)
         log.setLevel(level)
 
 
 async def test_a_narrower_certificate_ends_what_it_no_longer_permits(
-    club: Club, enter: Callable[..., Any]
+    ca: CertificateAuthority, enter: Callable[..., Any]
 ) -> None:
     a, b = await enter("a"), await enter("b")
     started, stopped, events = asyncio.Event(), asyncio.Event(), a.events()
@@ -99,7 +99,7 @@ async def test_a_narrower_certificate_ends_what_it_no_longer_permits(
         await b.wait_subscribed("alarm", timeout=60)
         calls = [asyncio.create_task(b.call("ours")), asyncio.create_task(a.call("safe"))]
         await started.wait()
-        club.certify("b", NARROW)
+        ca.certify("b", NARROW)
         with pytest.raises(CallRefused):
             await calls[0]
         with pytest.raises((CallRefused, ProviderGone)):
@@ -118,24 +118,26 @@ async def test_a_narrower_certificate_ends_what_it_no_longer_permits(
         assert (await take(heard_by_a))[0].topic == "temp/y"
 
 
-async def test_a_wider_certificate_admits_what_was_refused(club: Club, enter: Callable[..., Any]) -> None:
+async def test_a_wider_certificate_admits_what_was_refused(
+    ca: CertificateAuthority, enter: Callable[..., Any]
+) -> None:
     a, b = await enter("a"), await enter("b", Permissions(*(NOTHING,) * 5))
     await a.wait_for_peers(1, timeout=60)
     events = a.events()
     with logged("certificate renewed") as renewed:
-        club.certify("b")
+        ca.certify("b")
         await renewed.wait()
     await b.join("admins")
     assert (await event_of(events, Joined)).group == "admins"
     async with b.serve("safe", lambda call: call.data):
         assert (await event_of(events, Offered)).service == "safe"
         assert await a.call("safe", b"1") == b"1"
-        club.certify("b", NARROW)
+        ca.certify("b", NARROW)
         assert (await event_of(events, Withdrew)).service == "safe"
 
 
 async def test_an_expired_certificate_is_named_as_the_reason_for_denial(
-    club: Club, enter: Callable[..., Any]
+    ca: CertificateAuthority, enter: Callable[..., Any]
 ) -> None:
     a = await enter("a")
     await a.join("g")
@@ -145,14 +147,14 @@ async def test_an_expired_certificate_is_named_as_the_reason_for_denial(
     with pytest.raises(PermissionDenied, match="because it is an expired certificate"):
         await a.publish("t", b"")
     with logged("certificate renewed") as renewed:
-        club.certify("a", seconds=10_000)
+        ca.certify("a", seconds=10_000)
         await renewed.wait()
     assert await a.publish("t", b"") == 0
     assert a.groups == {"g"}
 
 
 async def test_a_superseded_certificate_permits_nothing(
-    club: Club, enter: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+    ca: CertificateAuthority, enter: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, cheat = await enter("a"), await enter("cheat")
     await a.wait_for_peers(1, timeout=60)
@@ -160,9 +162,9 @@ async def test_a_superseded_certificate_permits_nothing(
     await cheat.join("admins")
     await event_of(events, Joined)
     monkeypatch.setattr(cheat._config.trust, "_reload", partial(asyncio.sleep, 0))
-    club.certify("cheat", NARROW)  # which it does not load
-    (club.folder / "a" / REVOCATIONS_FILE).write_text(
-        enarmor(REVOCATIONS_TITLE, club.issuer.revocations().encode())
+    ca.certify("cheat", NARROW)  # which it does not load
+    (ca.folder / "a" / REVOCATIONS_FILE).write_text(
+        enarmor(REVOCATIONS_TITLE, ca.issuer.revocations().encode())
     )
     assert (await event_of(events, Left)).group == "admins"
     await cheat.join("temp/g")
@@ -208,7 +210,7 @@ def hear(group: NodeGroup, record: bytes) -> list[list[bytes]] | None:
 
 
 async def test_a_receive_only_member_of_a_sealed_group_has_no_sending_keys(
-    club: Club, enter: Callable[..., Any]
+    ca: CertificateAuthority, enter: Callable[..., Any]
 ) -> None:
     a, b, listener = await enter("a"), await enter("b"), await enter("listener", LISTENER)
     await asyncio.gather(*(node.wait_for_peers(2, timeout=60) for node in (a, b, listener)))
@@ -226,10 +228,10 @@ async def test_a_receive_only_member_of_a_sealed_group_has_no_sending_keys(
             await until_true(group, lambda group=group: hear(group, say(first, b"1")))  # type: ignore[misc]
         lies = say(third, b"lies")
         assert hear(first, lies) is hear(second, lies) is None
-        club.certify("listener")
+        ca.certify("listener")
         await until_true(first, lambda: len(first.keys.senders) == 2)
         assert hear(first, say(third, b"2")) == [[b"w", b"2"]]
-        club.certify("listener", Permissions(groups=NOTHING))
+        ca.certify("listener", Permissions(groups=NOTHING))
         await until_true(third, lambda: not third.keys.members)
         await until_true(first, lambda: len(first.keys.members) == 1)
         assert hear(first, say(third, b"3")) is None

@@ -28,7 +28,7 @@ code = [
     (RETURN, 0, 0, REFUSED | number),
     (RETURN, 0, 0, ALLOWED),
 ]
-program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *one) for one in code))
+program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *instruction) for instruction in code))
 filter_ = struct.pack("@HP", len(code), ctypes.addressof(program))
 libc = ctypes.CDLL(None)
 assert libc.prctl(NO_NEW_PRIVILEGES, 1, 0, 0, 0) == 0

@@ -91,8 +91,8 @@ def console(windows: Sequence[str]) -> Iterator[Callable[..., Console]]:
         return started[-1]
 
     yield start
-    for one in started:
-        one.close()
+    for process in started:
+        process.close()
 
 
 async def test_the_console_shows_every_character(console: Callable[..., Console]) -> None:

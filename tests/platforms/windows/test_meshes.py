@@ -15,7 +15,7 @@ from tests.discovery.etcd_server import EtcdServer
 from tests.lan.host import environment
 from tests.lan.program import Program
 from tests.mesh.conftest import RemoteFactory
-from tests.mesh.key_helpers import Club, Pins
+from tests.mesh.key_helpers import CertificateAuthority, Pins
 
 NAMES = ("lin", "win")
 
@@ -32,9 +32,9 @@ def membership(mode: str, folder: Path) -> dict[str, list[str]]:
                 pins.member(name)
             return {name: ["mesh=lab", f"pinned={pins.pinned},{pins.keys / name}"] for name in NAMES}
         case "authority":
-            club = Club(folder)
+            ca = CertificateAuthority(folder)
             for name in NAMES:
-                club.member(name)
+                ca.member(name)
             return {name: [f"authority={folder / name}"] for name in NAMES}
     return {name: ["mesh=lab"] for name in NAMES}
 
@@ -45,20 +45,20 @@ async def test_both_publish_call_and_shout(
 ) -> None:
     options = membership(mode, tmp_path)
     lin = await remote("lin", None, "interface=lo", *options["lin"])
-    win = await remote("win", None, "interface=lo", *options["win"], python=windows, patience=60.0)
-    for one, other in ((lin, "win"), (win, "lin")):
-        assert (await one.wait_event("Entered", timeout=60))["name"] == other
-        await one.ask("subscribe", topic="temp/")
-        await one.ask("serve", service=f"echo at {other}'s peer")
-        await one.ask("join", group="all")
-    for one, other, name in ((lin, win, "lin"), (win, lin, "win")):
-        await one.ask("wait_subscribed", topic="temp/", count=1)
-        await one.ask("publish", topic=f"temp/{name}", data="21.5")
+    win = await remote("win", None, "interface=lo", *options["win"], python=windows, start_timeout=60.0)
+    for node, other in ((lin, "win"), (win, "lin")):
+        assert (await node.wait_event("Entered", timeout=60))["name"] == other
+        await node.ask("subscribe", topic="temp/")
+        await node.ask("serve", service=f"echo at {other}'s peer")
+        await node.ask("join", group="all")
+    for node, other, name in ((lin, win, "lin"), (win, lin, "win")):
+        await node.ask("wait_subscribed", topic="temp/", count=1)
+        await node.ask("publish", topic=f"temp/{name}", data="21.5")
         assert (await other.wait_event("message"))["topic"] == f"temp/{name}"
-        assert await one.ask("call", service=f"echo at {name}'s peer", data="hello") == (
+        assert await node.ask("call", service=f"echo at {name}'s peer", data="hello") == (
             f"{'win' if name == 'lin' else 'lin'} hello"
         )
-        await one.ask("shout", group="all", frames=["everybody"])
+        await node.ask("shout", group="all", frames=["everybody"])
         assert (await other.wait_event("Shout"))["frames"] == ["everybody"]
 
 

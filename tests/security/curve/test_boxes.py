@@ -38,7 +38,7 @@ def test_both_implementations_produce_and_open_the_same_boxes(size: int) -> None
     sealed = seal(kept, contents)
     assert sealed == seal(checked, contents)
     for box in (kept, checked):
-        assert [open_(box, *one) for one in zip(sealed, NONCES, strict=True)] == contents
+        assert [open_(box, *pair) for pair in zip(sealed, NONCES, strict=True)] == contents
 
 
 @pytest.mark.parametrize("kind", [BufferedBox, CheckedBox])

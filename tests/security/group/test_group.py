@@ -33,7 +33,7 @@ def deliver_keys(home: str, key_messages: list[tuple[str, bytes]], members: dict
     while queue:
         speaker, to, what = queue.pop(0)
         if to in members:
-            queue += [(to, one, said) for one, said in members[to].take(speaker, what)]
+            queue += [(to, recipient, said) for recipient, said in members[to].take(speaker, what)]
 
 
 def make_members(*names: str, **options: object) -> dict[str, SealedGroup]:

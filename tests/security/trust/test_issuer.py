@@ -35,7 +35,7 @@ def test_an_authority_approves_finds_and_revokes(tmp_path: Path) -> None:
     membership = Membership.decode(issuer.issue(certificate_for(KEYS)))
     assert membership.authority == issuer.public_key
     assert membership.certificate.is_issued_by(issuer.public_key)
-    assert [one.name for one in issuer.find("thermo-1")] == ["thermo-1"]
+    assert [member.name for member in issuer.find("thermo-1")] == ["thermo-1"]
     assert issuer.find("nobody") == []
     assert issuer.revoke([KEYS.public_bytes], NOW).number == 1
     assert issuer.revocations().revokes_key(KEYS.public_bytes)
@@ -132,4 +132,4 @@ def test_a_name_resembling_another_members_fingerprint_selects_the_named_member(
     for number, name in enumerate((digits[:4], digits), 2):
         issuer.issue(certificate_for(keys_of(number), name=name))
     for wanted, meant in ((digits[:4], digits[:4]), (digits, "thermo-1"), (digits[:9], "thermo-1")):
-        assert [one.name for one in issuer.find(wanted)] == [meant]
+        assert [member.name for member in issuer.find(wanted)] == [meant]

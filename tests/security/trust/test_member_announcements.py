@@ -74,8 +74,8 @@ def test_no_bit_of_either_can_be_changed(secret: EpochSecret) -> None:
 
 def test_a_member_cannot_broadcast_as_another(secret: EpochSecret) -> None:
     a, b, cheat = Member("a", secret), Member("b", secret), Member("cheat", secret)
-    for one in (a, cheat):
-        b.refusal_of(one.keys.public_bytes, one.certificate)
+    for member in (a, cheat):
+        b.refusal_of(member.keys.public_bytes, member.certificate)
     sealing = EpochKeys(secret, "lab", cheat.roll)
     forger = SignedSealer(sealing, Signer.of_member(cheat.keys), short_id(a.keys.public_bytes))
     forged = MemberAnnouncements(cheat.keys, sealing, forger, cheat).seal(b"as a")

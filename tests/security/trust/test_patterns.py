@@ -80,10 +80,10 @@ def test_many_patterns_full_of_stars_are_tried_in_one_pass() -> None:
 
 @given(st.lists(st.text("ab/*", max_size=5), max_size=4), st.text("ab/", max_size=6))
 def test_a_list_matches_what_one_of_its_patterns_matches(patterns: list[str], text: str) -> None:
-    each = [Patterns((pattern,)) for pattern in patterns]
+    matchers = [Patterns((pattern,)) for pattern in patterns]
     together = Patterns(tuple(patterns))
-    assert together.allows(text) == any(one.allows(text) for one in each)
-    assert together.overlaps(text) == any(one.overlaps(text) for one in each)
+    assert together.allows(text) == any(matcher.allows(text) for matcher in matchers)
+    assert together.overlaps(text) == any(matcher.overlaps(text) for matcher in matchers)
 
 
 def test_a_hostile_subject_costs_no_more_than_the_longest_allowed() -> None:

@@ -19,8 +19,8 @@ SECRET = EpochSecret(0, b"S" * 32)
 def member(number: int, *seen: int, secret: EpochSecret = SECRET) -> SignedSealer:
     """Return the sealer of a member that knows the certificates of the given others."""
     registry = MemberRegistry(AUTHORITY.public_bytes, "lab", RevocationList("lab", 0, 0))
-    for one in seen:
-        keys = keys_of(one)
+    for other in seen:
+        keys = keys_of(other)
         registry.verify_certificate(certificate_for(keys).encode(), keys.public_bytes, NOW)
     keys = keys_of(number)
     return SignedSealer(

@@ -71,7 +71,7 @@ async def test_four_members_get_ten_thousand_messages_in_order_and_one_is_seen_l
         await sending
         await leaving
         expected = [b"%d" % number for number in range(MESSAGES) if number % 10]
-        assert all(each == expected for each in received)
+        assert all(queued == expected for queued in received)
         assert radio.statistics().dropped == 0
         while not isinstance(await anext(events), SenderVanished):
             pass
@@ -118,10 +118,10 @@ async def test_sealed_messages_reach_only_members(here: Node, there: Node, where
         Dish(security=outsider) as deaf,
     ):
         events = radio.events()
-        for one in (dish, deaf):
-            one.join("g")
+        for sock in (dish, deaf):
+            sock.join("g")
             with there.entered():
-                await one.bind(where)
+                await sock.bind(where)
         await radio.connect(where)
         await (until_members(events, 2) if where == GROUP else until_bound(2))
         sent = [b"%d" % number * (number % 50) for number in range(200)]

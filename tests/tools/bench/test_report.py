@@ -20,7 +20,7 @@ from covey.tools.bench.report import (
 
 def summary(**figures: tuple[float, ...]) -> Summary:
     """Return a summary of push-pull with these figures."""
-    rows = tuple(Row(name, each, {}) for name, each in figures.items())
+    rows = tuple(Row(name, values, {}) for name, values in figures.items())
     rounds = len(rows[0].figures)
     return Summary(
         "push-pull", "PUSH to PULL <fast>", "msg/s", True, True, 32, False, 1, "sockets", rounds, rows

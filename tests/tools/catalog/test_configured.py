@@ -37,7 +37,7 @@ async def test_changes_of_the_file_apply_and_invalid_ones_do_not(tmp_path, loopb
         assert (node.groups, node.own_services) == first
 
         write('tags = ["b"]\noffer.web = {port = 81, check = "none", tags = ["v=2"]}')
-        while (ports := [one.port for one in await anext(changes)]) != [81]:
+        while (ports := [instance.port for instance in await anext(changes)]) != [81]:
             assert ports
         assert (node.groups, node.own_services) == (
             {"b", "fixed"},

@@ -105,7 +105,7 @@ def test_only_responses_that_changed_are_built_again(monkeypatch):
 
 
 def test_each_address_comes_first_in_turn():
-    zone = Zone(FakeCatalog(*(instance("web", f"10.0.0.{one}", 80) for one in (1, 2, 3))), "lab.internal")
+    zone = Zone(FakeCatalog(*(instance("web", f"10.0.0.{host}", 80) for host in (1, 2, 3))), "lab.internal")
     assert [summary(ask(zone, "web"))[1][-1] for _ in range(6)] == list("123123")
 
 

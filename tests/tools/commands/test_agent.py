@@ -49,7 +49,7 @@ async def test_it_says_which_interfaces_are_used_and_why_others_are_not(
     assert capfd.readouterr().out.splitlines()[1].endswith(f"uses     {words}")
     await report_json(FakeNode(), Machine({}, "", candidates))
     printed = json.loads(capfd.readouterr().out)["interfaces"]
-    assert [(one["name"], one["used"]) for one in printed] == [("eth0", True), ("docker0", False)]
+    assert [(row["name"], row["used"]) for row in printed] == [("eth0", True), ("docker0", False)]
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,7 @@ def test_keys_are_made_shown_listed_and_replaced(tmp_path: Path, passphrase_file
     listed = [
         json.loads(line) for line in run_covey("keys", "list", str(tmp_path), "--json").stdout.splitlines()
     ]
-    assert [(one["name"], one["protection"]) for one in listed] == [("thermo-1", "passphrase")]
+    assert [(row["name"], row["protection"]) for row in listed] == [("thermo-1", "passphrase")]
     rotated = run_covey("keys", "rotate", first, "--passphrase-file", passphrase_file, "--json")
     assert rotated.returncode == 0, rotated.stderr
     assert json.loads(rotated.stdout)["protection"] == "passphrase"

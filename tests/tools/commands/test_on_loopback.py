@@ -114,13 +114,13 @@ def test_a_published_message_reaches_every_subscriber(start: Start, options: lis
     while True:
         plain, structured = start("sub", "temp/", "--count", "3"), start("sub", "--count", "3", "--json")
         list_peers(options, 2)
-        one = run_covey("pub", "temp/kitchen", "21.5", *WAITING, *options)
+        single = run_covey("pub", "temp/kitchen", "21.5", *WAITING, *options)
         several = run_covey("pub", "temp/cellar", "-", *WAITING, "--json", *options, text="7\n8\n")
         receipt = json.loads(several.stdout)
-        if "by 2 nodes" in one.stdout and receipt["received_by"] == 2:
+        if "by 2 nodes" in single.stdout and receipt["received_by"] == 2:
             break
         plain.end(), structured.end()  # a publisher met one of them too late
-    assert one.returncode == 0
+    assert single.returncode == 0
     assert receipt == {
         "topic": "temp/cellar",
         "messages": 2,

@@ -43,7 +43,7 @@ def test_a_recording_is_played_back_unchanged(start: Start, options: list[str], 
     recorder.signal(signal.SIGINT)
     assert recorder.process.returncode == 0
     recorded = list(covey.open_recording(path))
-    assert [(one.topic, one.data, one.kept) for one in recorded] == [
+    assert [(message.topic, message.data, message.kept) for message in recorded] == [
         ("robot/7/pose", b'{"x": 1}', True),
         ("temp/<b>", b"1", False),
         ("temp/<b>", b"two", False),
@@ -60,8 +60,8 @@ def test_a_recording_is_played_back_unchanged(start: Start, options: list[str], 
         heard = [json.loads(listener.line()) for _ in range(4)]
     finally:
         listener.end()
-    assert [(one["topic"], one["data"]) for one in heard] == [
-        (one.topic.replace("temp/", "t/"), one.data.decode()) for one in recorded
+    assert [(row["topic"], row["data"]) for row in heard] == [
+        (message.topic.replace("temp/", "t/"), message.data.decode()) for message in recorded
     ]
 
 

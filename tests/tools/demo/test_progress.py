@@ -17,8 +17,8 @@ from covey.tools.demo.progress import (
 
 def member(name: str, *words: dict[str, Any]) -> NodeProgress:
     made = NodeProgress(name)
-    for number, each in enumerate(words):
-        made.update(each, 100.0 + number)
+    for number, step in enumerate(words):
+        made.update(step, 100.0 + number)
     return made
 
 

@@ -94,14 +94,14 @@ def test_a_loopback_that_is_down_and_a_misroute_are_faults() -> None:
     found = diagnose_host(
         replace(HEALTHY, has_loopback=False, misroutes=(Misroute("eth0", "10.0.0.7", "10.0.0.0/24", "tun0"),))
     )
-    faults = [each for each in found if each.verdict is Verdict.FAULT]
+    faults = [finding for finding in found if finding.verdict is Verdict.FAULT]
     assert [fault.check for fault in faults] == ["interface", "route"]
     assert "leave by tun0" in faults[1].text
 
 
 def neighbours(*nodes: NearbyNode, is_open: bool = False) -> dict[Verdict, str]:
     found = diagnose_neighbours(LanFacts(nodes=nodes), HEALTHY, "lab", is_open=is_open)
-    return {each.verdict: each.text for each in found}
+    return {finding.verdict: finding.text for finding in found}
 
 
 def test_nodes_are_counted_not_hosts() -> None:
@@ -163,7 +163,7 @@ def test_the_querier_verdict_depends_on_the_listening_time() -> None:
 def test_interface_settings_are_checked() -> None:
     def verdicts(**changes: object) -> list[tuple[str, Verdict]]:
         found = diagnose_host(replace(HEALTHY, **changes))
-        return [(each.check, each.verdict) for each in found if each.verdict and each.remedy]
+        return [(finding.check, finding.verdict) for finding in found if finding.verdict and finding.remedy]
 
     row = ETHERNET.interface
     mute = Candidate(replace(row, flags=FLAGS | Flag.NO_ARP), is_used=True, reason="is up")
@@ -196,7 +196,7 @@ def test_containers_on_our_lan_may_have_their_own_route() -> None:
 
 def test_a_frame_with_our_mac_means_a_loop_or_a_clone() -> None:
     found = diagnose_lan(LanFacts(own_mac_frames={("eth0", "10.0.0.7"), ("eth0", "10.0.0.8")}), ["10.0.0.7"])
-    assert [(each.check, each.verdict) for each in found[:2]] == [
+    assert [(finding.check, finding.verdict) for finding in found[:2]] == [
         ("interface", Verdict.WARNING),
         ("address", Verdict.FAULT),
     ]

@@ -26,7 +26,7 @@ HEALTHY = PathFacts(
 
 def faults(**changes: object) -> list[str]:
     found = diagnose_path(replace(HEALTHY, **changes))
-    return [each.check for each in found if each.verdict is Verdict.FAULT and each.remedy]
+    return [finding.check for finding in found if finding.verdict is Verdict.FAULT and finding.remedy]
 
 
 def test_a_healthy_path_has_no_findings() -> None:
@@ -79,7 +79,7 @@ def test_the_local_firewall_is_reported_before_the_link() -> None:
         )
     )
     assert "own firewall drops packets to 10.0.0.2" in next(
-        each.text for each in found if each.check == "path"
+        finding.text for finding in found if finding.check == "path"
     )
 
 
@@ -114,7 +114,8 @@ def test_a_handshake_timeout_on_a_lossy_path_is_blamed_on_loss() -> None:
 def test_a_fault_shared_by_several_neighbours_is_reported_once() -> None:
     lost = {"tcp": "silent", "node_tcp": "silent", "node_port": 7, "udp": LOST, "egress_interface": ""}
     paths = [
-        replace(HEALTHY, peer=each, target=each, is_heard=True, **lost) for each in ("10.0.0.2", "10.0.0.3")
+        replace(HEALTHY, peer=address, target=address, is_heard=True, **lost)
+        for address in ("10.0.0.2", "10.0.0.3")
     ]
     (found,) = diagnose_neighbour_paths(paths)
     assert (found.check, "packets to 10.0.0.2, 10.0.0.3 cannot be sent" in found.text) == ("path", True)

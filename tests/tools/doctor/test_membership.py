@@ -11,7 +11,7 @@ from covey.mesh.trust.secret import SecretTrust
 from covey.security.secret import Secret
 from covey.tools.doctor.facts import Verdict
 from covey.tools.doctor.membership import diagnose_membership
-from tests.mesh.key_helpers import Club
+from tests.mesh.key_helpers import CertificateAuthority
 
 
 @pytest.mark.parametrize(
@@ -24,7 +24,7 @@ from tests.mesh.key_helpers import Club
 )
 def test_a_certificate_that_expires_or_has_expired_is_reported(tmp_path, later, verdict, text, remedy):
     now = time.time() + later
-    trust = AuthorityTrust(Club(tmp_path).member("robot arm"), "lab", clock=lambda: now)
+    trust = AuthorityTrust(CertificateAuthority(tmp_path).member("robot arm"), "lab", clock=lambda: now)
     (finding,) = diagnose_membership(trust, now)
     assert finding.verdict is verdict
     assert text in finding.text
@@ -32,10 +32,10 @@ def test_a_certificate_that_expires_or_has_expired_is_reported(tmp_path, later, 
 
 
 def test_a_revoked_machine_is_reported(tmp_path):
-    club = Club(tmp_path)
-    member = club.member("robot")
+    ca = CertificateAuthority(tmp_path)
+    member = ca.member("robot")
     trust = AuthorityTrust(member, "lab")
-    trust.apply_list(club.revoke(member))
+    trust.apply_list(ca.revoke(member))
     (finding,) = diagnose_membership(trust, time.time())
     assert (finding.verdict, "revoked" in finding.text) == (Verdict.FAULT, True)
 

@@ -24,8 +24,8 @@ UNPRIVILEGED = ["setpriv", "--bounding-set=-net_raw", "--inh-caps=-net_raw"]
 
 
 def enable_snooping(network) -> None:
-    network.yard.run("ip link set br0 type bridge mcast_query_response_interval 10")
-    network.yard.run("ip link set br0 type bridge mcast_snooping 1 mcast_querier 1")
+    network.switch.run("ip link set br0 type bridge mcast_query_response_interval 10")
+    network.switch.run("ip link set br0 type bridge mcast_snooping 1 mcast_querier 1")
 
 
 @pytest.mark.lan
@@ -91,7 +91,9 @@ async def test_a_host_notices_topics_that_it_did_not_ask_for(lan, has_joined) ->
     ],
 )
 def test_doubtful_results_come_with_advice(facts, verdict, words) -> None:
-    (finding,) = (one for one in diagnose_multicast(facts, "kitchen") if one.verdict is not Verdict.OK)
+    (finding,) = (
+        finding for finding in diagnose_multicast(facts, "kitchen") if finding.verdict is not Verdict.OK
+    )
     assert finding.verdict is verdict
     assert words in finding.text + finding.remedy
 

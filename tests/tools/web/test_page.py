@@ -22,7 +22,7 @@ from covey.tools.web.status import Status
 from tests.conftest import missing
 from tests.tools.fakes import peer
 from tests.tools.web.browser import Browser, Page
-from tests.tools.web.fakes import WatchingNode, made_up_mesh, published
+from tests.tools.web.fakes import WatchingNode, fake_mesh, published
 
 pytestmark = pytest.mark.interop
 AXE = Path(__file__).parents[3] / "build/js/node_modules/axe-core/axe.min.js"
@@ -70,7 +70,7 @@ async def text(page: Page, selector: str) -> str:
 
 @pytest.mark.parametrize(("nodes", "machines"), [(5, 3), (60, 1), (200, 10)])
 async def test_the_map_has_room_for_every_node(browser: Browser, nodes: int, machines: int) -> None:
-    async with serve(made_up_mesh(nodes, 200, machines)) as url:
+    async with serve(fake_mesh(nodes, 200, machines)) as url:
         page = await browser.open(url)
         for width in WIDTHS:
             await page.resize(width)
@@ -82,7 +82,7 @@ async def test_the_map_has_room_for_every_node(browser: Browser, nodes: int, mac
 async def test_every_view_is_accessible_and_fits_every_width(browser: Browser) -> None:
     if not await asyncio.to_thread(AXE.exists):
         missing("no axe-core in build/js")
-    async with serve(made_up_mesh(60, 40)) as url:
+    async with serve(fake_mesh(60, 40)) as url:
         page = await browser.open(url)
         await page.until("document.querySelector('.map .node')")
         await page.run(await asyncio.to_thread(AXE.read_text))
@@ -125,7 +125,7 @@ async def test_a_new_busy_link_is_drawn_by_the_next_updates(
     monkeypatch.setattr(Feed, "_notify_pages", count_update)
     peers = [Peer(UUID(int=at), f"node-{at}", f"tcp://10.0.0.{at}:1") for at in range(1, count + 3)]
     *talking, sender, receiver = peers
-    topics = [published(one.name, one, "x", *talking[at + 1 :]) for at, one in enumerate(talking)]
+    topics = [published(node.name, node, "x", *talking[at + 1 :]) for at, node in enumerate(talking)]
     node = WatchingNode(peers, topics)
     paths = "document.querySelectorAll('.link').length"
     wide = (
@@ -147,7 +147,7 @@ async def test_a_row_that_the_page_cannot_show_leaves_the_others(
     monkeypatch.setattr(
         Feed,
         "_topic_row",
-        lambda feed, one: {**whole(feed, one), **({"rate": {}, "volume": []} if one.topic == "b" else {})},
+        lambda feed, row: {**whole(feed, row), **({"rate": {}, "volume": []} if row.topic == "b" else {})},
     )
     one, other = peer("one", 1), peer("other", 2)
     async with serve(WatchingNode([one, other], [published(name, one, 21, other) for name in "abc"])) as url:
@@ -162,7 +162,7 @@ async def test_a_row_that_the_page_cannot_show_leaves_the_others(
 
 
 async def test_names_are_text(browser: Browser) -> None:
-    async with serve(made_up_mesh(12, 12)) as url:
+    async with serve(fake_mesh(12, 12)) as url:
         page = await browser.open(url + "#topics")
         await page.until("document.querySelector('td')")
         await page.run(
@@ -209,7 +209,7 @@ async def test_names_from_peers_are_rendered_as_text_and_fit(browser: Browser, w
 
 
 async def test_it_works_by_keyboard(browser: Browser) -> None:
-    async with serve(made_up_mesh(12, 12)) as url:
+    async with serve(fake_mesh(12, 12)) as url:
         page = await browser.open(url)
         await page.until("document.querySelector('.map .node')")
         await page.press("/")
@@ -229,7 +229,7 @@ async def test_it_works_by_keyboard(browser: Browser) -> None:
 
 
 async def test_values_are_shown_only_where_the_owner_allows_it(browser: Browser) -> None:
-    async with serve(made_up_mesh(5, 12), show_values=False) as url:
+    async with serve(fake_mesh(5, 12), show_values=False) as url:
         page = await browser.open(url + "#topics")
         await page.until("document.querySelector('td')")
         assert "Latest" not in await text(page, "thead")
@@ -240,7 +240,7 @@ async def test_values_are_shown_only_where_the_owner_allows_it(browser: Browser)
 
 
 async def test_an_array_an_image_and_a_text_are_shown_when_opened(browser: Browser) -> None:
-    async with serve(made_up_mesh(5, 12)) as url:
+    async with serve(fake_mesh(5, 12)) as url:
         page = await browser.open(url + "#topics")
         await page.until("document.querySelector('td')")
         for topic, shown in {
@@ -256,7 +256,7 @@ async def test_an_array_an_image_and_a_text_are_shown_when_opened(browser: Brows
 
 
 async def test_a_paused_page_sends_no_requests_and_resumes_where_it_was(browser: Browser) -> None:
-    node = made_up_mesh(5, 12)
+    node = fake_mesh(5, 12)
     async with serve(node, linger=0) as url:
         page = await browser.open(url + "#topics")
         await page.until("document.querySelector('td')")
@@ -273,12 +273,12 @@ async def test_a_paused_page_sends_no_requests_and_resumes_where_it_was(browser:
 
 
 async def test_it_reconnects_after_the_agent_restarts(browser: Browser) -> None:
-    async with serve(made_up_mesh(5, 12)) as url:
+    async with serve(fake_mesh(5, 12)) as url:
         page = await browser.open(url + "#nodes")
         await page.until("document.querySelectorAll('tbody tr').length == 5")
     await page.until("document.querySelector('.away')")
     assert "does not answer" in await text(page, "#verdict")
-    restarted = made_up_mesh(12, 12)
+    restarted = fake_mesh(12, 12)
     restarted.uuid = UUID(int=98)
     page.loaded.clear()
     async with serve(restarted, port=int(url.strip("/").rpartition(":")[2])), asyncio.timeout(30):
@@ -334,7 +334,7 @@ async def test_the_figures_match_what_was_sent(browser: Browser, loopback: str) 
 
 
 async def test_offers_are_shown_with_the_unhealthy_first(browser: Browser) -> None:
-    async with serve(made_up_mesh(5, 5)) as url:
+    async with serve(fake_mesh(5, 5)) as url:
         page = await browser.open(f"{url}#offers")
         await page.until("document.querySelectorAll('#view tbody tr').length === 2")
         rows = await page.run(

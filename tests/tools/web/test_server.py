@@ -76,10 +76,10 @@ def test_every_counter_of_a_node_is_exported() -> None:
 async def test_json_lists_peers_and_events_but_no_payloads(page: str) -> None:
     async with aiohttp.ClientSession() as client, client.get(page + "status.json") as answer:
         status = await answer.json()
-    assert [one["name"] for one in status["peers"]] == ["thermo-1", "thermo-2"]
+    assert [row["name"] for row in status["peers"]] == ["thermo-1", "thermo-2"]
     assert status["node"]["trust"] == "secret"
-    assert [one["event"] for one in status["events"]] == ["exited", "entered"]
-    assert {one["name"] for one in status["interfaces"]} >= {"lo"}
+    assert [event["event"] for event in status["events"]] == ["exited", "entered"]
+    assert {row["name"] for row in status["interfaces"]} >= {"lo"}
 
 
 async def test_every_asset_of_the_page_is_served(page: str) -> None:
@@ -124,5 +124,11 @@ def test_values_without_a_page_are_a_usage_error() -> None:
 
 
 def test_the_server_is_an_optional_extra() -> None:
-    extra = [one for one in requires("covey") or () if re.search("extra == .agent.", one)]
-    assert {re.split(r"[^a-z-]", one)[0] for one in extra} == {"aiohttp", "dnspython", "prometheus-client"}
+    extra = [
+        requirement for requirement in requires("covey") or () if re.search("extra == .agent.", requirement)
+    ]
+    assert {re.split(r"[^a-z-]", requirement)[0] for requirement in extra} == {
+        "aiohttp",
+        "dnspython",
+        "prometheus-client",
+    }

@@ -5,11 +5,11 @@ from covey.transports.multicast.pgm_receiver import DatagramBatch
 
 def gathered(*received: tuple[bytes, int, str]) -> list[tuple[bytes, str, int]]:
     made, batch = [], DatagramBatch()
-    for each in received:
-        if not batch.try_append(*each):
+    for datagram in received:
+        if not batch.try_append(*datagram):
             made.append((*batch.parts(), batch.segment))
             batch = DatagramBatch()
-            assert batch.try_append(*each)
+            assert batch.try_append(*datagram)
     return [*made, (*batch.parts(), batch.segment)]
 
 

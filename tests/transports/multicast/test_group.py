@@ -40,7 +40,7 @@ def running(host, program):
 
     async def main():
         async with AsyncExitStack() as stack, asyncio.TaskGroup() as group:
-            tasks = [group.create_task(one) for one in await program(stack)]
+            tasks = [group.create_task(coroutine) for coroutine in await program(stack)]
             ready.set()
             await until(stop.is_set, timeout=600)
             for task in tasks:
@@ -136,7 +136,7 @@ def test_streams_continue_after_a_change_and_pgm_repairs_the_gap(lan, change, si
 @pytest.mark.parametrize("interface", ["", "10.77.0.2;", "10.77.0.0/24;"])
 def test_an_interface_is_followed_however_it_was_chosen(lan, interface) -> None:
     network = lan(["sender", "receiver"])
-    sent, received = (Streams({"udp": f"udp://{one}239.192.1.1:5555"}) for one in ("eth0;", interface))
+    sent, received = (Streams({"udp": f"udp://{scope}239.192.1.1:5555"}) for scope in ("eth0;", interface))
     sent.received = received.received
     with running(network["receiver"], received.receive), running(network["sender"], sent.send):
         replug(network["receiver"])

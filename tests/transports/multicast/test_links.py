@@ -155,8 +155,8 @@ async def test_a_receiver_that_died_is_not_waited_for(endpoint: str) -> None:
     alive = open_receiver(endpoint, StreamOptions(rate=-1, rcvbuf=200_000), listener)
     sender = open_sender(endpoint, StreamOptions(rate=-1), owner)
     sender.transmit(deque([b"hello"]))
-    for each in (dying, listener):
-        await each.until(lambda each=each: len(each.inbox) == 1)  # type: ignore[misc]
+    for end in (dying, listener):
+        await end.until(lambda end=end: len(end.inbox) == 1)  # type: ignore[misc]
     dead._receiver.close()
     dead._upstream.close()
     dead._timer.cancel()

@@ -106,9 +106,9 @@ def test_without_abstract_names_socket_files_are_used_and_removed(
     second.close()
     assert first.forward(nak_for(SECOND), "10.0.0.1 7")
     first.close()
-    for one in threading.enumerate():
-        if one.name == "covey removes a socket":
-            one.join()
+    for thread in threading.enumerate():
+        if thread.name == "covey removes a socket":
+            thread.join()
     os.rmdir(folder)
 
 

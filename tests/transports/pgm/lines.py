@@ -7,10 +7,10 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
-__all__ = ["lines_of"]
+__all__ = ["count_lines"]
 
 
-def lines_of(work: Callable[[], object]) -> int:
+def count_lines(work: Callable[[], object]) -> int:
     """Return how many lines of Python run in it."""
     count = 0
 

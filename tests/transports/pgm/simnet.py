@@ -160,7 +160,7 @@ class SimNet:
         if self._calls:
             times.append(self._calls[0][0])
         timers = [sender.sender.next_timer() for sender in self.senders]
-        timers += [each.receiver.next_timer() for each in self._awake()]
+        timers += [receiver_host.receiver.next_timer() for receiver_host in self._awake()]
         times += [timer for timer in timers if timer is not None]
         return max(min(times), self.now)
 

@@ -48,8 +48,8 @@ SIZES = [1, 2, 3, 357, 358, 359, 716, 1425, 1426, 1427, 8926, 65_535]
 
 def check(data: bytes, size: int, count: int) -> None:
     expected = [word_sum(data[begin : begin + size]) for begin in range(0, size * count, size)]
-    assert [each * 256 % 0xFFFF for each in sums_of_payloads(data, size, count)] == expected
-    assert [each * 256 % 0xFFFF for each in sums_of_payloads(memoryview(data), size, count)] == expected
+    assert [number * 256 % 0xFFFF for number in sums_of_payloads(data, size, count)] == expected
+    assert [number * 256 % 0xFFFF for number in sums_of_payloads(memoryview(data), size, count)] == expected
 
 
 @given(st.binary(min_size=1, max_size=5000), st.integers(1, 3000))

@@ -48,14 +48,16 @@ def one_frame_is_bare(message: Message) -> Message:
 
 @given(messages, st.sampled_from([20, 100, CAPACITY]), st.integers(1, 8))
 def test_messages_survive_the_round_trip(sent: list[Message], capacity: int, packets: int) -> None:
-    assert unpack(pack(sent, capacity, packets * capacity)) == [one_frame_is_bare(each) for each in sent]
+    assert unpack(pack(sent, capacity, packets * capacity)) == [
+        one_frame_is_bare(message) for message in sent
+    ]
 
 
 @pytest.mark.integration
 @settings(max_examples=300)
 @given(messages, st.integers(0, 200), st.integers(1, 5))
 def test_after_a_loss_messages_are_whole_or_absent(sent: list[Message], at: int, count: int) -> None:
-    expected = [one_frame_is_bare(each) for each in sent]
+    expected = [one_frame_is_bare(message) for message in sent]
     tsdus = pack(sent, 100, 1000)
     unpacker = Unpacker(2**31 - 1)
     unpack(tsdus[:at], unpacker)
@@ -63,8 +65,8 @@ def test_after_a_loss_messages_are_whole_or_absent(sent: list[Message], at: int,
     unpack(tsdus[at + count :], unpacker)
     got = unpacker.messages
     position = 0
-    for each in got:
-        position = expected.index(each, position) + 1
+    for received in got:
+        position = expected.index(received, position) + 1
     assert len(got) <= len(expected)
 
 
@@ -134,7 +136,7 @@ def test_the_captured_streams_are_read_and_written_alike() -> None:
     got = unpack(tsdus)
     assert got[:3] == [b"hello", [b"topic", b"part2", b""], b""]
     assert got[3:8] == [b"burst%d" % number for number in range(5)]
-    assert [len(each) for each in got[8:10]] == [256, 5000]
+    assert [len(received) for received in got[8:10]] == [256, 5000]
     assert unpack(pack(got)) == got
     assert pack(got[9:10], limit=CAPACITY * 4) == tsdus[5:9]
 

@@ -29,7 +29,7 @@ from covey.transports.pgm.packet import (
 )
 from covey.transports.pgm.receiver import PgmReceiver
 from covey.transports.pgm.settings import ReceiverSettings
-from tests.transports.pgm.lines import lines_of
+from tests.transports.pgm.lines import count_lines
 from tests.transports.pgm.pcap import PGM_CAPTURES, read_capture
 from tests.transports.pgm.test_receiver import GROUP, GSI, NLA, PORT, SENDER, SPORT, Bench, make_data, rectify
 
@@ -148,7 +148,7 @@ def test_a_flood_of_forged_packets_does_not_stop_real_traffic(name: str) -> None
     spent = forged = 0
     for _ in range(40):
         for packet in FORGED[name](stream.sent)[:1] * 10:
-            spent += lines_of(lambda packet=packet: stream.bench.hear(packet))  # type: ignore[misc]
+            spent += count_lines(lambda packet=packet: stream.bench.hear(packet))  # type: ignore[misc]
             forged += 1
         stream.step()
     assert spent / forged < 1000
@@ -161,15 +161,15 @@ def test_real_packets_cost_no_more_after_forged_ones(name: str) -> None:
     for _ in range(20):
         stream.step()
     for packet in FORGED[name](stream.sent):
-        assert lines_of(lambda packet=packet: stream.bench.hear(packet)) < MAX_LINES  # type: ignore[misc]
+        assert count_lines(lambda packet=packet: stream.bench.hear(packet)) < MAX_LINES  # type: ignore[misc]
     for _ in range(10):
         stream.step()
     honest = Stream(Bench(), loss=False)
     for _ in range(30):
         honest.step()
     costs = [
-        lines_of(lambda each=each: each.bench.hear(make_data(each.sent, b"x")))  # type: ignore[misc]
-        for each in (stream, honest)
+        count_lines(lambda subject=subject: subject.bench.hear(make_data(subject.sent, b"x")))  # type: ignore[misc]
+        for subject in (stream, honest)
     ]
     assert costs[0] <= costs[1] + 20
 
@@ -206,9 +206,9 @@ def test_a_long_list_of_promised_parity_costs_a_bounded_amount_and_no_memory() -
     bench.data(2)
     sequences = [group * 128 + 127 for group in range(63)]
     flood = ncf(*sequences, flags=c.OPTIONS_PARITY)
-    assert lines_of(lambda: bench.hear(flood)) < MAX_LINES
+    assert count_lines(lambda: bench.hear(flood)) < MAX_LINES
     again = ncf(*[127] * 63, flags=c.OPTIONS_PARITY)
-    assert lines_of(lambda: bench.hear(again)) < MAX_LINES
+    assert count_lines(lambda: bench.hear(again)) < MAX_LINES
 
 
 def test_polls_are_answered_one_at_a_time_however_many_come() -> None:
@@ -251,7 +251,7 @@ def test_no_mutated_packet_costs_much_to_read_or_to_answer(name: str) -> None:
     worst = 0
     for mutant in mutants(name, 150):
         try:
-            decode = lines_of(lambda mutant=mutant: decode_packet(mutant))  # type: ignore[misc]
+            decode = count_lines(lambda mutant=mutant: decode_packet(mutant))  # type: ignore[misc]
         except PgmError:
             decode = 0
         assert decode < 600
@@ -261,7 +261,7 @@ def test_no_mutated_packet_costs_much_to_read_or_to_answer(name: str) -> None:
             bench.drain()
             bench.output()
 
-        worst = max(worst, lines_of(take))
+        worst = max(worst, count_lines(take))
         bench.sleep(0.001)
     assert worst < MAX_LINES
 
@@ -283,7 +283,7 @@ def test_total_buffering_behind_gaps_is_bounded() -> None:
     for source in range(100):
         hold(bench, source, 20)
         most = max(most, bench.receiver.statistics().window_octets)
-        assert sum(each.window_packets for each in bench.receiver.statistics().sources) <= TOTAL / 1000
+        assert sum(source.window_packets for source in bench.receiver.statistics().sources) <= TOTAL / 1000
     assert TOTAL / 2 < most <= TOTAL
     seen = bench.receiver.statistics()
     assert seen.shed >= 100 * 20_000 - TOTAL

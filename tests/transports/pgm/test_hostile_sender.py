@@ -12,7 +12,7 @@ from covey.transports.pgm.options import FlowReport, NakList, PacketOption, Pari
 from covey.transports.pgm.packet import Ack, Data, Nak, Packet, PacketHeader, Spm, Spmr, encode_packet
 from covey.transports.pgm.parity import multiplication_table, weights
 from covey.transports.pgm.settings import ParitySettings, SenderSettings
-from tests.transports.pgm.lines import lines_of
+from tests.transports.pgm.lines import count_lines
 from tests.transports.pgm.test_sender import GROUP, NLA, PORT, Bench
 
 GROUP_SIZE = 8
@@ -114,7 +114,9 @@ def test_a_request_costs_a_bounded_amount(name: str) -> None:
     draw = random.Random(name)
     for _ in range(50):
         packet = FLOODS[name](draw)
-        assert lines_of(lambda packet=packet: bench.sender.receive_datagram(packet, "10.0.0.66", 0.0)) < 3000  # type: ignore[misc]
+        assert (
+            count_lines(lambda packet=packet: bench.sender.receive_datagram(packet, "10.0.0.66", 0.0)) < 3000
+        )  # type: ignore[misc]
 
 
 def test_a_large_parity_request_is_answered_in_cheap_batches() -> None:
@@ -126,14 +128,14 @@ def test_a_large_parity_request_is_answered_in_cheap_batches() -> None:
     bench.sender.put([bytes(1426 * 128 - 10)])
     bench.sleep(0.01)
     bench.sender.receive_datagram(nak(127, flags=c.OPTIONS_PARITY), "10.0.0.66", bench.now)
-    assert max(lines_of(lambda: bench.sender.next_datagrams(bench.now)) for _ in range(200)) < 50_000
+    assert max(count_lines(lambda: bench.sender.next_datagrams(bench.now)) for _ in range(200)) < 50_000
     assert bench.sender.statistics().parity == 128
 
 
 def test_a_request_for_unsent_data_is_answered_with_the_window() -> None:
     bench = opened()
     bench.sender.receive_datagram(nak(1000), "10.0.0.2", bench.now)
-    spms = [each.body for each in bench.sleep(0.002) if isinstance(each.body, Spm)]
+    spms = [packet.body for packet in bench.sleep(0.002) if isinstance(packet.body, Spm)]
     assert [spm.lead for spm in spms] == [PACKETS - 1]
 
 
@@ -144,7 +146,7 @@ def test_spm_requests_are_answered_at_most_once_per_millisecond() -> None:
     for _ in range(1000):
         for _ in range(10):
             bench.sender.receive_datagram(request, "10.0.0.66", bench.now)
-        spms += len([each for each in bench.sleep(0.0001) if isinstance(each.body, Spm)])
+        spms += len([packet for packet in bench.sleep(0.0001) if isinstance(packet.body, Spm)])
     assert spms <= 110
 
 

@@ -99,8 +99,8 @@ def test_data_that_never_follows_its_confirmation_is_lost_after_its_retries() ->
     while not lost:
         now, ask, lost = advance(detector, now)
         asked += len(ask)
-        for each in ask:
-            detector.confirmed(each, now)
+        for request in ask:
+            detector.confirmed(request, now)
     assert asked == 4
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from covey.transports.pgm.events import SenderStatistics
 from covey.transports.pgm.settings import ParitySettings, ReceiverSettings, SenderSettings
-from tests.transports.pgm.lines import lines_of
+from tests.transports.pgm.lines import count_lines
 from tests.transports.pgm.simnet import Impairments, ReceiverHost, SimNet
 
 SIZE = 1024
@@ -113,7 +113,7 @@ def sender_work(receivers: int, monkeypatch: pytest.MonkeyPatch) -> int:
             def counted(*arguments: Any, work: Callable[..., Any] = work) -> Any:
                 nonlocal spent
                 result: list[Any] = []
-                spent += lines_of(lambda: result.append(work(*arguments)))
+                spent += count_lines(lambda: result.append(work(*arguments)))
                 return result[0]
 
             patch.setattr(sender, name, counted)

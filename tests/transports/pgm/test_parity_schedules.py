@@ -126,7 +126,7 @@ def test_losing_one_kind_of_packet_only_delays(kind: int) -> None:
     messages = make_messages(6, 200)
     send_paced(net, host, messages, 6)
     net.run(60.0, lambda: all_delivered(hosts, 200))
-    assert all(each.messages() == messages for each in hosts)
+    assert all(receiver_host.messages() == messages for receiver_host in hosts)
 
 
 @pytest.mark.integration

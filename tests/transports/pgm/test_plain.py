@@ -29,8 +29,8 @@ def test_a_whole_run_is_read_in_bulk_and_its_short_tail_separately() -> None:
     run, stop = scan(b"".join(sent))
     assert run.in_order
     assert run.sequences == tuple(range(10))
-    assert list(run.payloads) == [each[HEAD:] for each in sent[:10]]
-    assert run.tsdus() == [each[24:] for each in sent[:10]]
+    assert list(run.payloads) == [datagram[HEAD:] for datagram in sent[:10]]
+    assert run.tsdus() == [datagram[24:] for datagram in sent[:10]]
     assert run.start == 0
     assert stop == 1260
     rest, stop = scan(b"".join(sent), stop)

@@ -27,7 +27,7 @@ from covey.transports.pgm.receiver import PgmReceiver
 from covey.transports.pgm.settings import ReceiverSettings
 from covey.transports.pgm.transmit_window import DataBuilder
 from covey.transports.pgm.upstream import Upstream
-from tests.transports.pgm.lines import lines_of
+from tests.transports.pgm.lines import count_lines
 from tests.transports.pgm.pcap import PGM_CAPTURES, Captured, read_capture
 
 SENDER, NLA = "10.0.0.1", bytes((10, 0, 0, 1))
@@ -64,7 +64,7 @@ class Bench:
 
     def output(self) -> list[tuple[Packet, str | None]]:
         sent: list[Upstream] = list(self.receiver.datagrams_to_send())
-        return [(decode_packet(each.data), each.destination) for each in sent]
+        return [(decode_packet(datagram.data), datagram.destination) for datagram in sent]
 
     def sleep(self, seconds: float) -> list[tuple[Packet, str | None]]:
         """Advance the clock and return everything sent."""
@@ -92,7 +92,7 @@ def make_data(sequence: int, text: bytes, trail: int = 0, kind: int = c.ODATA) -
 
 
 def naks(output: list[tuple[Packet, str | None]]) -> list[tuple[int, ...]]:
-    return [each.body.sequences for each, _ in output if isinstance(each.body, Nak)]
+    return [packet.body.sequences for packet, _ in output if isinstance(packet.body, Nak)]
 
 
 def rectify(packet: bytearray) -> bytes:
@@ -201,8 +201,8 @@ def test_long_gaps_take_several_naks() -> None:
     bench.data(0)
     bench.data(101)
     asked = naks(bench.sleep(0.006))
-    assert [len(each) for each in asked] == [63, 37]
-    assert [sequence for each in asked for sequence in each] == list(range(1, 101))
+    assert [len(request) for request in asked] == [63, 37]
+    assert [sequence for request in asked for sequence in request] == list(range(1, 101))
 
 
 def test_a_gap_is_requested_before_any_spm_has_arrived() -> None:
@@ -534,7 +534,9 @@ def routes(bench: Bench, seconds: float) -> list[int]:
     while (timer := bench.receiver.next_timer()) is not None and timer <= end:
         bench.now = max(timer, bench.now)
         bench.receiver.handle_timer(bench.now)
-        found += [each.route for each in bench.receiver.datagrams_to_send() if each.data[4] == c.NAK]
+        found += [
+            datagram.route for datagram in bench.receiver.datagrams_to_send() if datagram.data[4] == c.NAK
+        ]
     bench.now = end
     return found
 
@@ -570,7 +572,7 @@ def test_each_repair_wakes_the_source_for_the_next() -> None:
     bench.spm(0, -1)
     bench.data(0)
     bench.data(4)
-    asked = next(each.body for each, _ in bench.sleep(0.01) if isinstance(each.body, Nak))
+    asked = next(packet.body for packet, _ in bench.sleep(0.01) if isinstance(packet.body, Nak))
     assert asked.sequences == (1, 2, 3)
     bench.hear(encode_packet(PacketHeader(SPORT, PORT, c.NCF, GSI), asked))
     bench.data(1, kind=c.RDATA)
@@ -587,7 +589,7 @@ def test_a_covey_source_needs_no_waking() -> None:
     bench.spm(0, -1, PacketOption(c.OPT_FLOW))
     bench.data(0)
     bench.data(4)
-    asked = next(each.body for each, _ in bench.sleep(0.01) if isinstance(each.body, Nak))
+    asked = next(packet.body for packet, _ in bench.sleep(0.01) if isinstance(packet.body, Nak))
     bench.hear(encode_packet(PacketHeader(SPORT, PORT, c.NCF, GSI), asked))
     bench.data(1, kind=c.RDATA)
     assert naks(bench.sleep(0.002)) == []
@@ -598,7 +600,7 @@ def test_a_covey_source_needs_no_waking() -> None:
 
 def steps(bench: Bench, packet: bytes) -> int:
     """Return how many lines run while a packet is processed."""
-    count = lines_of(lambda: bench.receiver.receive_datagram(packet, SENDER, bench.now))
+    count = count_lines(lambda: bench.receiver.receive_datagram(packet, SENDER, bench.now))
     bench.drain()
     return count
 
@@ -679,7 +681,9 @@ def test_forged_parity_parameters_last_until_the_next_genuine_spm() -> None:
     for sequence in (0, 1, 2, 4, 5, 6, 7, 8):
         bench.data(sequence)
     asked = [packet for packet, _ in bench.sleep(0.006) if isinstance(packet.body, Nak)]
-    assert [(each.header.flags & c.OPTIONS_PARITY, each.body.sequences) for each in asked] == [(0, (3,))]  # type: ignore[union-attr]
+    assert [(packet.header.flags & c.OPTIONS_PARITY, packet.body.sequences) for packet in asked] == [
+        (0, (3,))
+    ]  # type: ignore[union-attr]
 
 
 def test_an_empty_datagram_is_counted() -> None:

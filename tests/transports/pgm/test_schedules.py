@@ -53,13 +53,13 @@ def talk(
     net = SimNet(seed, impairments)
     host = net.add_sender("10.0.0.1", sender, first=first)
     hosts = [net.add_receiver(f"10.0.0.{number + 2}") for number in range(receivers)]
-    net.run(1.0, lambda: all(each.events for each in hosts))
+    net.run(1.0, lambda: all(receiver_host.events for receiver_host in hosts))
     messages = make_messages(seed, count)
     send_paced(net, host, messages, seed)
     net.run(30.0, lambda: all_delivered(hosts, count))
-    for each in hosts:
-        assert each.messages() == messages
-        assert each.lost() == 0
+    for receiver_host in hosts:
+        assert receiver_host.messages() == messages
+        assert receiver_host.lost() == 0
     return net
 
 
@@ -119,9 +119,9 @@ def test_several_senders_do_not_disturb_each_other() -> None:
     senders = [net.add_sender(f"10.0.0.{number}") for number in (1, 2, 3)]
     hosts = [net.add_receiver(f"10.0.1.{number}") for number in (1, 2)]
     net.run(0.2)
-    plans = {each.address: make_messages(index, 80) for index, each in enumerate(senders)}
-    for index, each in enumerate(senders):
-        send_paced(net, each, plans[each.address], index)
+    plans = {sender_host.address: make_messages(index, 80) for index, sender_host in enumerate(senders)}
+    for index, sender_host in enumerate(senders):
+        send_paced(net, sender_host, plans[sender_host.address], index)
     net.run(30.0, lambda: all_delivered(hosts, 240))
     for host in hosts:
         for sender in senders:
@@ -297,7 +297,7 @@ def test_an_unthrottled_sender_waits_for_its_slowest_receiver() -> None:
 
     def watch() -> bool:
         nonlocal most
-        in_flight = len([each for each in net._queue if each[4][4] == c.ODATA])
+        in_flight = len([queued for queued in net._queue if queued[4][4] == c.ODATA])
         most = max(most, in_flight)
         return len(slow.messages()) == 5000
 

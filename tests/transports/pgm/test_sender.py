@@ -155,10 +155,10 @@ def test_an_announced_lead_was_really_sent() -> None:
 def test_proactive_parity_follows_each_group() -> None:
     bench = Bench(SenderSettings(flow=False, parity=ParitySettings(4, proactive=2)))
     bench.sender.put([bytes(1426 * 6 - 10)])
-    packets = [each for each in bench.sleep(0.002) if each.header.type != c.SPM]
+    packets = [packet for packet in bench.sleep(0.002) if packet.header.type != c.SPM]
     parity = [packet for packet in packets if packet.header.flags & c.OPTIONS_PARITY]
-    assert [each.header.type for each in parity] == [c.ODATA] * 2
-    assert [each.body.sequence for each in parity if isinstance(each.body, Data)] == [0, 1]
+    assert [packet.header.type for packet in parity] == [c.ODATA] * 2
+    assert [packet.body.sequence for packet in parity if isinstance(packet.body, Data)] == [0, 1]
 
 
 def test_parity_is_sent_on_demand_and_never_the_same_twice() -> None:
@@ -170,10 +170,10 @@ def test_parity_is_sent_on_demand_and_never_the_same_twice() -> None:
     sent = set()
     for _ in range(3):
         bench.nak(4 + 2 - 1, flags=c.OPTIONS_PARITY)
-        for each in bench.sleep(0.01):
-            if isinstance(each.body, Data):
-                assert each.header.flags & c.OPTIONS_PARITY
-                sent.add((each.body.sequence, each.body.options))
+        for packet in bench.sleep(0.01):
+            if isinstance(packet.body, Data):
+                assert packet.header.flags & c.OPTIONS_PARITY
+                sent.add((packet.body.sequence, packet.body.options))
     assert len(sent) == 6
 
 

@@ -10,7 +10,7 @@ from tests.transports.pgm.simnet import Impairments, SenderHost, SimNet
 SMALL = SenderSettings(window_octets=4 << 20)
 """What a sender at full speed overwrites within a tenth of a second."""
 BUFFER = 300
-TURN = 0.01
+STEP = 0.01
 BURST = 400
 """Maximum number of messages that the application writes per iteration."""
 
@@ -26,7 +26,7 @@ def flood(net: SimNet, host: SenderHost, seconds: float) -> list[bytes]:
             messages.extend(fresh)
             host.sender.put(fresh)
         if net.now < end:
-            net.at(TURN, write)
+            net.at(STEP, write)
 
     write()
     return messages
@@ -34,16 +34,16 @@ def flood(net: SimNet, host: SenderHost, seconds: float) -> list[bytes]:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("seed", range(4))
-@pytest.mark.parametrize("deaf", [2.1])
-def test_late_first_reports_cause_delay_but_no_loss(seed: int, deaf: float) -> None:
+@pytest.mark.parametrize("outage", [2.1])
+def test_late_first_reports_cause_delay_but_no_loss(seed: int, outage: float) -> None:
     net = SimNet(seed, Impairments(loss=(0.0, 0.01, 0.05, 0.1)[seed % 4]))
     host = net.add_sender("10.0.0.1", SMALL)
     listener = net.add_receiver("10.0.0.2", ReceiverSettings(flow_packets=BUFFER))
     begun = net.now
-    net.filter = lambda _, target: target != host.address or net.now > begun + deaf
+    net.filter = lambda _, target: target != host.address or net.now > begun + outage
     net.run(0.05 * (seed % 2))
-    messages = flood(net, host, deaf + 0.1)
-    net.run(10.0, lambda: net.now > begun + deaf + 0.2 and len(listener.messages()) == len(messages))
+    messages = flood(net, host, outage + 0.1)
+    net.run(10.0, lambda: net.now > begun + outage + 0.2 and len(listener.messages()) == len(messages))
     assert listener.messages() == messages
     assert listener.lost() == 0
 
@@ -80,8 +80,8 @@ def test_one_of_two_receivers_starved_of_cpu_for_a_second_loses_nothing() -> Non
     hosts[1].is_stalled = True
     net.run(1.2)
     hosts[1].wake(net.now)
-    net.run(10.0, lambda: all(len(each.messages()) == len(messages) for each in hosts))
-    assert [each.messages() for each in hosts] == [messages] * 2
+    net.run(10.0, lambda: all(len(receiver_host.messages()) == len(messages) for receiver_host in hosts))
+    assert [receiver_host.messages() for receiver_host in hosts] == [messages] * 2
 
 
 def test_a_sender_without_reports_soon_reaches_full_speed() -> None:

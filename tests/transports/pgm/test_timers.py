@@ -35,7 +35,7 @@ def test_behaves_like_a_linear_search_over_a_dict(steps: list[tuple[str, int, in
             model.pop(key, None)
         else:
             due = list(timers.due(when))
-            assert due == sorted((each for each in model if model[each] <= when), key=lambda k: (model[k], k))
+            assert due == sorted((key for key in model if model[key] <= when), key=lambda k: (model[k], k))
             for each in due:
                 del model[each]
         assert len(timers) == len(model)

@@ -20,7 +20,9 @@ def test_packets_are_found_by_sequence() -> None:
     window.append(run(10, 3))
     window.append(run(13, 1))
     window.append(run(14, 5))
-    assert [window.find(each) for each in (10, 12, 13, 18)] == [b"%08d" % each for each in (10, 12, 13, 18)]
+    assert [window.find(sequence) for sequence in (10, 12, 13, 18)] == [
+        b"%08d" % sequence for sequence in (10, 12, 13, 18)
+    ]
     assert window.find(9) is None
     assert window.find(19) is None
 

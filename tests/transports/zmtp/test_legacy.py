@@ -55,7 +55,9 @@ def test_garbage_raises_only_protocol_errors(data: bytes) -> None:
 def test_the_overhead_of_1_0_frames_is_known(sent: list[Message]) -> None:
     from covey.transports.zmtp.frames import wire_size
 
-    assert sum(wire_size(one) + v1_overhead(one) for one in sent) == len(b"".join(encode_v1(sent)))
+    assert sum(wire_size(message) + v1_overhead(message) for message in sent) == len(
+        b"".join(encode_v1(sent))
+    )
 
 
 def test_a_2_0_peer_is_handled_as_in_libzmq() -> None:

@@ -129,13 +129,13 @@ class Simulation:
         members = self.admitted if only is None else []
         if members:
             self.sender.write([frame], 1, self.now * STEP)
-        for one in self.subscribers if only is None else only:
-            one.expected.append(frame)
-            if one not in members:
-                if one.member is not None:
-                    self.sender.before_direct(one.member)
+        for member in self.subscribers if only is None else only:
+            member.expected.append(frame)
+            if member not in members:
+                if member.member is not None:
+                    self.sender.before_direct(member.member)
                 self._write_output()
-                self._write(one, frame)
+                self._write(member, frame)
         self.send()
 
     def _write(self, subscriber, frame, *, is_urgent=False):

@@ -78,16 +78,16 @@ def test_forged_datagrams_neither_arrive_nor_cost_a_message(members, seed):
 @pytest.mark.parametrize("is_protected", [False, True])
 def test_messages_that_a_killed_publisher_could_not_repair_or_send_are_counted(size, is_protected):
     feed = Simulation(1, is_protected=is_protected, window=200).start()
-    (one,) = feed.subscribers
+    (member,) = feed.subscribers
     feed.stream(2, steps=5)
-    one.loss = 1
+    member.loss = 1
     feed.publish(size)
-    one.loss = 0
+    member.loss = 0
     feed.stream(9, size, steps=0)
-    feed.publish(only=[one])
-    one.run(feed.now + 1)
-    assert (one.delivered, one.receiver.count_missing()) == (one.expected[:2], 10)
-    assert one.receiver.waiting == one.expected[-1:]
+    feed.publish(only=[member])
+    member.run(feed.now + 1)
+    assert (member.delivered, member.receiver.count_missing()) == (member.expected[:2], 10)
+    assert member.receiver.waiting == member.expected[-1:]
 
 
 def test_a_loss_is_attributed_to_a_topic_only_if_the_feed_carried_no_other():
@@ -150,26 +150,26 @@ def test_frames_that_wait_for_the_feed_are_limited_in_bytes():
 def test_a_member_stops_opening_records_while_much_waits_for_its_connection(monkeypatch):
     monkeypatch.setattr("covey.mesh.topics.multicast.receiver.HIGH_WATER_MARK", 200_000)
     feed = Simulation(1).start()
-    (one,) = feed.subscribers
+    (member,) = feed.subscribers
     feed.stream(1)
-    one.lag = 100
-    feed.publish(only=[one])
+    member.lag = 100
+    feed.publish(only=[member])
     feed.stream(20, 50_000)
-    assert 4 <= len(one.receiver.waiting) <= 6
+    assert 4 <= len(member.receiver.waiting) <= 6
     feed.finish()
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_damaged_input_raises_only_the_documented_errors(seed):
     feed = Simulation(1, seed=seed, is_protected=seed % 2 == 0).start()
-    (one,) = feed.subscribers
+    (member,) = feed.subscribers
     feed.stream(3, 4000, steps=0)
-    feed.publish(only=[one])
+    feed.publish(only=[member])
     feed.stream(1, steps=0)
-    feed.dismiss(one)
-    inputs = [(one.receiver.receive_frame, frame) for _, frame in one.connection]
+    feed.dismiss(member)
+    inputs = [(member.receiver.receive_frame, frame) for _, frame in member.connection]
     inputs[1:1] = [
-        (one.receiver.receive_datagrams, datagram) for data in one.socket for datagram in split(data)
+        (member.receiver.receive_datagrams, datagram) for data in member.socket for datagram in split(data)
     ]
     with suppress(*INVALID):
         for receive, data in inputs:
@@ -177,6 +177,6 @@ def test_damaged_input_raises_only_the_documented_errors(seed):
                 at = feed.random.randrange(min(len(data), 40))
                 data = data[:at] + feed.random.randbytes(1) + data[at + 1 :] * feed.random.randrange(2)
             receive(data)
-            one.receiver.take_frames()
-            one.receiver.take_report()
-            assert one.receiver.count_missing() >= 0
+            member.receiver.take_frames()
+            member.receiver.take_report()
+            assert member.receiver.count_missing() >= 0

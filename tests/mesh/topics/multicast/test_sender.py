@@ -18,18 +18,18 @@ def test_frames_of_both_streams_keep_their_order_under_all_faults(seed):
     feed = Simulation(4, seed=seed, is_protected=seed % 3 > 0, window=(MIN_WINDOW, 2048)[seed % 2])
     choose, chance = feed.random.choice, feed.random.random
     for _ in range(300):
-        one, action = choose(feed.subscribers), chance()
+        member, action = choose(feed.subscribers), chance()
         if action < 0.45:
             feed.publish(choose(SIZES))
         elif action < 0.6:
-            feed.publish(choose(SIZES[:6]), only=[one])
+            feed.publish(choose(SIZES[:6]), only=[member])
         elif action < 0.75:
-            if one.member is None:
-                feed.offer(one, admit=chance() < 0.3)
+            if member.member is None:
+                feed.offer(member, admit=chance() < 0.3)
             elif chance() < 0.15:
-                feed.dismiss(one)
+                feed.dismiss(member)
         elif action < 0.82:
-            one.loss, one.lag, one.is_stalled = (
+            member.loss, member.lag, member.is_stalled = (
                 choose((0, 0, 0.05, 0.4, 1)),
                 choose((1, 1, 30)),
                 chance() < 0.2,
@@ -37,8 +37,8 @@ def test_frames_of_both_streams_keep_their_order_under_all_faults(seed):
             feed.reordering = choose((0, 0.2))
         else:
             feed.step(choose((1, 3, 40)))
-    for one in feed.subscribers:
-        one.is_stalled = False
+    for member in feed.subscribers:
+        member.is_stalled = False
     feed.finish()
     feed.run_until(lambda: feed.sender.is_reported)
     assert len(feed.sent) > 50
@@ -82,10 +82,10 @@ def test_a_cut_delays_messages_by_little_more_than_a_second(victims, moment):
     feed = Simulation().start()
     feed.stream(1 + moment // 2)
     cut = feed.subscribers[:victims]
-    for one in cut:
-        one.loss = 1
+    for member in cut:
+        member.loss = 1
     feed.stream(125)
-    assert [one.failures for one in cut] == [[Failure.CUT]] * victims
+    assert [member.failures for member in cut] == [[Failure.CUT]] * victims
     assert feed.finish() < 0.02
     assert len(feed.admitted) == 4 - victims
 
@@ -105,13 +105,13 @@ def test_a_subscriber_that_hears_no_probe_stays_on_its_connection(admit):
 
 def test_an_offer_stays_open_at_little_cost_until_multicast_works():
     feed = Simulation(1)
-    (one,) = feed.subscribers
-    one.loss = 1
-    feed.offer(one)
+    (member,) = feed.subscribers
+    member.loss = 1
+    feed.offer(member)
     feed.step(2000)
-    assert one.member.seems_unreached
+    assert member.member.seems_unreached
     assert len(feed.sent) < 100
-    one.loss = 0
+    member.loss = 0
     assert feed.run_until(lambda: feed.admitted) < 0.3
 
 
@@ -159,10 +159,10 @@ def test_a_member_with_heavy_loss_returns_to_its_connection():
 def test_the_publisher_holds_a_bounded_amount_for_a_member_whose_repairs_are_late():
     feed = Simulation(1, is_protected=False).start()
     feed.stream(1)
-    (one,) = feed.subscribers
-    one.lag, one.loss = 150, 1
+    (member,) = feed.subscribers
+    member.lag, member.loss = 150, 1
     feed.publish()
-    one.loss = 0
+    member.loss = 0
     feed.stream(16, 1 << 20)
     assert MAX_AHEAD * 0.9 < sum(len(split(data)) for data in feed.sent) < MAX_AHEAD + 200
     feed.finish()
@@ -175,23 +175,23 @@ def test_a_member_cannot_have_a_datagram_repaired_twice():
     greedy = Report(member.id, Status.OK, 1, 1, 2048, [(0, 60_000)] * 100)
     for _ in range(3):
         feed.sender.handle_report(member, greedy)
-    assert 50_000 < sum(len(one.frame) for one in feed.sender.output) < 52_000
+    assert 50_000 < sum(len(entry.frame) for entry in feed.sender.output) < 52_000
 
 
 def test_replacing_the_rest_with_loss_reports_counts_only_what_a_member_lacks():
     feed = Simulation(1).start()
-    (one,) = feed.subscribers
+    (member,) = feed.subscribers
     feed.stream(5)
-    one.loss = 1
+    member.loss = 1
     feed.stream(3)
-    feed.dismiss(one)
-    for index, (due, frame) in enumerate(one.connection.copy()):
+    feed.dismiss(member)
+    for index, (due, frame) in enumerate(member.connection.copy()):
         if isinstance(frame, list):
             replacement, count = rest_as_missed(frame)
-            one.connection[index] = due, replacement
+            member.connection[index] = due, replacement
             assert count > 3
     feed.step(5)
-    assert one.delivered == one.expected[:5] + [as_missed(frame) for frame in one.expected[5:]]
+    assert member.delivered == member.expected[:5] + [as_missed(frame) for frame in member.expected[5:]]
 
 
 def test_members_that_return_to_their_connections_share_the_queued_messages():

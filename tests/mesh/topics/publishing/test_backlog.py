@@ -44,10 +44,10 @@ async def test_live_messages_wait_behind_kept_values(publisher: TopicPublisher, 
         await publisher.wait_for_room("live")
         assert publisher.publish("live", b"end") == 1
         found = [await anext(everything) for _ in range(KEPT + 1002)]
-        assert {one.topic for one in found[:KEPT]} == {f"kept/{number}" for number in range(KEPT)}
-        assert {one.kept for one in found[:KEPT]} == {True}
+        assert {message.topic for message in found[:KEPT]} == {f"kept/{number}" for number in range(KEPT)}
+        assert {message.kept for message in found[:KEPT]} == {True}
         expected = [*(b"%d" % number for number in range(1000)), b"newer", b"end"]
-        assert [one.data for one in found[KEPT:]] == expected
+        assert [message.data for message in found[KEPT:]] == expected
         assert [(await anext(live)).data for _ in range(1001)] == [*expected[:1000], b"end"]
         assert everything.missed == publisher.statistics().dropped == 0
 

@@ -16,7 +16,7 @@ TOPIC = Topic("t", b"t")
 
 
 def batch_of(sizes: list[int], size: int = UNEVEN) -> TopicBatch:
-    data = [bytes([number % 256]) * one for number, one in enumerate(sizes)]
+    data = [bytes([number % 256]) * size for number, size in enumerate(sizes)]
     return TopicBatch(TOPIC, "t", 2 | WAITED, 1, size, data, [*range(len(sizes))])
 
 
@@ -43,7 +43,7 @@ def test_the_frames_of_all_parts_have_each_message_once_and_in_order(seed: int) 
         if part.size == UNEVEN:
             times = [at + 1000 for at in part.times]
             assert part.frames(times) == [
-                TOPIC.frame(at, 2, one) for at, one in zip(times, part.data, strict=True)
+                TOPIC.frame(at, 2, payload) for at, payload in zip(times, part.data, strict=True)
             ]
             found += zip(times, part.data, strict=True)
             continue

@@ -104,7 +104,7 @@ async def test_shared_and_private_topics_keep_their_order(link):
     for topic, data in sent:
         link.publisher.publish(topic, data)
     assert await read(both, 300) == sent
-    assert await read(shared, 200) == [one for one in sent if one[0] == "t/shared"]
+    assert await read(shared, 200) == [pair for pair in sent if pair[0] == "t/shared"]
     assert (b"t/private", 2) not in link.multicast
 
 

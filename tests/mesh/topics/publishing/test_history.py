@@ -17,7 +17,7 @@ from covey.mesh.topics.storage.store import MessageStore, StoredMessage
 from covey.mesh.topics.subscribing.reader import TopicReader
 from covey.mesh.topics.subscription import MESSAGES_LIMIT, Subscription
 from covey.security.secret import Secret
-from tests.mesh.key_helpers import Club
+from tests.mesh.key_helpers import CertificateAuthority
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -41,15 +41,15 @@ async def read(node):
     """Return the senders and publishers of what a keeper serves, both ways to read it."""
     async with asyncio.timeout(60), node.subscribe("temp/**") as messages:
         found = [await anext(messages), *await node.get("temp/**", since=1)]
-    return {(one.sender.name, one.publisher.name, one.publisher.uuid) for one in found}
+    return {(message.sender.name, message.publisher.name, message.publisher.uuid) for message in found}
 
 
 async def test_where_senders_are_proven_a_keeper_cannot_speak_as_another_member(tmp_path, loopback, forged):
-    club = Club(tmp_path)
+    ca = CertificateAuthority(tmp_path)
     options = {"interface": loopback, "discover": "beacon"}
     async with (
-        Node("keeper", trust=club.member("keeper"), **options) as keeper,
-        Node("reader", trust=club.member("reader"), **options) as reader,
+        Node("keeper", trust=ca.member("keeper"), **options) as keeper,
+        Node("reader", trust=ca.member("reader"), **options) as reader,
         keeper.keeper("temp/**", forged),
     ):
         await reader.wait_for_peers(1, timeout=60)

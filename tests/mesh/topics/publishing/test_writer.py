@@ -39,8 +39,8 @@ async def near_and_far(publisher: TopicPublisher) -> AsyncIterator[list[Subscrip
             heard.append(await stack.enter_async_context(Subscription("t", reader.open, reader.remove)))
             await reader.wait_complete(heard[-1])
         publisher.publish("t", bytes(20_000))  # the memory is offered before the first large message
-        for one in heard:
-            await anext(one)
+        for subscription in heard:
+            await anext(subscription)
         await until(lambda: any(pipe.link.memory for pipe in publisher.table.subscribers))
         yield heard
 
@@ -66,8 +66,8 @@ async def test_all_messages_arrive(
                 await asyncio.sleep(0)
         for subscription in heard:
             found = [await anext(subscription) for _ in sent]
-            assert all(one.data == data for one, data in zip(found, sent, strict=True))
-            assert {(one.missed, one.keep) for one in found} == {(0, has_flags and not is_legacy)}
+            assert all(message.data == data for message, data in zip(found, sent, strict=True))
+            assert {(message.missed, message.keep) for message in found} == {(0, has_flags and not is_legacy)}
             assert all(earlier.published < later.published for earlier, later in pairwise(found))
         topic = publisher.table.topics["t"]
         assert (topic.messages, topic.size_bytes) == (1 + len(sent), 20_000 + sum(map(len, sent)))
@@ -103,7 +103,9 @@ async def test_lost_messages_are_reported_in_stream_order(seed: int, *, is_cut: 
                 numbers.append(int.from_bytes((await anext(subscription)).data[:4]))
             assert numbers == sorted({*numbers})
             assert len(numbers) + subscription.missed == len(sent) + 1
-        assert is_cut or publisher.statistics().dropped == sum(one.missed for one in heard) > 0
+        assert (
+            is_cut or publisher.statistics().dropped == sum(subscription.missed for subscription in heard) > 0
+        )
 
 
 @pytest.mark.parametrize("size", [3000, 16_000, 65_536, 1 << 20])

@@ -43,7 +43,7 @@ async def test_stored_values_outlive_their_publisher(enter: Factory, tmp_path: P
         await publisher.__aexit__(None, None, None)
         await until(lambda: max(len(node.peers()) for node in (reader, first, second)) == 2)
         found = await reader.get("temp/*")
-        assert [(each.topic, each.value, each.stored, each.sender.name) for each in found] == [
+        assert [(message.topic, message.value, message.stored, message.sender.name) for message in found] == [
             ("temp/a", 20.5, True, "sensor"),
             ("temp/b", {"x": 1}, True, "sensor"),
         ]
@@ -66,13 +66,16 @@ async def test_a_keeper_stores_the_values_of_its_own_node_and_serves_it(
         await both.forget("forgotten")
         await sensor.__aexit__(None, None, None)
         await until(lambda: not both.peers())
-        assert [(one.value, one.stored) for one in await both.get()] == [(4, True), (2, False)]
+        assert [(message.value, message.stored) for message in await both.get()] == [(4, True), (2, False)]
         async with both.subscribe("o", own=True) as heard:
             assert [(await anext(heard)).value for _ in range(2)] == [2, 4]
     await both.__aexit__(None, None, None)
     new = await enter("new")
     async with new.keeper("", tmp_path / "a.db"):
-        assert [(one.value, one.sender.name) for one in await new.get()] == [(4, "sensor"), (2, "both")]
+        assert [(message.value, message.sender.name) for message in await new.get()] == [
+            (4, "sensor"),
+            (2, "both"),
+        ]
 
 
 async def test_subscribers_that_were_there_before_a_keeper_get_what_is_new_to_them(
@@ -139,7 +142,7 @@ async def test_confirmed_messages_survive_a_keeper_crash(enter: Factory, tmp_pat
         await keeper.wait()
     stored = await asyncio.to_thread(read_all, path)
     assert len(stored) >= confirmed
-    assert [one.published for one in stored] == sorted({one.published for one in stored})
+    assert [message.published for message in stored] == sorted({message.published for message in stored})
 
 
 _SENSOR = """
@@ -191,7 +194,10 @@ async def test_a_new_node_looks_for_peers_before_it_returns_kept_values(enter: F
     await sensor.publish("t", 1, keep=True)
     late = await enter("late")
     await late.publish("t", 2, keep=True)
-    assert [(one.value, one.sender.name) for one in await late.get("t")] == [(1, "sensor"), (2, "late")]
+    assert [(message.value, message.sender.name) for message in await late.get("t")] == [
+        (1, "sensor"),
+        (2, "late"),
+    ]
 
 
 # -- forgetting, and errors
@@ -213,7 +219,7 @@ async def test_a_value_forgotten_right_after_publishing_is_not_stored(enter: Fac
             await node.__aexit__(None, None, None)
         await until(lambda: not keeping.peers())
         late = await enter("late")
-        assert [one.value for one in await late.get("state/", since=1)] == ["mine", "open"]
+        assert [message.value for message in await late.get("state/", since=1)] == ["mine", "open"]
 
 
 class Disk:
@@ -259,7 +265,7 @@ async def test_messages_wait_until_they_can_be_stored(
         "WARNING",
     ]
     async with node.keeper("", tmp_path / "a.db"):
-        assert [one.value for one in await node.get(since=1)] == [0, 1, 2]
+        assert [message.value for message in await node.get(since=1)] == [0, 1, 2]
 
 
 async def test_a_keeper_that_could_not_store_messages_says_how_many(
@@ -325,7 +331,7 @@ async def test_a_message_that_matches_several_patterns_is_stored_once(enter: Fac
         await until(lambda: keeper.stored == 4)
     async with node.keeper([], tmp_path / "a.db") as keeper:  # only serves
         assert keeper.topics == 3
-        assert [one.topic for one in await node.get(since=1)] == ["t/1", "t/2", "u", "t/1"]
+        assert [message.topic for message in await node.get(since=1)] == ["t/1", "t/2", "u", "t/1"]
 
 
 async def test_a_message_that_arrives_while_a_keeper_closes_is_stored(enter, tmp_path):

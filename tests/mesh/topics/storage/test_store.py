@@ -42,13 +42,15 @@ def stored(store: MessageStore, since: int = 0, fits: Callable[[str], bool] | No
     found: list[StoredMessage] = []
     while page := store.history(since, fits, found[-1].id if found else 0):
         found += page
-    return [one.published for one in found]
+    return [message.published for message in found]
 
 
 def newest(store: MessageStore, prefix: bytes = b"") -> dict[str, int]:
     """Return the number of the newest message of each topic."""
     return {
-        one.topic: one.published for page in store.newest(prefix, lambda _topic, _uuid: True) for one in page
+        message.topic: message.published
+        for page in store.newest(prefix, lambda _topic, _uuid: True)
+        for message in page
     }
 
 
@@ -354,8 +356,16 @@ def test_a_file_of_version_1_opens_completely_even_after_an_interruption(
         found, after = [], 0
         while page := store.history(0, None, after):
             found += [
-                (one.topic, one.uuid.bytes, one.name, one.published, one.sent, one.encoding, one.data)
-                for one in page
+                (
+                    message.topic,
+                    message.uuid.bytes,
+                    message.name,
+                    message.published,
+                    message.sent,
+                    message.encoding,
+                    message.data,
+                )
+                for message in page
             ]
             after = page[-1].id
         assert found == rows

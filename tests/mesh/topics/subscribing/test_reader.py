@@ -189,7 +189,7 @@ async def test_a_returning_peer_replays_missed_messages(
         reader.peer_entered(PEER, endpoint)
         await reader.wait_complete(heard)
         publisher.publish("t", b"back")
-        found = [(one.data, one.kept) for one in [await anext(heard) for _ in range(7)]]
+        found = [(message.data, message.kept) for message in [await anext(heard) for _ in range(7)]]
         lost = [(b"lost", False)] * 5
         assert found[:-1] == ([*lost, (b"other", False)] if is_replaced else [(b"kept", True), *lost])
         assert (found[-1], heard.missed) == ((b"back", False), 0)
@@ -254,7 +254,7 @@ async def test_batched_messages_are_counted_for_absent_subscribers_until_they_sa
             publisher.table.forget_sessions(b"x" * 16)
         await other.close()
         await until(lambda: not (publisher.connected_count()))
-        assert [one.node for one in publisher.table.away.values()] == [reader.host.uuid.bytes]
+        assert [away.node for away in publisher.table.away.values()] == [reader.host.uuid.bytes]
 
 
 async def test_losses_are_reported_to_a_slow_subscriber(reader: TopicReader) -> None:
@@ -532,7 +532,7 @@ async def test_the_last_messages_of_a_leaving_peer_are_still_read(reader: TopicR
 async def test_connections_from_a_lost_address_are_replaced() -> None:
     one, other = TopicPublisher(linger=0), TopicPublisher(linger=0)
     async with one, other, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
-        origins = {await each.bind("tcp://127.0.0.1:*"): "10.0.0.1" for each in (one, other)}
+        origins = {await publisher.bind("tcp://127.0.0.1:*"): "10.0.0.1" for publisher in (one, other)}
         reader = TopicReader(tasks)
         reader.host.local_address = lambda endpoint: origins[endpoint]
         for number, endpoint in enumerate(origins):
@@ -598,7 +598,7 @@ async def test_own_messages_reach_only_subscriptions_with_own(
         publisher.publish("topic", b"x")
         publisher.publish("other", b"y")
         found = [await anext(own) for _ in range(3)]
-        assert [(one.data, one.kept) for one in found] == [
+        assert [(message.data, message.kept) for message in found] == [
             (b"kept", True),
             (bytes(100_000), True),
             (b"x", False),
@@ -630,8 +630,8 @@ async def test_an_application_may_close_a_subscription_in_the_middle_of_a_batch(
 
         first = asyncio.create_task(take_one())
         await publisher.wait_for_subscribers("t", 1)
-        for one in (whole, part):
-            await reader.wait_complete(one)
+        for opened in (whole, part):
+            await reader.wait_complete(opened)
         for number in range(300):
             publisher.publish("t", number.to_bytes(size))
         assert await first == bytes(size)

@@ -33,8 +33,8 @@ async def test_stored_messages_arrive_in_order_and_once(enter: Factory, tmp_path
     first, second, reader = await enter("first"), await enter("second"), await enter("reader")
     async with first.keeper("", tmp_path / "1.db"), second.keeper("", tmp_path / "2.db"):
         found = await reader.get("t/", since=1, timeout=60)
-        assert [one.published for one in found] == [*times]
-        assert {(one.topic, one.sender.uuid.int) for one in found} == {
+        assert [message.published for message in found] == [*times]
+        assert {(message.topic, message.sender.uuid.int) for message in found} == {
             (f"t/{n}", m) for n in range(9) for m in range(2)
         }
         assert len(await second.get("t/*", since=now / 1e9 - 1, timeout=60)) == 110_000
@@ -53,7 +53,7 @@ async def test_a_timeout_holds_while_a_keeper_sends(
     monkeypatch.setattr(MessageStore, "history", endless)
     async with keeping.keeper("", tmp_path / "a.db"):
         found = await reader.get("t/", since=1, timeout=3)
-        assert [one.published for one in found] == [*range(1, 9)]
+        assert [message.published for message in found] == [*range(1, 9)]
         assert "8 values came within 3 s" in caplog.text
 
 

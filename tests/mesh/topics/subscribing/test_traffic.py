@@ -31,7 +31,7 @@ async def test_counters_show_what_was_published(enter: Factory) -> None:
         await watching.publish("t/own", "mine")
         while len(found := traffic.topics()) < 3:
             await traffic.wait_change()
-        assert [(one.topic, one.publisher.name, one.messages, one.subscribers) for one in found] == [
+        assert [(row.topic, row.publisher.name, row.messages, row.subscribers) for row in found] == [
             ("t/a", "publisher", 10, 1),
             ("t/large", "publisher", 1, 0),
             ("t/own", "watching", 1, 0),
@@ -76,7 +76,7 @@ async def test_every_node_reports_what_it_sends_and_to_whom(enter: Factory) -> N
             while not (calls and {(camera.uuid, display.uuid), (display.uuid, camera.uuid)} <= links.keys()):
                 await traffic.wait_change()
                 links = {(link.sender, link.receiver): link for link in traffic.links()}
-                calls = sum(one.calls_per_second for node in traffic.nodes() for one in node.services)
+                calls = sum(service.calls_per_second for node in traffic.nodes() for service in node.services)
             working.cancel()
         sent, answered = links[camera.uuid, display.uuid], links[display.uuid, camera.uuid]
         assert sent.bytes_per_second == pytest.approx(1000 * sent.messages_per_second)
@@ -154,5 +154,5 @@ async def test_publishers_report_which_subscribers_lose_messages(enter: Factory)
             table.publish("t", bytes(2000 + number % 2))
         while not (lossy := [link for link in traffic.links() if link.missed_per_second]):
             await traffic.wait_change()
-        assert [(one.sender, one.receiver) for one in lossy] == [(publisher.uuid, slow.uuid)]
+        assert [(link.sender, link.receiver) for link in lossy] == [(publisher.uuid, slow.uuid)]
         assert traffic.topics()[0].missed == publisher.statistics().publish_dropped > 0

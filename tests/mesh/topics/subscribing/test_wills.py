@@ -35,8 +35,8 @@ def test_a_value_that_another_node_published_after_the_last_sign_of_life_stays()
         words.add(message(FORMER, b"offline", 100))
         words.put_many([message(FORMER, b"online", 50), message(PRESENT, b"online", 30)])
         found = words.remove(FORMER.uuid, last_seen=time.time() - ago)
-        assert [one.data for one in found] == expected
-        assert all(abs(one.sent - time.time()) < 10 for one in found)
+        assert [message.data for message in found] == expected
+        assert all(abs(message.sent - time.time()) < 10 for message in found)
 
 
 def test_the_last_sign_of_life_may_be_unknown() -> None:
@@ -44,7 +44,7 @@ def test_the_last_sign_of_life_may_be_unknown() -> None:
     for ago, expected in ((30, [b"offline"]), (2, [])):
         words.add(message(FORMER, b"offline", 100))
         words.put_many([message(PRESENT, b"online", ago)])
-        assert [one.data for one in words.remove(FORMER.uuid)] == expected
+        assert [message.data for message in words.remove(FORMER.uuid)] == expected
 
 
 def test_last_words_are_limited_and_removed_with_their_peer(caplog: pytest.LogCaptureFixture) -> None:
@@ -85,10 +85,10 @@ async def test_keepers_restore_the_value_of_a_node_wrongly_declared_dead(
         await robot.__aexit__(None, None, None)
 
         async def is_stored() -> bool:
-            return [one.stored for one in await home.get("state")] == [True]
+            return [message.stored for message in await home.get("state")] == [True]
 
         await until(is_stored)
-        assert [one.value for one in await home.get("state")] == ["online"]
+        assert [message.value for message in await home.get("state")] == ["online"]
 
 
 async def test_last_words_can_be_withdrawn_while_the_kept_value_stays(

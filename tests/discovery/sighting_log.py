@@ -8,13 +8,13 @@ from uuid import UUID
 
 from covey.discovery.sighting import Sighting
 
-__all__ = ["Ear"]
+__all__ = ["SightingLog"]
 
 _TIMEOUT = 60
 """Timeout in seconds, which only a failure should reach."""
 
 
-class Ear:
+class SightingLog:
     """Records every sighting."""
 
     def __init__(self) -> None:
