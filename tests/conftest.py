@@ -171,6 +171,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     return (yield)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report() -> Iterator[pytest.CollectReport]:
+    """With `REQUIRE_PEERS`, fail a module that skips itself, for example by `importorskip`."""
+    report = yield
+    if REQUIRE_PEERS and report.skipped:
+        report.outcome, report.longrepr = "failed", report.longrepr[-1]
+    return report
+
+
 def pytest_collection_finish() -> None:
     """Exempt the collected tests from garbage collection, which would otherwise pause tests for seconds."""
     gc.freeze()
@@ -191,7 +200,10 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo) -> Iterator[pytest.TestReport]:
-    """Fail or skip a test that the network guard blocked, even if the code under test handled the error."""
+    """Fail or skip a test that the network guard blocked, even if the code under test handled the error.
+
+    With `REQUIRE_PEERS`, every other skip fails too, such as one by `skipif` or an empty list of parameters.
+    """
     guard = item.config.stash[_guard]
     violations, guard.violations = ", ".join(sorted(set(guard.violations))), []
     refused_process, guard.refused_process = guard.refused_process, False
@@ -205,6 +217,8 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo) -> Itera
             missing("leaves loopback, which is only safe in a network namespace")
         if refused_process:
             missing(NO_SUBPROCESSES)
+        if REQUIRE_PEERS and call.excinfo is not None and call.excinfo.errisinstance(pytest.skip.Exception):
+            missing(str(call.excinfo.value))
     except (pytest.fail.Exception, pytest.skip.Exception):
         call.excinfo = pytest.ExceptionInfo.from_current()
     return (yield)
@@ -240,14 +254,14 @@ def _check_installed(package: str) -> None:
 
 @pytest.fixture(autouse=True)
 def never_blocks() -> Iterator[None]:
-    """Fail a test in which covey blocks the event loop: a file, a sleep, a socket that waits.
+    """Fail a test in which covey blocks the event loop with file I/O, a sleep or a blocking socket.
 
     Key files are exempt: callers read and write them explicitly, before the loop is busy: `Secret.load(path)`.
     """
     if sys.platform == "win32":  # where `socket.socketpair` counts as blocking
         yield
         return
-    # The hosts of tests are shells of the bench's network.
+    # The test LAN drives its hosts through the benchmark's shells, which block.
     excluded = [
         "covey.security",
         "covey.system.files",
@@ -314,7 +328,7 @@ async def lan(request: pytest.FixtureRequest) -> AsyncIterator[LanFactory]:
 def loopback() -> str:
     """Name the interface on which a test may broadcast in its own process: `lo`.
 
-    It multicasts too, where the tests have a network of their own.
+    In a private network namespace, it supports multicast too.
     """
     return "lo"
 
@@ -329,7 +343,7 @@ def unused_tcp_port() -> int:
 def mount_read_only() -> Iterator[Callable[[str], None]]:
     """Return a function that makes a folder read-only even for root, like a container's secrets."""
     if not is_isolated():
-        missing("mounts of the tests' own")
+        missing("needs a private mount namespace")
     mounted: list[str] = []
 
     def mount(folder: str) -> None:

@@ -19,6 +19,8 @@ _COUNT_REFERENCES = {"test_above_30", "test_lifecycle1", "test_lifecycle2"}
 """Tests that count the references that pyzmq's C code holds."""
 _ELSEWHERE = {"test_mypy.py", "test_cython.py", "test_draft.py", "test_cffi_backend.py"}
 """Tests of type checkers, compilers and features that libzmq omits."""
+_ALWAYS_RUN = {"test_message.py", "test_socket.py"}
+"""Files that need no optional package. If none of their tests passes with libzmq, the suite itself is broken."""
 _FILES = sorted({path.name for path in _SUITE.glob("tests/test_*.py")} - _ELSEWHERE)
 
 
@@ -47,6 +49,7 @@ def test_pyzmq_tests_that_pass_with_libzmq_pass_with_covey(file: str) -> None:
     if file == "none":
         missing(f"no tests of pyzmq in {_SUITE}")
     expected = _passed(_run(file, "cython"))
+    assert expected or file not in _ALWAYS_RUN, "no test passes with libzmq, so there is nothing to compare"
     report = _run(file, "covey.pyzmq")
     failed = {name.rpartition("::")[2] for name in expected - _passed(report)} - _COUNT_REFERENCES - _FLAKY
     assert not failed, report[-20_000:]

@@ -14,7 +14,7 @@ from tests.lan import is_isolated
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """Mount a disk of one megabyte."""
     if not is_isolated():
-        missing("mounts of the tests' own")
+        missing("needs a private mount namespace")
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", tmp_path], check=True)
     yield tmp_path
     subprocess.run(["umount", tmp_path], check=True)

@@ -4,12 +4,9 @@ import sys
 
 import pytest
 
+from covey.system import linux_interfaces
 from covey.system.interface import Flag, Hardware, Interface
 from covey.system.interfaces import is_wireless
-
-pytest.importorskip("fcntl")
-
-from covey.system import linux_interfaces
 from covey.system.linux_interfaces import Device
 
 DEVICES = [

@@ -118,7 +118,7 @@ class TestKernel:
         argv: the command, run inside with the checkout as working directory.
         timeout: seconds for everything, boot included.
         modules: kernel modules to load before the command.
-        environment: variables in addition to the host's.
+        environment: additional variables; the host's are not inherited.
         files: file contents by name, placed in the share for the command.
     """
 
