@@ -70,7 +70,7 @@ class NodeRecord(Value):
     """Monotonic seconds."""
     is_connected: bool
     name: str = ""
-    """Set when the owner has connected; empty before."""
+    """Empty until the owner has connected to the node."""
 
 
 class Change(Value):
@@ -189,7 +189,7 @@ class Directory:
         return changes
 
     def next_timeout(self) -> float | None:
-        """Return when to call `handle_timeout`, in monotonic seconds; None for never."""
+        """Return when to call `handle_timeout`, in monotonic seconds; None if no record can expire."""
         return next(iter(self._others.values())).last_seen + self._timeout if self._others else None
 
     def _evict_oldest(self) -> Change:

@@ -39,7 +39,10 @@ SightingSink = Callable[[Sighting], None]
 class DiscoverySource(Protocol):
     """A running backend: announces the node while its context is open, and passes sightings to its sink.
 
-    Leaving the context sends a goodbye.
+    Leaving the context sends a goodbye. A node also uses these attributes, if its backend has them:
+
+    - `farewell`: seconds that the goodbye would currently take.
+    - `synced`: a future that is done once a server has sent its initial list of nodes.
     """
 
     async def __aenter__(self) -> Self:

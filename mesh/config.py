@@ -134,7 +134,7 @@ class NodeConfig(Value):
     relay: bool = True
     """Whether connections may go through hubs, and whether this node relays for others if it is a hub."""
     multicast: bool | None = None
-    """Whether busy topics may go by multicast; None for links without Wi-Fi."""
+    """Whether busy topics may be sent by multicast; None for links without Wi-Fi."""
     test_port: int = 0
     """The UDP port of beacons in a network of `covey.testing`; 0 elsewhere."""
 

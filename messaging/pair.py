@@ -16,9 +16,9 @@ class Pair(BalancedSender, Receiver[Any]):
 
     ::
 
-        async with covey.Pair() as one:
-            await one.bind("tcp://127.0.0.1:5560")
-            await one.send(b"ping")
+        async with covey.Pair() as pair:
+            await pair.bind("tcp://127.0.0.1:5560")
+            await pair.send(b"ping")
     """
 
     socket_type = "PAIR"

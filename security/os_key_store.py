@@ -48,7 +48,7 @@ def fetch_secret(path: str, name: str) -> str:
 
 
 def delete_secret(name: str) -> None:
-    """Delete a secret from the store, if it is there."""
+    """Delete a secret from the store, if present."""
     keyring = _keyring()
     try:
         keyring.delete_password(_SERVICE, name)

@@ -95,8 +95,9 @@ class BeaconCore:
 
     @property
     def interval(self) -> float:
-        """The current interval between our beacons, in seconds. Nodes that receive the same beacons use about the
-        same.
+        """The current interval between our beacons, in seconds.
+
+        Nodes that receive the same beacons use about the same interval.
         """
         return self._pace.interval
 
@@ -286,9 +287,7 @@ class BeaconCore:
         return True
 
     def _next_mode(self) -> set[Mode]:
-        """Return the next mode in the rotation, so that a node sends one datagram per interval however many modes it
-        uses.
-        """
+        """Return the next mode in the rotation, so that a node sends only one datagram per interval."""
         modes = [mode for mode in Mode if any(route.mode is mode for route in self._routes)]
         self._turn += 1
         return {modes[self._turn % len(modes)]} if modes else set()

@@ -88,7 +88,7 @@ class FloodFilter:
 
     @property
     def expires_at(self) -> float:
-        """When to call `expire`, or infinity for never."""
+        """When to call `expire`; infinity if no address is blocked."""
         return min(self.blocked.values(), default=inf)
 
 
@@ -97,7 +97,7 @@ def build_filter(sources: Sequence[str], family: int) -> bytes:
     instructions: list[tuple[int, int, int, int]] = []
     for number, source in enumerate(sources):
         words = _words(source, family)
-        # if the nth word does not match, continue with the next address
+        # If a word does not match, the program jumps to the next address.
         for at, word in enumerate(words):
             rest = 2 * (len(words) - at - 1)
             behind = 2 * len(words) * (len(sources) - number - 1)

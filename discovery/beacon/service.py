@@ -175,7 +175,7 @@ class BeaconService:
         return replace(self._core.statistics(), overrun=self._sockets.overrun)
 
     def announce(self) -> None:
-        """Send a beacon now, and a burst after it, as at the start."""
+        """Send a beacon now, followed by the same burst as at startup."""
         self._changed_at = now = asyncio.get_running_loop().time()
         self._core.start(self._routes, now)
         self._transmit()
@@ -311,9 +311,7 @@ class BeaconService:
             self._sink(sighting)
 
     def _read_delay(self) -> float:
-        """Return how many seconds reads may be delayed: less while nodes come and go, and not at all in small
-        meshes.
-        """
+        """Return how many seconds reads may be delayed: less during churn, and 0 in small meshes."""
         core, now = self._core, asyncio.get_running_loop().time()
         if core.node_count != self._node_count:
             self._node_count, self._changed_at = core.node_count, now

@@ -1,4 +1,4 @@
-"""An offered port as the name of a service (`docs/wire/services.md`).
+"""Encodes an offered port as a service name (`docs/wire/services.md`).
 
 ::
 
@@ -39,7 +39,7 @@ def encode(offered: OfferedPort) -> str:
     """Return the name of the service. Raises OptionError if it is too long."""
     place = f"{offered.address}:{offered.port}" if offered.address else str(offered.port)
     head, tags = f"{PREFIX}{offered.name} {place}", [quote(tag, safe="=/:,@+") for tag in offered.tags]
-    # The longer state counts, so that a port that fits while it is up can always go down.
+    # Measure with "down", the longer state, so that a change of state never exceeds the limit.
     if (excess := len(" ".join((head, "down", *tags))) - MAX_STRING) > 0:
         raise OptionError(
             "tags", f"an offer's name, port and tags share {MAX_STRING} bytes; these are {excess} too many"
@@ -72,7 +72,7 @@ def checked_name(name: str) -> str:
 
 
 def host_address(text: str) -> str:
-    """Return an IP address in its usual form; empty unless other programs can connect to it as is."""
+    """Return an IP address in canonical form; empty unless other programs can connect to it as is."""
     try:
         address = ip_address(text)
     except ValueError:

@@ -139,7 +139,7 @@ class Sources:
 
 
 async def configured_media(discover: Discover, context: DiscoveryContext) -> tuple[Medium, ...]:
-    """Return the selected backends that this machine supports.
+    """Return the configured backends that this machine supports.
 
     Raises:
         ResourceError: only TIPC was chosen, and the kernel does not support it.

@@ -20,14 +20,14 @@ _SLOW_READ_GAP = 0.002
 _QUIET_ITERATIONS = 4
 """Loop iterations without a message after which the sockets count as empty. Reading a message takes up to three."""
 _POLL_INTERVAL = 0.001
-"""Seconds between two checks while a newer message is on its way."""
+"""Seconds between two checks while a newer message is in flight."""
 
 
 class LatestSubscription(Subscription[T]):
     """Keeps one message for each topic until the application takes it.
 
     Args:
-        is_replacement_due: returns whether a newer message of the same topic may be on its way.
+        is_replacement_due: returns whether a newer message of the same topic may be in flight.
         max_wait: seconds after which a message is returned even if newer ones keep arriving.
     """
 
@@ -111,7 +111,7 @@ class LatestSubscription(Subscription[T]):
                 break
 
     def _may_be_replaced(self) -> bool:
-        """Return whether the next message predates this call, and a newer one may be on its way."""
+        """Return whether the next message predates this call, and a newer one may be in flight."""
         first = next(iter(self._newest.values()), None)
         return first is not None and first.sent < self._called_at and self._is_replacement_due(first)
 

@@ -21,7 +21,7 @@ P = TypeVar("P", bound=Hashable)
 class TopicPattern:
     """A pattern that is compared with topics level by level. Levels are the parts between slashes.
 
-    `*` stands for one level or a part of one, and `**` for any number of levels, including none. A pattern without
+    `*` matches one level or a part of one, and `**` any number of levels, including none. A pattern without
     stars is a prefix: `temp/` matches `temp/kitchen`. A match takes at most as many comparisons as the pattern's levels
     times the topic's.
 
@@ -92,7 +92,7 @@ class PatternIndex(Generic[P]):
         entries[owner] = pattern
 
     def remove(self, owner: P, pattern: TopicPattern) -> None:
-        """Remove an owner's pattern, if it is there."""
+        """Remove an owner's pattern, if present."""
         entries = self._entries.get(pattern.prefix, {})
         if entries.pop(owner, None) is not None and not entries:
             del self._entries[pattern.prefix]

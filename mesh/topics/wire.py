@@ -32,7 +32,7 @@ Kinds from 48 on belong to multicast (`multicast/wire.py`).
     RELIABLE* 32  enabled(1) topic                              the topic's next messages have `wait=True`, or not
     SYNC*     28  token(8)                                      requests an ACK
     HELD*     34  topic                                         a newer message of the topic is being held back
-    SKIPPED*  35  subscription(4) count(8) topic                messages left out for `latest`; 0 means all that match
+    SKIPPED*  35  subscription(4) count(8) topic                messages skipped for `latest`; 0 means all that match
     GAP*      38  subscription(4) count(8) topic                answers OVERTAKEN: messages lost after that one
     END*      36                                                everything was sent or reported
 
@@ -177,11 +177,11 @@ def nearby_name(uuid: UUID) -> str:
     return f"ipc://@covey-topics-{uuid.hex}"
 
 
-def marked(kind: Kind, mark: bytes, message: Message) -> Message:
-    """Wrap a message in a frame of another kind. `mark` is the packed number of its subscription, or empty."""
+def wrap(kind: Kind, prefix: bytes, message: Message) -> Message:
+    """Wrap a message in a frame of another kind. `prefix` is the packed number of its subscription, or empty."""
     if isinstance(message, bytes):
-        return bytes((kind,)) + mark + message
-    return [bytes((kind,)) + mark + message[0], message[1]]
+        return bytes((kind,)) + prefix + message
+    return [bytes((kind,)) + prefix + message[0], message[1]]
 
 
 def encode_times(times: list[int]) -> bytes:

@@ -36,8 +36,11 @@ class _DataclassFields:
 class _ValueType(msgspec.StructMeta):
     @property
     def __signature__(cls) -> inspect.Signature:
-        """The fields. Required ones have the default `...`: the first version's signature was `*args, **kwargs`, and
-        tools that compare versions would report a required argument as a breaking change."""
+        """The fields, with the default `...` for required ones.
+
+        The first version's signature was `*args, **kwargs`, so tools that compare versions would report a required
+        argument as a breaking change.
+        """
         fields = super().__signature__.parameters.values()
         return inspect.Signature(
             [field.replace(default=...) if field.default is field.empty else field for field in fields]

@@ -92,7 +92,7 @@ class Stubs:
             return original
         elif getattr(covey, original, None) is not value:
             if self.aliases.setdefault(original, origin) == origin or original != "Payload":
-                # Both are the same.
+                # Both definitions of `Payload` are the same, so one import is enough.
                 self.imports.add(f"from {origin} import {original} as _{original}")
             return f"_{original}"
         return name

@@ -27,7 +27,7 @@ class SightingLog:
         self.news.set()
 
     async def until(self, condition: Callable[[Sighting], bool]) -> Sighting:
-        """Return the first sighting of that kind."""
+        """Return the first sighting that satisfies a condition."""
         async with asyncio.timeout(_TIMEOUT):
             while True:
                 for sighting in self.heard:

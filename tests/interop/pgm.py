@@ -1,4 +1,4 @@
-"""Our own PGM links in a process of their own, on a host of a LAN."""
+"""Runs covey's PGM links in a separate process on a LAN host."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class PgmProcess:
 
     @classmethod
     async def launch(cls, host: Host) -> PgmProcess:
-        """Start one."""
+        """Start the process on a host."""
         return cls(await Driver.launch([sys.executable, str(PEERS / "pgm_peer.py")], host))
 
     async def sender(self, endpoint: str, **options: Any) -> str:
@@ -79,7 +79,7 @@ class PgmProcess:
         return answer
 
     async def finish(self, link: str) -> None:
-        """Say goodbye and repair for a while."""
+        """Announce the end of the session, and keep answering NAKs for a while."""
         await self._driver.ask("finish", link=link)
 
     async def close(self) -> None:

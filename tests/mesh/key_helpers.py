@@ -56,7 +56,7 @@ def advance_clocks(seconds: float, *nodes: Node) -> None:
 
 
 class CertificateAuthority:
-    """An authority, and the folders of members that it certified."""
+    """An authority, and the folders of the members that it has certified."""
 
     def __init__(self, folder: Path, mesh: str = "lab") -> None:
         self.folder = folder

@@ -1,4 +1,4 @@
-"""The messages and kept values of the mesh, on their way to clients with any number of filters."""
+"""Delivery of the mesh's messages and kept values to clients with any number of filters."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ async def test_each_message_arrives_once_whatever_the_filters_are(serve, connect
     topics = [
         name for count in (1, 2, 3) for parts in product(levels, repeat=count) if (name := "/".join(parts))
     ]
-    filters = ["a", "a/b", "end"]  # The mesh's pattern for the first one also brings the second.
+    filters = ["a", "a/b", "end"]  # The mesh's pattern for the first one also matches the second.
     await client.subscribe(*filters)
     for _ in range(6):
         await node.get("nothing")  # The publisher now knows all subscriptions.

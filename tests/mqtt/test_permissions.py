@@ -1,4 +1,4 @@
-"""What a guest may do holds for every way into the broker, and for every source of messages."""
+"""A guest's permissions apply to every protocol of the broker, and to every source of messages."""
 
 from __future__ import annotations
 

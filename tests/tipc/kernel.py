@@ -247,9 +247,7 @@ class TestKernel:
 
 
 def _compile_sources() -> None:
-    """Precompile the sources, which the guest would otherwise compile for every program because its checkout is
-    read-only.
-    """
+    """Precompile the sources, because the guest cannot cache bytecode in its read-only checkout."""
     package = PROJECT / "src" / "covey"
     for folder in (package, PROJECT / "tests", *(path for path in package.iterdir() if path.is_dir())):
         compileall.compile_dir(folder.resolve(), quiet=2)

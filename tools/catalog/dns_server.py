@@ -34,7 +34,7 @@ class DnsServer:
     """Answers queries inside the `async with` of `serving`.
 
     Args:
-        place: where to listen; the host `*` stands for all addresses.
+        place: where to listen; the host `*` means all addresses.
 
     Attributes:
         counters: answered queries, malformed messages, and queries and connections that exceeded a limit.

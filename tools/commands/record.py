@@ -34,8 +34,8 @@ _REPORT_INTERVAL = 1.0
 _DRAIN_TIMEOUT = 5.0
 """Seconds to wait after Ctrl-C for messages that were already published."""
 _SWITCH_INTERVAL = 0.0002
-"""Seconds after which the writing thread must let the node receive; with Python's default of 5 ms, fast publishers
-would have to drop messages."""
+"""The GIL switch interval in seconds. With Python's default of 5 ms, the writer thread would stall the node long enough
+for fast publishers to drop messages."""
 
 
 @click.command(cls=MeshCommand, short_help="Write published messages to a file.")
@@ -218,7 +218,7 @@ async def _record_last(
                     await triggered.wait()
                     triggered.clear()
                     kept = await _kept(node, patterns)
-                    recorder.take_all()  # what was published before these values
+                    recorder.take_all()  # These messages precede the kept values.
                     if not await _save(buffer, output, kept):
                         failed.append(output)
         except* Exception as errors:

@@ -67,7 +67,7 @@ def _statements(words: list[str], family: str, chains: set[str]) -> Iterator[_St
             continue
         left, right = _match(option, values, family)
         if left is None:
-            # Cannot be decided, so both outcomes are followed.
+            # This match cannot be evaluated, so the doctor follows both outcomes.
             yield {"xt": {"type": "match", "name": option}}
         else:
             yield {"match": {"op": "!=" if is_negated else "==", "left": left, "right": right}}
@@ -83,8 +83,8 @@ def _verdict(option: str, name: str, chains: set[str]) -> Iterator[_Statement]:
 def _match(option: str, values: list[str], family: str) -> tuple[_Statement | None, Any]:
     """Return the expression and the value that an option compares; None for an unknown option."""
     if option == "--tcp-flags" and len(values) == 2:
-        is_first = {"SYN"} & set(values[0].split(",")) == set(values[1].split(",")) - {"NONE"}
-        return {"payload": {"protocol": "tcp", "field": "flags"}}, "syn" if is_first else "other"
+        is_syn = {"SYN"} & set(values[0].split(",")) == set(values[1].split(",")) - {"NONE"}
+        return {"payload": {"protocol": "tcp", "field": "flags"}}, "syn" if is_syn else "other"
     known = _OPTIONS.get(option)
     if known is None or len(values) != 1:
         return None, None

@@ -225,7 +225,7 @@ def _store_membership(offer: SecretOffer, text: str, folder: str, *, replace: bo
 
 @contextmanager
 def _backed_up(folder: str, names: Iterable[str]) -> Iterator[str]:
-    """Rename those of the files that exist, and restore them if the block fails. Yield the first backup, if any."""
+    """Back up the files that exist, and restore them if the block fails. Yield the first backup, if any."""
     paths = [path for name in names if os.path.lexists(path := os.path.join(folder, name))]
     stamp = time.strftime("%Y%m%dT%H%M%S")
     suffixes = (f".{stamp}-{number}" if number else f".{stamp}" for number in count())

@@ -32,7 +32,7 @@ _INTERFACE = Interface(
     "eth0", 2, Flag.UP | Flag.BROADCAST | Flag.MULTICAST, Hardware.ETHERNET, 4, "10.0.0.1", 8
 )
 _ROUTES = plan_routes([_INTERFACE], list(Mode))
-"""The modes of a node with IPv4: broadcast and a multicast group."""
+"""The routes of a node with IPv4: broadcast and a multicast group."""
 _RETRY_FOR = 300.0
 """Seconds after which the directory forgets a dead node."""
 

@@ -72,8 +72,9 @@ class SiblingSocket:
         return True
 
     def _forward_to_foreign_senders(self, packet: bytes) -> None:
-        """Forward a packet to another program. Each uses a new source port, because the kernel picks the recipient by
-        that port.
+        """Forward a packet to another program.
+
+        Each packet uses a new source port, because the kernel picks the recipient by that port.
         """
         if not self._foreign_address:
             return

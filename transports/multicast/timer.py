@@ -19,7 +19,7 @@ class DeadlineTimer:
         self._when = 0.0
 
     def set(self, deadline: float | None) -> None:
-        """Schedule the callback for `deadline` in loop time, or for never if it is None."""
+        """Schedule the callback for `deadline` in loop time; None cancels it."""
         if deadline is None:
             self.cancel()
         elif self._handle is None or deadline < self._when:

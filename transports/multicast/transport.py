@@ -50,8 +50,10 @@ class PgmTransport:
     """Implements `GroupTransport`."""
 
     def check(self, endpoint: str, socket_type: str, *, for_bind: bool) -> str:
-        """Return the endpoint in canonical form. Raises EndpointError if it is malformed, or not for this socket
-        type.
+        """Return the endpoint in canonical form.
+
+        Raises:
+            EndpointError: it is malformed, or not valid for this socket type.
         """
         scheme = endpoint.partition("://")[0]
         if socket_type not in _SENDERS | _RECEIVERS:

@@ -106,8 +106,9 @@ class GroupRepair:
             self._expedite(group, now)
 
     def _expedite(self, group: int, now: float, *, again: bool = False) -> None:
-        """Request a group after a back-off that shrinks with the number of missing packets, since only the largest
-        request matters.
+        """Request a group after a back-off that shrinks with the number of missing packets.
+
+        Only the largest request matters, so it should be sent first.
         """
         factor = _BACK_OFF_FACTOR / max(self._missing_count(group), 1)
         self._detector.expedite(range(group, self.end_of(group) + 1), now, factor, again=again)

@@ -65,8 +65,10 @@ def encode_options(options: Sequence[PacketOption]) -> bytes:
 
 
 def decode_options(data: bytes, offset: int) -> tuple[tuple[PacketOption, ...], int]:
-    """Return the options of the block at `offset`, and the offset after the block. Raises PgmError if it is
-    malformed.
+    """Return the options of the block at `offset`, and the offset after the block.
+
+    Raises:
+        PgmError: the block is malformed.
     """
     if len(data) - offset < _BLOCK_HEAD.size:
         raise PgmError("option block truncated", offset)

@@ -269,8 +269,10 @@ def encode_nla(address: bytes) -> bytes:
 
 
 def decode_nla(data: bytes, offset: int) -> tuple[bytes, int]:
-    """Return the packed address at `offset` and the offset after it. Raises PgmError if it is truncated or of an
-    unknown family.
+    """Return the packed address at `offset`, and the offset after it.
+
+    Raises:
+        PgmError: the address is truncated, or its family is unknown.
     """
     start = offset + _NLA_HEAD.size
     if start > len(data):

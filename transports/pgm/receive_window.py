@@ -33,8 +33,10 @@ class Fragmented(Struct):
 
 
 def as_item(data: Data) -> bytes | Fragmented:
-    """Return the TSDU of a data packet, with its position if it is a fragment. Raises PgmError if an option is
-    malformed.
+    """Return the TSDU of a data packet, with its position if it is a fragment.
+
+    Raises:
+        PgmError: an option is malformed.
     """
     fragment = Fragment.find(data.options)
     if fragment is None or (not fragment.offset and fragment.size == len(data.tsdu)):
@@ -43,8 +45,9 @@ def as_item(data: Data) -> bytes | Fragmented:
 
 
 class FragmentJoiner:
-    """Reassembles the fragments of one APDU (OPT_FRAGMENT), in order. libzmq never sends any, and crashes if it gets
-    one.
+    """Reassembles the fragments of one APDU (OPT_FRAGMENT), in order.
+
+    libzmq never sends fragments, and crashes if it receives one.
     """
 
     def __init__(self) -> None:
@@ -62,8 +65,10 @@ class FragmentJoiner:
         self._size = 0
 
     def add(self, piece: Fragmented) -> bytes | None:
-        """Add the next fragment; return the APDU once it is complete. Raises ValueError if it is out of order or too
-        large.
+        """Add the next fragment; return the APDU once it is complete.
+
+        Raises:
+            ValueError: the fragment is out of order or too large.
         """
         fragment = piece.fragment
         if fragment.offset == 0:
@@ -187,8 +192,9 @@ class ReceiveWindow:
         self._advance()
 
     def _stored_before(self, sequence: int) -> list[int]:
-        """Return the stored sequences before `sequence`, in order, using the faster of two methods because a window can
-        be large.
+        """Return the stored sequences before `sequence`, in order.
+
+        A window can be large, so this picks the faster of two methods.
         """
         stored = self._stored
         if sequence - self.expected < len(stored):

@@ -332,8 +332,10 @@ class PgmSource:
         self._process_changes(now)
 
     def join_at(self, spm: Spm) -> None:
-        """Start at the oldest packet that the first SPM offers to late joiners. Raises PgmError if an option is
-        malformed.
+        """Start at the oldest packet that the first SPM offers to late joiners.
+
+        Raises:
+            PgmError: an option is malformed.
         """
         offer = JoinOption.find(spm.options)
         if offer is None or not self.window.is_plain:

@@ -103,7 +103,7 @@ class RoundTrip:
     """Estimates the round-trip time and the response timeout, much like TCP's retransmission timer (RFC 6298)."""
 
     def __init__(self, maximum: float) -> None:
-        """Start without a measurement; `maximum` limits the wait if the round trip is less than half of it."""
+        """Start without a measurement. The timeout is capped at `maximum` or two round trips, whichever is longer."""
         self._maximum = maximum
         self._variation = 0.0
         self._ambiguous_samples = 0

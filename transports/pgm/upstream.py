@@ -27,7 +27,7 @@ class Upstream(Struct):
 
 
 class UpstreamWriter:
-    """Writes the packets for one source; `flow_packets` as in `ReceiverSettings`."""
+    """Builds the packets for one source. See `ReceiverSettings` for `flow_packets`."""
 
     def __init__(self, source: SourceId, destination_port: int, group: bytes, flow_packets: int) -> None:
         self._source = source
@@ -83,9 +83,7 @@ class UpstreamWriter:
         return result
 
     def spmr(self) -> list[Upstream]:
-        """Return the request for an SPM: to the group, which suppresses other receivers' requests, and to the
-        source.
-        """
+        """Return an SPM request for the source, and a copy for the group that suppresses other receivers' requests."""
         packet = encode_packet(self._header(c.SPMR), Spmr())
         return [Upstream(packet, None), Upstream(packet, self._destination)]
 

@@ -110,8 +110,9 @@ class WindowValidator:
         return True
 
     def trail(self, trail: int, expected: int) -> int:
-        """Return the confirmed trailing edge, given the one in a packet and `expected`, the oldest packet that we
-        lack.
+        """Return the confirmed trailing edge, given the one in a packet.
+
+        `expected` is the oldest packet that we lack.
         """
         if trail <= expected:
             self._trail = None

@@ -16,8 +16,10 @@ class UdpTransport:
     """Implements `GroupTransport`."""
 
     def check(self, endpoint: str, socket_type: str, *, for_bind: bool) -> str:
-        """Return the endpoint in canonical form. Raises EndpointError if it is malformed, or not for this socket
-        type.
+        """Return the endpoint in canonical form.
+
+        Raises:
+            EndpointError: it is malformed, or not valid for this socket type.
         """
         if socket_type not in _TYPE_BINDS:
             raise EndpointError(endpoint, f"udp:// is for RADIO, DISH and DGRAM, not for {socket_type}")

@@ -23,7 +23,7 @@ be copied.
 
 
 class SealedStream:
-    """Seals flushes in records, opens records, and decodes their contents.
+    """Encrypts each flush as records, and decrypts and decodes the records that arrive.
 
     Args:
         mechanism: encrypts and decrypts the records.

@@ -94,7 +94,7 @@ class FeedReceiver:
         self.is_listening = True
         """Whether it still accepts datagrams."""
         self._topics: set[bytes] = set()
-        """Up to two of the topics that have come by multicast."""
+        """Up to two of the topics that arrived by multicast."""
         self._prefix = b"\0"
         """The prefix of the most recent topic's frames."""
         self._merger = Merger(self.member)
@@ -130,7 +130,7 @@ class FeedReceiver:
 
     @property
     def sole_topic(self) -> bytes:
-        """The topic of all messages that have come by multicast; empty if there were several topics, or none."""
+        """The topic of all messages that arrived by multicast; empty if there were several topics, or none."""
         return next(iter(self._topics)) if len(self._topics) == 1 else b""
 
     def leave(self, status: Status) -> None:

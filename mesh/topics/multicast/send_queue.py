@@ -1,4 +1,4 @@
-"""The frames of a feed that are not in a record yet."""
+"""The send queue of a feed: frames that have not been packed into records yet."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ class Entry:
     """One frame of a feed.
 
     Attributes:
-        number: the frames before it.
-        messages: the published messages that it carries or reports as missed.
+        number: its sequence number in the feed, from 0.
+        messages: the number of published messages that it carries or reports as missed.
         queued_at: monotonic seconds.
     """
 
@@ -29,12 +29,12 @@ class Entry:
 
 
 class SendQueue:
-    """Turns frames into a byte stream, which is taken in portions of any size.
+    """Turns frames into a byte stream, which is consumed in chunks of any size.
 
     Attributes:
-        frames, published: the frames and the messages that were ever added.
-        taken, completed: those of them that were taken in full.
-        size: the bytes of the frames that were not.
+        frames, published: the total number of frames and of messages added.
+        taken, completed: the number of frames and of messages that have been consumed completely.
+        size: the size in bytes of the remaining frames.
     """
 
     def __init__(self) -> None:
@@ -62,12 +62,12 @@ class SendQueue:
         return [entry for entry in self._entries if entry.queued_at < time][bool(self._buffers) :]
 
     def replace(self, entry: Entry, frame: Message) -> None:
-        """Send another frame in place of an entry's."""
+        """Replace an entry's frame."""
         self.size += message_size(frame) - entry.size
         entry.frame, entry.size = frame, message_size(frame)
 
     def discard(self, end: int) -> None:
-        """Drop the frames before number `end`, because nobody is left to get them."""
+        """Drop the frames before number `end`, because they have no recipients left."""
         while self.taken < end:
             self._buffers.clear()
             self._pop()

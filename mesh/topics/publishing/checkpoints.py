@@ -18,7 +18,7 @@ T = TypeVar("T", bound=Counted)
 
 
 class Checkpoints(Generic[T]):
-    """Points in time that a publisher and its subscribers refer to in order to count what a broken connection lost.
+    """Shared reference points from which a publisher and its subscribers count what a broken connection lost.
 
     A subscriber counts per topic what it has received since the last checkpoint that reached it, and the publisher
     knows what it has published since. Only the first message of a topic after a checkpoint causes any work.

@@ -1,4 +1,4 @@
-"""Calculates how many messages the unacknowledged bytes of a connection hold."""
+"""Estimates how many messages a connection's unacknowledged bytes contain."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class SendLog:
         self._samples.append((size, messages))
 
     def count_after(self, position: int) -> int:
-        """Return how many messages end after a position in the stream. Within one write, they count as equally long."""
+        """Return how many messages end after a stream position, assuming equal sizes within each write."""
         for (begin, before), (end, after) in pairwise([(0, 0), *self._samples]):
             if position < end:
                 arrived = before + (after - before) * (position - begin) // (end - begin)

@@ -52,16 +52,16 @@ def translating_errors(path: str) -> Iterator[None]:
 
 
 def open_database(path: str) -> sqlite3.Connection:
-    """Open a file, which is created if it is missing. Only its owner can read it afterwards.
+    """Open or create a keeper's database, and make it readable only by its owner.
 
     Raises:
         ResourceError: the file cannot be used, or another keeper uses it.
     """
     keep_private(path)
-    # A keeper that was killed left these. SQLite gives new ones the mode of the file.
-    for end in ("-wal", "-shm"):
-        if os.path.exists(path + end):
-            keep_private(path + end)
+    # A killed keeper leaves these files behind. New ones inherit the database's mode from SQLite.
+    for suffix in ("-wal", "-shm"):
+        if os.path.exists(path + suffix):
+            keep_private(path + suffix)
     with translating_errors(path):
         database = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=1)
         try:

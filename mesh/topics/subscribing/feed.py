@@ -1,4 +1,4 @@
-"""Reads the multicast feeds that one connection is offered: connects a `FeedReceiver` to its socket."""
+"""Reads the multicast feeds that a publisher offers on one connection. This is the I/O side of `FeedReceiver`."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class FeedReader:
         is_blocked: returns whether the application has no room for more messages.
 
     Attributes:
-        received: the bytes that have come by multicast.
+        received: the number of bytes received by multicast.
     """
 
     def __init__(
@@ -54,22 +54,22 @@ class FeedReader:
         so they count as forged only when the publisher is heard at its old address again."""
         self._receiver: FeedReceiver | None = None
         self._previous: FeedReceiver | None = None
-        """An earlier feed whose end the newest offer has overtaken. It gets all frames that are not urgent."""
+        """The previous feed, if the new offer arrived before its end. It gets all frames that are not urgent."""
         self._socket: GroupReceiver | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.received = 0
         self._is_connected = True
         self._is_trickling = self._is_report_scheduled = False
         self._reads_due = 0
-        """How often `merge` must read the socket. It does so itself, because a feed may hold invalid frames."""
+        """How many times `merge` must read the socket. It does so itself, because a feed may hold invalid frames."""
 
     @property
     def is_receiving(self) -> bool:
-        """Whether a part of a message has arrived."""
+        """Whether a message has been partly received."""
         return self._receiver is not None and self._receiver.is_receiving
 
     def merge(self, frames: list[Message]) -> list[Message]:
-        """Take frames of the connection, and return those of both streams that are ready.
+        """Add frames from the connection, and return the frames of both streams that are ready for delivery.
 
         Raises:
             ProtocolError, struct.error, IndexError, ValueError: a frame is invalid.
@@ -110,7 +110,7 @@ class FeedReader:
         return frames
 
     def _report(self) -> None:
-        """Send a report, after the connection has had its turn to be read.
+        """Send a report. This is deferred so that pending data on the connection is read first.
 
         A publisher may have left while this process was stalled. Its kernel would answer a report with a reset, and
         discard the rest of the feed. The MUTE frame that waits on the connection prevents that.
@@ -133,7 +133,7 @@ class FeedReader:
                 raise ResourceError(self._pipe.address, "it is not on a link that has multicast")
             self._socket = network.open_receiver(link, receiver.feed, self._on_readable)
         except (ResourceError, OSError) as error:
-            _log.info("topics of the publisher at %s come by TCP: %s", self._pipe.address, error)
+            _log.info("receiving topics from %s over TCP: %s", self._pipe.address, error)
             receiver.leave(Status.CANNOT_JOIN)
         else:
             receiver.window = min(self._socket.capacity * 7 // 8, MAX_WINDOW)

@@ -102,7 +102,7 @@ class Reader:
         return items
 
     def _wait(self, timeout: float | None, deadline: float | None, *, many: bool) -> bool:
-        """Wait until the buffer has had items; return False if the source has ended."""
+        """Wait until items have been added to the buffer; return False if the source has ended."""
         left = None if deadline is None else max(0.0, deadline - monotonic())
         try:
             return bool(self._program.wait_for(partial(self._fill, many=many), left))

@@ -54,7 +54,7 @@ _MAX_WILL_BYTES = 64 << 20
 _SCAN_INTERVAL = 0.2
 _RETRY_INTERVAL = 1.0
 _CLAIM_GRACE = 15.0
-"""Seconds for which a session stays when its client is connected elsewhere, as a claim may still be on its way."""
+"""Seconds for which a session stays when its client is connected elsewhere, as a claim may still be in flight."""
 _LAST_WORDS_DELAY = 0.2
 """Seconds within which subscribers get the last words of a broker that was lost."""
 

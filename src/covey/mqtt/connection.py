@@ -564,7 +564,7 @@ class ClientConnection(asyncio.Protocol):
             if isinstance(request, int):
                 codes.append(request)
                 continue
-            if self._is_bridge:  # mosquitto's `try_private` stands for these two options of MQTT 5.
+            if self._is_bridge:  # mosquitto's `try_private` implies these two options of MQTT 5.
                 options = replace(request.options, no_local=not request.options.group, as_published=True)
                 request = request._replace(options=options)
             try:

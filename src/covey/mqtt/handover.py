@@ -1,14 +1,14 @@
-"""Moves a session to the broker to which its client connects, without a moment in which neither one subscribes.
+"""Moves a session to the broker that its client has connected to, without a gap in its subscriptions.
 
-1. HOLD: the former broker ends the client's connection, returns its subscriptions, and keeps queueing messages.
+1. HOLD: the old broker ends the client's connection, returns its subscriptions, and keeps queueing messages.
 2. The new broker subscribes, queues messages too, and waits until all publishers know of its subscriptions.
-3. CLAIM: the former broker waits for the messages that are on their way, returns all, and deletes the session.
+3. CLAIM: the old broker waits for the messages in flight, returns all messages, and deletes the session.
 
 Messages that are published during step 2 are in both queues. Those with QoS 2 are recognized by their uid; those with
 QoS 1 may arrive twice, as MQTT permits.
 
 A client cannot wait for a publisher that is stalled. What such a publisher sends before it learns of step 2 reaches
-only the former broker, which counts it as dropped. If only its connection to the new broker stalls, neither broker sees
+only the old broker, which counts it as dropped. If only its connection to the new broker stalls, neither broker sees
 those messages, and the new one logs a warning.
 """
 
@@ -50,7 +50,7 @@ _ANSWER_TIMEOUT = 1.0
 _TRANSFER_TIMEOUT = 10.0
 """Timeout in seconds for transferring a session's messages from a broker that has just answered."""
 _MAX_CONCURRENT = 200
-"""Maximum number of concurrent session lookups at other brokers; a service queues only so many calls."""
+"""Maximum number of concurrent session lookups at other brokers; a service's call queue is bounded."""
 _MAX_STALL = 120.0
 """Seconds for which the late messages of a stalled publisher are counted. The mesh declares it dead sooner."""
 
@@ -102,7 +102,7 @@ class Handover:
     async def fetch(self, client: str, guest: Guest, *, is_clean: bool) -> ClientSession | None:
         """End a client's connections to other brokers, and return its session from there for `Sessions.open`."""
         key = session_key(guest, client)
-        while key in self._fetching:  # The connections of one client take turns.
+        while key in self._fetching:  # Concurrent connections of one client are handled in order.
             await self._fetching[key].wait()
         done = self._fetching[key] = asyncio.Event()
         try:
@@ -131,7 +131,7 @@ class Handover:
         session.connected_at = found[newest].connected_at + newest.shift
         try:
             if any(options.qos == 2 for options in found[newest].wants.values()):
-                # The client may have received what is still on its way.
+                # The client may have received messages that are still in flight to this broker.
                 await self._exchange.feed.synchronize()
             self._subscribe(session, found[newest])
             if await self._exchange.feed.synchronize():
@@ -162,7 +162,7 @@ class Handover:
         return state
 
     def _subscribe(self, session: ClientSession, state: SessionState) -> None:
-        """Repeat a session's subscriptions; they pass the same checks as those of a client."""
+        """Restore a session's subscriptions; they pass the same checks as those of a client."""
         for name, options in state.wants.items():
             try:
                 group, inner = split_share(name)
@@ -182,7 +182,7 @@ class Handover:
         queued = [pending for message in state.queue if (pending := message.pending()) is not None]
         self._exchange.accounts.dropped += state.message_count - session.inherit(sent, queued)
 
-    # -- the former broker
+    # -- the old broker
 
     def _suspend(self, call: Call) -> ClientSession | None:
         """End the connection of the client that a call names; return its session if it is persistent."""

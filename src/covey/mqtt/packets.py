@@ -281,7 +281,7 @@ def encode_property(number: int, value: Any) -> bytes:
 
 
 def encode_properties(values: dict[int, Any]) -> bytes:
-    """Encode properties with their length; a list stands for several of one kind."""
+    """Encode properties with their length; a list holds repeated properties of one kind."""
     encoded = b"".join(
         encode_property(number, item)
         for number, value in values.items()

@@ -1,4 +1,4 @@
-"""The session of an MQTT client: its subscriptions, and the messages on their way to it. No I/O.
+"""The session of an MQTT client: its subscriptions, and its outgoing messages. No I/O.
 
 Every message to a client enters through `ClientSession.deliver`, which checks the permission, and needs a `Route`,
 which is made from the subscriptions that match the topic.
@@ -115,7 +115,7 @@ class Pending(NamedTuple):
 
 
 class _Delivery:
-    """The messages of a batch on their way to one client.
+    """The messages of a batch that are pending for one client.
 
     Attributes:
         first: the first byte of their packets.

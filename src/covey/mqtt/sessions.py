@@ -1,4 +1,4 @@
-"""The life cycle of a broker's sessions and their wills."""
+"""The lifecycle of a broker's sessions and their wills."""
 
 from __future__ import annotations
 
@@ -46,9 +46,9 @@ class Sessions:
         self._expiry_timers: dict[ClientSession, asyncio.TimerHandle] = {}
         self._will_timers: dict[ClientSession, asyncio.TimerHandle] = {}
         self._parked: dict[ClientSession, int] = {}
-        """Memory for the packet identifiers of absent clients. Those of others count among their buffers."""
+        """Memory for the packet identifiers of offline clients. Connected clients count it among their buffers."""
         self._takeovers: BoundedTable[int, tuple[float, int]] = BoundedTable(1000)
-        """By the hash of the key: when the count began, and the count."""
+        """The start time and count of takeovers, by the hash of the session key."""
 
     def __len__(self) -> int:
         return len(self._by_key)
@@ -65,12 +65,12 @@ class Sessions:
     def open(
         self, request: ConnectRequest, client: str, guest: Guest, moved: ClientSession | None
     ) -> tuple[ClientSession, bool]:
-        """End the client's former connection; return its session, and whether that existed. Call `attach` next.
+        """End the client's previous connection; return its session, and whether it existed. Call `attach` next.
 
         Args:
             request: its CONNECT.
             client: its identifier.
-            guest: who it is.
+            guest: its authenticated identity.
             moved: its session from another broker.
 
         Raises:
@@ -173,7 +173,7 @@ class Sessions:
             self.finish_will(session)
 
     def _park(self, session: ClientSession) -> bool:
-        """Count the memory that an absent client leaves behind; return False if there is no room for it."""
+        """Account for the memory of an offline client; return False if there is no room for it."""
         self._unpark(session)
         if memory := session.identifier_memory:
             try:
@@ -189,7 +189,7 @@ class Sessions:
         self._accounts.state_bytes -= self._parked.pop(session, 0)
 
     def end_later(self, session: ClientSession, delay: float) -> None:
-        """End a session after some seconds, unless its client connects before."""
+        """End a session after `delay` seconds, unless its client reconnects first."""
         self._cancel_expiry(session)
         self._expiry_timers[session] = asyncio.get_running_loop().call_later(delay, self.end, session)
 
@@ -225,7 +225,7 @@ class Sessions:
             self._revoke(session)
 
     def shed(self) -> None:
-        """Empty the largest queues if all together take too much memory."""
+        """Empty the largest queues if the queues exceed their total memory limit."""
         accounts = self._accounts
         if accounts.queue_bytes > MAX_QUEUE_BYTES:
             for session in sorted(self, key=lambda candidate: candidate.waiting_memory, reverse=True):

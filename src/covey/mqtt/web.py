@@ -415,7 +415,7 @@ def _inflater_for(request: web.Request) -> zlib._Decompress | None:
 
 
 def _decode_body(request: web.Request, body: bytes) -> tuple[EncodingName, bytes]:
-    """Return the encoding that a request's Content-Type stands for, and the data to publish."""
+    """Return the encoding that corresponds to a request's Content-Type, and the data to publish."""
     content_type = request.content_type
     if content_type.endswith(("/json", "+json")):
         if compact_json(body) is None:

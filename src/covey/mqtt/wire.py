@@ -159,7 +159,7 @@ def statement_size(statement: Statement) -> int:
 
 
 class MessageState(Value):
-    """A message on its way to a client."""
+    """A message that is pending for a client."""
 
     topic: str
     payload: bytes

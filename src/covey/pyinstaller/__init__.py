@@ -18,7 +18,7 @@ def get_hook_dirs() -> list[str]:
 
 
 def modules_in(package: str, *, without: tuple[str, ...] = ()) -> list[str]:
-    """Return the names of all modules in a package of covey, except those in some of its folders."""
+    """Return the names of all modules in a package of covey, except the subpackages in `without`."""
     folder = PACKAGE.joinpath(*package.split(".")[1:])
     found = []
     for place, folders, files in os.walk(folder, followlinks=True):

@@ -32,7 +32,7 @@ asyncio.run(main())
 """
 
 
-async def test_large_messages_come_complete_until_the_publisher_is_killed(
+async def test_large_messages_arrive_intact_until_the_publisher_is_killed(
     enter: Callable[..., Any], secret: Secret | None, loopback: str, tmp_path: Path
 ) -> None:
     path = tmp_path / "lab.secret" if secret else ""

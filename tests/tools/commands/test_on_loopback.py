@@ -45,7 +45,7 @@ class Running:
             event: dict[str, Any] = json.loads(line)
             if event["event"] == kind:
                 return event
-        raise AssertionError(f"the agent ended before anything {kind}")
+        raise AssertionError(f"the agent exited without a {kind!r} event")
 
     def signal(self, number: signal.Signals) -> int:
         """Send a signal, wait for the command to exit, and return its status."""

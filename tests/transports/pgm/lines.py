@@ -11,7 +11,7 @@ __all__ = ["count_lines"]
 
 
 def count_lines(work: Callable[[], object]) -> int:
-    """Return how many lines of Python run in it."""
+    """Return how many lines of Python `work` executes."""
     count = 0
 
     def trace(frame: FrameType, event: str, argument: object) -> Any:

@@ -8,7 +8,7 @@ from covey.transports.pgm.settings import ReceiverSettings, SenderSettings
 from tests.transports.pgm.simnet import Impairments, SenderHost, SimNet
 
 SMALL = SenderSettings(window_octets=4 << 20)
-"""What a sender at full speed overwrites within a tenth of a second."""
+"""A window that a sender at full speed overwrites within a tenth of a second."""
 BUFFER = 300
 STEP = 0.01
 BURST = 400
@@ -16,7 +16,7 @@ BURST = 400
 
 
 def flood(net: SimNet, host: SenderHost, seconds: float) -> list[bytes]:
-    """Publish at full speed for the given time, and return what will have been published."""
+    """Publish at full speed for the given time, and return a list that fills with the messages as they are sent."""
     messages: list[bytes] = []
     end = net.now + seconds
 

@@ -164,7 +164,7 @@ async def test_the_log_says_once_that_there_are_too_few_subscribers(link, monkey
     monkeypatch.setattr("covey.mesh.topics.publishing.publisher._MIN_FEED_MEMBERS", 4)
     await link.subscribe("t")
     await link.subscribe("t")
-    assert caplog.messages == ["topics go by TCP until 4 subscribers share a link"]
+    assert caplog.messages == ["topics are sent over TCP until 4 subscribers share a link"]
 
 
 async def test_a_feed_ends_when_its_topics_fall_quiet(link, monkeypatch):

@@ -38,7 +38,7 @@ def forged(tmp_path):
 
 
 async def read(node):
-    """Return the senders and publishers of what a keeper serves, both ways to read it."""
+    """Return the senders and publishers of a keeper's messages, read by both `subscribe` and `get`."""
     async with asyncio.timeout(60), node.subscribe("temp/**") as messages:
         found = [await anext(messages), *await node.get("temp/**", since=1)]
     return {(message.sender.name, message.publisher.name, message.publisher.uuid) for message in found}

@@ -212,7 +212,7 @@ async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
         await reader.wait_complete(one)
         publish_each(publisher, "aaab")
         found = [await anext(everything) for _ in range(4)]
-        publish_each(publisher, "aabbbb")  # most of these are on their way when the connection breaks
+        publish_each(publisher, "aabbbb")  # most of these are in flight when the connection breaks
         if is_gone:
             reader.peer_exited(PEER.uuid, at_once=True, has_died=True)
         publisher.refuse_peers(lambda peer: True, "a test")
