@@ -88,8 +88,9 @@ def usable_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) -> 
 
 
 def current_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) -> list[Interface]:
-    """Return the interfaces that a node currently uses: the loopback while there is no network, none while its pins are
-    unavailable.
+    """Return the interfaces that a node currently uses.
+
+    That is the loopback while there is no network, and none while the pinned interfaces are unavailable.
 
     Raises:
         InterfaceError: a pin is unknown, or can never be used.

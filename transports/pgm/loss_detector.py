@@ -248,8 +248,7 @@ class LossDetector:
             self._timers.set(sequence, deadline)
 
     def expedite(self, sequences: range, now: float, factor: float = 1.0, *, again: bool = False) -> None:
-        """Reschedule those of `sequences` that are backing off to one shared back-off, `factor` times the usual
-        length.
+        """Give the `sequences` that are backing off one shared back-off, `factor` times the usual length.
 
         With `again`, include those whose repair was confirmed.
         """
