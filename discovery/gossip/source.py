@@ -47,6 +47,8 @@ if TYPE_CHECKING:
 
 _TTL = 60.0
 """Seconds that covey's hubs keep our tuple after we are gone; czmq's keep it forever."""
+_BACKLOG = 4096
+"""Connections that the kernel queues for a busy hub. All of its clients reconnect at once after a partition."""
 _MAX_TUPLES = 20_000
 _MAX_SHARED = 4096
 """Maximum number of other nodes that this one publishes."""
@@ -251,6 +253,7 @@ class GossipSource:
     async def _bind(self) -> None:
         """Bind the hub's endpoint. Unless `must_bind` is set, carry on without a hub if the port is in use."""
         router = Router(
+            backlog=_BACKLOG,
             router_mandatory=True,
             router_notify=_NOTIFY_DISCONNECT,
             metadata={PROCESS: self._process, UPSTREAM: self._hubs.upstream},

@@ -17,7 +17,7 @@ from covey.system.sockets import bind_port, open_socket, reserve_address
 _log = logging.getLogger(__name__)
 _BIND_ATTEMPTS = 16
 """Attempts to find a port that is free on every address."""
-_BACKLOG = 4096
+BACKLOG = 4096
 """Connections that the kernel queues until they are accepted. Every member may probe a stopped process."""
 _HANDOVER_DELAY = 1.0
 """Seconds before a silent connection is handed over, because its client may be waiting for our greeting. Most are port
@@ -224,7 +224,7 @@ def _listen_at(address: str, port: int) -> socket.socket:
     sock = _socket(socket.AF_INET)
     try:
         bind_port(sock, (address, port))
-        sock.listen(_BACKLOG)
+        sock.listen(BACKLOG)
     except OSError:
         sock.close()
         raise
@@ -251,7 +251,7 @@ def _listen_on_ipv6(port: int) -> list[socket.socket]:
     try:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         bind_port(sock, ("::", port))
-        sock.listen(_BACKLOG)
+        sock.listen(BACKLOG)
     except OSError as error:
         sock.close()
         if error.errno == errno.EADDRINUSE:
