@@ -528,7 +528,8 @@ class Announcer:
         self._send_advertisement(uuid, place, WANTS_REPLY | self._flags, echo, now)
 
     def _retry_challenge(self, uuid: UUID, challenge: Challenge, now: float) -> None:
-        if challenge.is_exhausted:
+        # The caller of `query` repeats a forwarded query, because it knows whether a hub has delivered it.
+        if challenge.is_exhausted or (challenge.place.relay is not None and challenge.echo == NO_TOKEN):
             del self._challenges[uuid]
         elif challenge.retry(now, self._retry_delay(challenge.place, now)) and self._query_limit.take(now):
             self._send_advertisement(uuid, challenge.place, WANTS_REPLY | self._flags, challenge.echo, now)

@@ -182,6 +182,10 @@ class RelayClient:
         """Whether a member is registered at a hub that this node runs."""
         return any(relay.is_registered(member) for relay in self._own_hubs)
 
+    def own_hub_of(self, member: UUID) -> RelayHub | None:
+        """Return the hub that this node runs and that forwards datagrams to a member."""
+        return next((relay for relay in self._own_hubs if relay.datagrams.serves(member)), None)
+
     @property
     def hubs_confirm_rings(self) -> bool:
         """Whether all hubs say when a callee is being rung. The older ones, which have no nonce, do not."""

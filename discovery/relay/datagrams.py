@@ -207,7 +207,8 @@ class DatagramClient:
     def handle_forward(self, hub: UUID, message: Forward) -> None:
         """Handle a datagram from a hub: one for this node, or one of its own that is returned."""
         if not message.is_returned:
-            self.listener.received(hub, message.datagram)
+            if message.datagram:  # An empty one is a probe, which the kernel has answered.
+                self.listener.received(hub, message.datagram)
         elif message.recipient == NOBODY:
             self.listener.confirmed(hub)
         elif message.recipient in self._recipients:

@@ -50,7 +50,7 @@ _MAX_BACKLOG = 4096
 _CHECK_INTERVAL = 1.0
 """Seconds between checks that both ends of a pair are alive, and that its member still belongs to the mesh."""
 _ACK_POLL_INTERVAL = 0.05
-"""Seconds between checks whether a ring was acknowledged; the kernel has no event for that."""
+"""Seconds between checks whether a ring or probe was acknowledged; the kernel has no event for that."""
 Adopt = Callable[[socket.socket, Target, str], None]
 """Adopts a member's connection as if it had arrived at this node's own port; the string is the member's address."""
 _Partner = asyncio.Future[socket.socket | None]
@@ -119,6 +119,24 @@ class RelayHub:
     def is_registered(self, member: UUID) -> bool:
         """Whether a member can be called here."""
         return bool(self._board.clients_of(member))
+
+    async def probe(self, member: UUID, timeout: float) -> bool:
+        """Return whether the kernel of a member that accepts datagrams acknowledges an empty one in time.
+
+        The result comes from this host's kernel, so it holds however little CPU time either process gets.
+        """
+        self.datagrams.send(member, b"")
+        return await self._wait_for_ack(member, timeout)
+
+    async def _wait_for_ack(self, member: UUID, timeout: float) -> bool:
+        """Return whether a member's kernel acknowledges what has just been sent to it."""
+        sent_at, waited = self._loop.time(), 0.0
+        while waited < timeout:
+            await asyncio.sleep(min(_ACK_POLL_INTERVAL, timeout - waited))
+            waited = self._loop.time() - sent_at
+            if any(self._silence(client) < waited for client in self._board.clients_of(member)):
+                return True
+        return False
 
     def close(self) -> None:
         """Close all connections."""
@@ -251,12 +269,7 @@ class RelayHub:
 
     async def _confirm_ring(self, sock: socket.socket, callee: UUID) -> None:
         """Reply WAITING once the callee's kernel has acknowledged the ring, as it does for a stopped process."""
-        rung_at = self._loop.time()
-        while True:
-            await asyncio.sleep(_ACK_POLL_INTERVAL)
-            waited = self._loop.time() - rung_at
-            if any(self._silence(client) < waited for client in self._board.clients_of(callee)):
-                break
+        await self._wait_for_ack(callee, inf)
         with suppress(OSError):
             sock.send(bytes((CallAnswer.WAITING,)))  # Nothing was forwarded yet, so there is room.
 

@@ -15,6 +15,7 @@ from ..peers.actions import Action, Connect, Disconnect, Redial
 from ..zre.core import ZreCore
 from .callback import Callbacks
 from .outgoing import OutgoingConnections
+from .path_probe import PathProbe
 from .relayed import RelayRoutes
 
 if TYPE_CHECKING:
@@ -39,6 +40,7 @@ class PeerConnections:
         outgoing: one connection to the mailbox of each connected peer.
         callbacks: requests reverse connections from peers that this node cannot connect to.
         routes: the route to each peer, direct or through a hub.
+        path_probe: probes a silent peer by that route.
     """
 
     def __init__(
@@ -78,6 +80,7 @@ class PeerConnections:
             self._reconnect,
             self.callbacks if config.relay else None,
         )
+        self.path_probe = PathProbe(routes, lambda: hubs.client, self._table)
         outgoing.transport_for = lambda uuid, direct: routes.transport(uuid, Target.MAILBOX, direct)
         outgoing.silent_for = self._silent_for
         if config.relay:

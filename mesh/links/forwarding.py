@@ -13,34 +13,43 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass
 from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.discovery.announce.precautions import TokenBucket
-from covey.discovery.announce.referrals import udp_place
 from covey.discovery.announce.wire import Suspicion
 from covey.discovery.relay.datagrams import DatagramClient, DatagramListener
 from covey.discovery.sighting import Place
-from covey.timers import EarliestTimer
 from covey.unexpected import contained
 
 from ..events import AnyEvent, Entered, Evasive, Exited
-from ..peers.reach import ReachChecks
 from ..peers.record import PeerRecord
 from .driver import PeerDriver
 from .hub_monitor import HubMonitor
+from .unreachable import UnreachablePorts
 
-_QUERY_INTERVAL, _MAX_QUERIES = 2.0, 10
-"""Seconds between the forwarded queries to a node, and their number before it gets a connection instead."""
+_QUERY_INTERVAL, _MAX_QUERIES = 4.0, 5
+"""Seconds between the forwarded queries to a node, and their number before it gets a connection instead. They travel
+over TCP, so they are far more often late than lost."""
+_DIRECT_RETRY_LIMIT = (0.2, 4.0)
+"""Rate per second and burst of the direct attempts to reach lost nodes whose port was unreachable."""
 _RECONNECT_TIME = 5.0
 """Seconds that an evasive peer, or this node, gets to reconnect to a hub."""
 _STALL_TIME, _STALL_CHECK_INTERVAL = 10.0, 1.0
 """Seconds for which a hub may be stalled before its peers move to another one, and between later checks."""
-_RECHECK_INTERVAL = 5.0
-"""Seconds between checks of one unreachable port. The peers take turns, which keeps the idle traffic constant."""
 _GOODBYE_TIMEOUT = 0.2
 """Seconds for the hubs to confirm the goodbyes, which would be lost if the connection were reset first."""
 _MAX_NODES = 20_000
+
+
+@dataclass(eq=False, slots=True)
+class _Meeting:
+    """A query through a hub whose answer is awaited. `fallback` connects to the node if none comes."""
+
+    key: bytes | None
+    fallback: Callable[[], None] | None
+    queries: int = 0
 
 
 class Forwarding(DatagramListener):
@@ -61,17 +70,11 @@ class Forwarding(DatagramListener):
         self._announcer = driver.announcer
         self._loop = asyncio.get_running_loop()
         self._has_left = self._is_monitored = False
-        self._fallbacks: BoundedTable[UUID, Callable[[], None]] = BoundedTable(_MAX_NODES)
-        """For each node whose port is unreachable and whose answer is awaited, how to connect to it instead."""
+        self._meetings: BoundedTable[UUID, _Meeting] = BoundedTable(_MAX_NODES)
         self._lost_hubs: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
         self._confirmations: dict[UUID, asyncio.Future[None]] = {}
-        self._rechecks = ReachChecks(self._on_rechecked)
-        self._recheck_timer = EarliestTimer(self._recheck_next)
-        self._unreachable: BoundedTable[PeerRecord, None] = BoundedTable(_MAX_NODES)
-        """The peers whose port this node has found unreachable, least recently checked first."""
-        self._met_before: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
-        """The nodes that have been peers although their port was unreachable."""
-        self._recheck_all_limit = TokenBucket(1 / _RECHECK_INTERVAL, 1.0)
+        self._unreachable = UnreachablePorts(driver, self._still_unreachable)
+        self._direct_retry_limit = TokenBucket(*_DIRECT_RETRY_LIMIT)
         self._announcer.forward = self.datagrams.send
         self._detector.is_hub = self.datagrams.is_hub
 
@@ -79,9 +82,8 @@ class Forwarding(DatagramListener):
         """Stop forwarding."""
         self._has_left = True
         self.monitor.close()
-        self._fallbacks.clear()
-        self._rechecks.close()
-        self._recheck_timer.cancel()
+        self._meetings.clear()
+        self._unreachable.close()
 
     async def say_goodbye(self) -> None:
         """Say goodbye to the peers that are reached through hubs, and answer them no more."""
@@ -119,7 +121,7 @@ class Forwarding(DatagramListener):
 
     # -- meeting
 
-    def meet(self, uuid: UUID, key: bytes | None, fallback: Callable[[], None]) -> bool:
+    def meet(self, uuid: UUID, key: bytes | None = None, fallback: Callable[[], None] | None = None) -> bool:
         """Query a node whose port is unreachable through a hub; return False if it needs a connection.
 
         A hub and its client need one, because nobody else monitors either of them for the other.
@@ -127,26 +129,39 @@ class Forwarding(DatagramListener):
         datagrams = self.datagrams
         if not datagrams.hubs or datagrams.is_hub(uuid) or datagrams.is_client(uuid):
             return False
-        self._fallbacks[uuid] = fallback
-        self._query(uuid, key, fallback, _MAX_QUERIES)
+        if (meeting := self._meetings.get(uuid)) is not None:
+            meeting.fallback = fallback or meeting.fallback
+        else:
+            self._meetings[uuid] = meeting = _Meeting(key, fallback)
+            self._query(uuid, meeting)
         return True
 
-    def _query(self, uuid: UUID, key: bytes | None, fallback: Callable[[], None], remaining: int) -> None:
-        if self._fallbacks.get(uuid) is not fallback:
+    def _query(self, uuid: UUID, meeting: _Meeting) -> None:
+        if self._meetings.get(uuid) is not meeting:
             return
-        if not remaining or not self.datagrams.hubs:
+        if meeting.queries == _MAX_QUERIES or not self.datagrams.hubs:
             self._fall_back(uuid)
             return
         now = self._loop.time()
-        self._announcer.query(uuid, Place.through(min(self.datagrams.hubs.values())), now, key)
-        delay = _QUERY_INTERVAL + self._announcer.rtt.delay(now)
-        self._loop.call_later(delay, self._query, uuid, key, fallback, remaining - 1)
+        meeting.queries += 1
+        self._announcer.query(uuid, Place.through(min(self.datagrams.hubs.values())), now, meeting.key)
+        self._loop.call_later(_QUERY_INTERVAL + self._announcer.rtt.delay(now), self._query, uuid, meeting)
 
-    def is_meeting(self, uuid: UUID) -> bool:
-        """Whether the answer to `meet` is awaited."""
-        return uuid in self._fallbacks
+    def meet_again(self, uuid: UUID, key: bytes | None) -> bool:
+        """Query a lost node through a hub if its port was unreachable; return False to try the direct path, too.
 
-    def take_over(self, record: PeerRecord, fallback: Callable[[], None]) -> bool:
+        A partition loses many nodes at once. Direct attempts would fail again, and use up CPU time meanwhile.
+        """
+        if uuid not in self._unreachable:
+            return False
+        self.meet(uuid, key)
+        return not self._direct_retry_limit.take(self._loop.time())
+
+    def was_unreachable(self, uuid: UUID) -> bool:
+        """Whether a node's port was unreachable when it was last a peer."""
+        return uuid in self._unreachable
+
+    def take_over(self, record: PeerRecord, fallback: Callable[[], None] | None = None) -> bool:
         """Handle a node that has answered, but whose port is unreachable; return False if it needs a connection."""
         uuid = record.uuid
         if record.relay is not None:
@@ -156,38 +171,36 @@ class Forwarding(DatagramListener):
         elif self.datagrams.is_client(uuid):
             self._detector.monitor(record, self._loop.time())  # The pings also keep its NAT mapping alive.
             self._enter(record)
-        elif uuid in self._met_before:
+        elif uuid in self._unreachable:
             # After a partition, peers answer by UDP before they have reconnected to a hub.
             self._enter(record)
-            self.meet(uuid, None, lambda: None)
+            self.meet(uuid)
         else:
             return self.meet(uuid, None, fallback)
         return True
 
     def _enter(self, record: PeerRecord) -> None:
-        record.needs_call = True
-        self._unreachable[record] = self._met_before[record.uuid] = None
+        self._unreachable.add(record)
         if not record.is_ready and not record.is_connected:
             self._table.enter(record, self._loop.time())
-        self._recheck_timer.set(self._loop.time() + _RECHECK_INTERVAL)
         self._driver.process_actions()
 
     def _fall_back(self, uuid: UUID) -> None:
-        if (fallback := self._fallbacks.pop(uuid, None)) is not None:
+        if (meeting := self._meetings.pop(uuid, None)) is not None and meeting.fallback is not None:
             with contained("a node that no hub forwards to"):
-                fallback()
+                meeting.fallback()
 
     def rerouted(self, record: PeerRecord, hub: UUID | None) -> None:
         """Handle a peer whose datagrams now travel through this hub, or directly again."""
         self._detector.rerouted(record, hub, self._loop.time())
         if hub is not None:
             self._is_monitored = True
-            if self._fallbacks.pop(record.uuid, None) is not None:
+            if self._meetings.pop(record.uuid, None) is not None:
                 self._enter(record)
             return
         self._release_if_direct()
         if record.needs_call and self._has_hub():
-            self._check_port(record)
+            self._unreachable.check(record)
 
     def _has_hub(self) -> bool:
         return any(map(self.is_responsive, self.datagrams.hubs.values()))
@@ -200,35 +213,9 @@ class Forwarding(DatagramListener):
     def _has_relayed_peers(self) -> bool:
         return any(record.relay for record in self._table.records.values())
 
-    # -- returning to the direct path
-
-    def _recheck_next(self) -> None:
-        """Check the next unreachable port, because the last check may have failed by packet loss or a partition."""
-        for record in [record for record in self._unreachable if not _is_indirect(record)]:
-            del self._unreachable[record]
-        if self._unreachable:
-            self._unreachable.move_to_end(record := next(iter(self._unreachable)))
-            self._check_port(record)
-            self._recheck_timer.set(self._loop.time() + _RECHECK_INTERVAL)
-
-    def _check_port(self, record: PeerRecord) -> None:
-        if record.is_ready and (place := udp_place(record.endpoint)) is not None:
-            self._rechecks.check(record.uuid, place, place.port)
-
-    def _on_rechecked(self, uuid: UUID, failure: OSError | None) -> None:
-        record, now = self._table.records.get(uuid), self._loop.time()
-        if record is None:
-            return
-        if failure is None:
-            has_recovered, record.needs_call = record.needs_call, False
-            if record.relay is not None and (place := udp_place(record.endpoint)) is not None:
-                self._announcer.query(uuid, place, now)
-                self._announcer.transmit()
-            if has_recovered and self._recheck_all_limit.take(now):
-                for other in [other for other in self._unreachable if other.needs_call]:
-                    self._check_port(other)
-        elif record.relay is None and not record.is_connected:
-            self.take_over(record, lambda: None)
+    def _still_unreachable(self, record: PeerRecord) -> None:
+        if record.relay is None and not record.is_connected:
+            self.take_over(record)
 
     # -- hubs that come and go
 
@@ -236,7 +223,7 @@ class Forwarding(DatagramListener):
         """Handle a peer that has entered or exited."""
         if isinstance(event, Entered):
             self._lost_hubs.pop(uuid := event.peer.uuid, None)
-            self._fallbacks.pop(uuid, None)
+            self._meetings.pop(uuid, None)
             self.monitor.entered(uuid)
         elif isinstance(event, Exited) and event.reason != "restarted":
             self._hub_exited(event.peer.uuid)
@@ -278,12 +265,15 @@ class Forwarding(DatagramListener):
     def reconnected(self) -> None:
         """Ping the peers that are reached through hubs, because reports about them may have been missed.
 
-        Those that have fallen back to UDP return to a hub, unless their port has become reachable.
+        Those that have fallen back to UDP return to a hub, and the queries that may have been lost are repeated.
         """
-        for record in self._unreachable:
-            if record.relay is None and _is_indirect(record):
-                self._check_port(record)
         relayed = [record for record in self._table.ready() if record.relay is not None]
+        for uuid, meeting in list(self._meetings.items()):
+            self._meetings[uuid] = meeting = _Meeting(meeting.key, meeting.fallback)
+            self._query(uuid, meeting)
+        for record in list(self._table.ready()):
+            if record.needs_call and record.relay is None and not record.is_connected:
+                self.meet(record.uuid)
         self._detector.ping(relayed, self._loop.time())
         self._driver.process_actions()
 
@@ -327,8 +317,3 @@ class Forwarding(DatagramListener):
         if not self._announcer.stop_forwarding(uuid):
             self._detector.reported(uuid, "hub", Suspicion.UNREACHABLE, now)
         self._driver.process_actions()
-
-
-def _is_indirect(record: PeerRecord) -> bool:
-    """Whether a peer is reached through a hub, or would be if this node had one."""
-    return record.is_ready and (record.relay is not None or (record.needs_call and not record.is_connected))

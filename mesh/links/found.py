@@ -7,6 +7,7 @@
     sighted    etcd, a hub or mDNS names a node ──► ask it by datagram (`Referrals`) ── an answer ──► met
                                                                                      └─ none ───────► a connection
                (a hub instead, and at once, if its TCP port is out of reach, too)
+               (only a hub, if the node has been lost and needed one before)
                a beacon of a plain ZRE node ──► a connection
     a hub      forwards a query (`Forwarding`) ── an answer ──► met, Entered
                                                └─ none ───────► a connection, reversed or relayed
@@ -28,9 +29,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.bounded import BoundedTable
 from covey.discovery.announce.listener import AnnouncementListener
-from covey.discovery.announce.precautions import TokenBucket
 from covey.discovery.announce.wire import Advertisement, MemberStatus, Suspicion
 from covey.discovery.beacon.pace import phase_of
 from covey.discovery.sighting import Place, Sighting, announces
@@ -41,24 +40,17 @@ from ..config import NodeConfig
 from ..peers.reach import ReachChecks
 from .addresses import is_local_address
 from .links import Links
+from .lost import LostNodeQueries
 
 if TYPE_CHECKING:
     from covey.discovery.announce.referrals import Referrals
 
     from ..peers.directory import PeerDirectory
+    from ..peers.record import PeerRecord
 
 _log = logging.getLogger(__name__)
 _MAX_NOTIFIED = 256
 """Maximum peers notified of a new address; the rest notice it within a minute."""
-_MAX_HUB_QUERIES = 32
-"""Maximum concurrent hub queries about lost nodes; the rest wait for their next retry."""
-_PEER_QUERY_LIMIT = (0.2, 8.0)
-"""Rate per second and burst of unsuccessful hub queries that include the hubs among the peers. Each takes several
-connections, and a partition loses many nodes at once."""
-_MESH_QUERY_RATE, _MESH_QUERY_BURST = 10.0, 100
-"""Unsuccessful hub queries of the whole mesh about lost nodes that were reached directly and have not been reported
-since. All members lose the same nodes and ask the same hubs, so a query costs one token per peer."""
-_MAX_REPORTED = 4096
 _FORGEABLE = frozenset({"beacon", "etcd"})
 """Backends whose goodbyes are verified in an open mesh, because they may be forged."""
 
@@ -92,11 +84,7 @@ class FoundNodes(AnnouncementListener):
         self._port_checks = ReachChecks(self._on_port_checked)
         self._silent: dict[UUID, Sighting] = {}
         """The reported nodes whose port is being checked because they do not answer datagrams."""
-        self._hub_queries: dict[UUID, asyncio.Task[None]] = {}
-        self._peer_query_limit = TokenBucket(*_PEER_QUERY_LIMIT)
-        self._mesh_query_limit = TokenBucket(_MESH_QUERY_RATE, _MESH_QUERY_BURST)
-        self._reported_again: BoundedTable[UUID, None] = BoundedTable(_MAX_REPORTED)
-        """The lost nodes that a backend has reported since the hubs were last asked about them."""
+        self._lost = LostNodeQueries(lambda: len(directory.directory))
         self._timer = EarliestTimer(self._on_timer)
 
     def close(self) -> None:
@@ -104,8 +92,7 @@ class FoundNodes(AnnouncementListener):
         self._reach_checks.close()
         self._port_checks.close()
         self._timer.cancel()
-        for task in self._hub_queries.values():
-            task.cancel()
+        self._lost.close()
 
     # -- sightings
 
@@ -121,9 +108,9 @@ class FoundNodes(AnnouncementListener):
             links.sighted(sighting)
 
     def reported_again(self, uuid: UUID) -> None:
-        """Note a backend's report, which unlike a retry suggests that a lost node is alive."""
+        """Handle a backend's report about a node, which may be a lost one."""
         if uuid not in self.links.table and self.links.announcer.has_met(uuid):
-            self._reported_again[uuid] = None
+            self._lost.reported_again(uuid)
 
     def _handle_departure(self, sighting: Sighting) -> bool:
         """Handle a reported departure; return whether it needs no further handling."""
@@ -159,6 +146,8 @@ class FoundNodes(AnnouncementListener):
             or not announces(uuid)
         ):
             return False
+        if self._retry_through_hub(sighting):
+            return True
         if self._referrals is None:
             from covey.discovery.announce.referrals import Referrals
 
@@ -169,6 +158,17 @@ class FoundNodes(AnnouncementListener):
         announcer.transmit()
         self._timer.set(self._referrals.next_timeout(now))
         return is_asked
+
+    def _retry_through_hub(self, sighting: Sighting) -> bool:
+        """Query a lost node that needed a hub; return False if it is to be queried directly."""
+        uuid, forwarding = sighting.uuid, self.links.hubs.forwarding
+        if (
+            forwarding is None
+            or sighting.via == "beacon"
+            or self.links.announcer.knows(uuid, self._loop.time())
+        ):
+            return False
+        return forwarding.meet_again(uuid, sighting.public_key)
 
     def _on_timer(self) -> None:
         """Connect to the nodes that did not answer."""
@@ -212,32 +212,11 @@ class FoundNodes(AnnouncementListener):
         return forwarding is not None and forwarding.meet(sighting.uuid, sighting.public_key, fallback)
 
     def _connect_through_hub(self, sighting: Sighting, failure: OSError) -> None:
-        uuid = sighting.uuid
-        if not self.links.announcer.has_met(uuid):
-            self._call(sighting, failure)
-        elif self._may_query_hubs(uuid):
-            task = asyncio.create_task(self._call_if_at_hub(sighting, failure), name="query of hubs")
-            self._hub_queries[uuid] = task
-            task.add_done_callback(lambda _: self._hub_queries.pop(uuid))
-
-    def _may_query_hubs(self, uuid: UUID) -> bool:
-        """Return whether to ask the hubs about a lost node now; if so, the query is counted."""
-        links = self.links
-        if uuid in self._hub_queries or len(self._hub_queries) >= _MAX_HUB_QUERIES:
-            return False
-        if uuid in self._reported_again or (links.is_open and uuid in links.routes.called):
-            self._reported_again.pop(uuid, None)
-            return True
-        return self._mesh_query_limit.take(self._loop.time(), min(len(links), _MESH_QUERY_BURST))
-
-    async def _call_if_at_hub(self, sighting: Sighting, failure: OSError) -> None:
-        """Connect to a lost node only if a hub knows it, because most lost nodes have exited."""
-        with contained("a lost node"):
-            ask_peers = self._peer_query_limit.take(self._loop.time())
-            if await self.links.open().routes.is_at_hub(sighting.uuid, ask_peers=ask_peers):
-                self._peer_query_limit = TokenBucket(*_PEER_QUERY_LIMIT)
-                self._mesh_query_limit = TokenBucket(_MESH_QUERY_RATE, _MESH_QUERY_BURST)
-                self._call(sighting, failure)
+        uuid, call = sighting.uuid, partial(self._call, sighting, failure)
+        if self.links.announcer.has_met(uuid):
+            self._lost.query(uuid, self.links.open().routes, call, self._loop.time())
+        else:
+            call()
 
     def _call(self, sighting: Sighting, failure: OSError) -> None:
         if sighting.uuid not in self.links.table.records:
@@ -255,17 +234,15 @@ class FoundNodes(AnnouncementListener):
         table, where = links.table, _as_sighting(uuid, advertisement, address, self._found_by(uuid))
         advertisement = self._permitted(advertisement, where)
         self._directory.sighted(where, now)
-        record = table.records.get(uuid)
-        if record is not None and (record.is_ready or record.hello_size):  # it connected to this node before
+        record, is_pending = table.records.get(uuid), False
+        if record is not None and (record.is_ready or record.hello_size):  # It connected to this node before.
             table.heard(uuid, advertisement, now)
         elif partial:
             links.sighted(where)
         else:
             is_reached = hub is None and is_local_address(address.host)
-            if not table.met(uuid, advertisement, address, now, where.via, is_reached=is_reached).is_ready:
-                links.arrivals.announced(uuid)
-                if hub is None or not self._is_port_checked(uuid):
-                    self._reach_checks.check(uuid, address, advertisement.port)
+            record = table.met(uuid, advertisement, address, now, where.via, is_reached=is_reached)
+            is_pending = not record.is_ready
         if (record := table.records.get(uuid)) is not None:
             record.place = where
             table.detector.advertised(record, advertisement, now)
@@ -273,8 +250,19 @@ class FoundNodes(AnnouncementListener):
                 links.wifi.update(record, advertisement.headers)
             if hub is not None:
                 self.rerouted(uuid, hub)
+            if is_pending and not record.is_ready:
+                self._check_reach(record, address, advertisement.port)
         links.process_actions()
         return True
+
+    def _check_reach(self, record: PeerRecord, address: Place, port: int) -> None:
+        """Check that a new node accepts connections, unless the result is known or on its way."""
+        uuid, forwarding = record.uuid, self.links.hubs.forwarding
+        self.links.arrivals.announced(uuid)
+        if record.is_off_link and forwarding is not None and forwarding.was_unreachable(uuid):
+            forwarding.take_over(record)
+        elif record.relay is None or uuid not in self._silent:
+            self._reach_checks.check(uuid, address, port)
 
     def _reported_place(self, uuid: UUID) -> Place | None:
         """Return the newest address that is known for a node, because a forwarded datagram has none."""
@@ -283,11 +271,6 @@ class FoundNodes(AnnouncementListener):
         record = self._directory.directory.get(uuid)
         places = (udp_place(sighted.endpoint) for sighted in reversed(record.endpoints if record else ()))
         return next(filter(None, places), None)
-
-    def _is_port_checked(self, uuid: UUID) -> bool:
-        """Whether the check of a reported node's port is running, or has just failed."""
-        forwarding = self.links.hubs.forwarding
-        return uuid in self._silent or (forwarding is not None and forwarding.is_meeting(uuid))
 
     def _admits(self, uuid: UUID, public_key: bytes | None) -> bool:
         """Return whether to accept a node that has proved its presence: its key must match its UUID."""

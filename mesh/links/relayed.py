@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import UUID
@@ -19,7 +18,7 @@ from msgspec.structs import replace
 
 from covey.bounded import BoundedTable
 from covey.discovery.relay.client import Hub
-from covey.discovery.relay.sockets import abandon, first_connected
+from covey.discovery.relay.sockets import first_connected
 from covey.discovery.relay.wire import Target
 from covey.endpoint import parse_tcp
 from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport
@@ -28,8 +27,7 @@ from covey.unexpected import contained
 
 from ..diagnosis import why_unreached
 from ..headers import HEADER_HUB
-from ..peers.actions import Evidence
-from ..peers.record import LinkState, PeerRecord, PeerState
+from ..peers.record import LinkState, PeerState
 
 if TYPE_CHECKING:
     from covey.discovery.relay.client import RelayClient
@@ -239,7 +237,7 @@ class RelayRoutes:
                     await direct_failed.wait()
             await self._wait_before_call(uuid)
             try:
-                sock, hub = await self._call(uuid, target)
+                sock, hub = await self.call(uuid, target)
             except OSError:
                 if direct_failed.is_set():
                     self._arrivals.resolve(uuid)
@@ -297,7 +295,7 @@ class RelayRoutes:
             if hub is not None and hub.uuid is not None:
                 self.on_relayed(hub.uuid)
 
-    async def _call(
+    async def call(
         self,
         uuid: UUID,
         target: Target,
@@ -321,6 +319,21 @@ class RelayRoutes:
         return await first_connected(
             [client.call(uuid, target, self._hubs_among_peers(), ringing), by_datagram()]
         )
+
+    async def is_at_hub(self, uuid: UUID, *, ask_peers: bool = True) -> bool:
+        """Whether a node is registered at a hub, even if it does not answer now.
+
+        Args:
+            ask_peers: also ask some peers that are hubs, besides this node's own hubs.
+        """
+        if (client := self._client()) is None:
+            return False
+        try:
+            sock, _ = await client.call(uuid, Target.MAILBOX, self._hubs_among_peers() if ask_peers else ())
+        except OSError as error:
+            return isinstance(error, ConnectionAbortedError)
+        sock.close()
+        return True
 
     def _hubs_among_peers(self) -> list[Hub]:
         hubs = (
@@ -356,97 +369,6 @@ class RelayRoutes:
             if (client := self._client()) is not None:
                 client.reached(uuid)
             self._reconnect(uuid, target)
-
-    # -- probing
-
-    async def is_at_hub(self, uuid: UUID, *, ask_peers: bool = True) -> bool:
-        """Whether a node is registered at a hub, even if it does not answer now.
-
-        Args:
-            ask_peers: also ask some peers that are hubs, besides this node's own hubs.
-        """
-        if (client := self._client()) is None:
-            return False
-        try:
-            sock, _ = await client.call(uuid, Target.MAILBOX, self._hubs_among_peers() if ask_peers else ())
-        except OSError as error:
-            return isinstance(error, ConnectionAbortedError)
-        sock.close()
-        return True
-
-    async def probe(
-        self,
-        uuid: UUID,
-        probe_port: Callable[[], Awaitable[Evidence]],
-        timeout: float,
-        interim: Callable[[Evidence], None],
-    ) -> Evidence:
-        """Probe a silent peer by the path of its connection. Implements `ProbeRoute`.
-
-        The address of a peer behind NAT leads to a router or another machine. So such a peer is called
-        instead, and its kernel's acknowledgement of the hub's ring takes the place of its open port.
-        """
-        if self.is_direct(uuid):
-            found = await probe_port()
-            has_moved = found is Evidence.REFUSED and await self._has_moved(uuid)
-            return Evidence.ACCEPTS if has_moved else found
-        record = self._table.records.get(uuid)
-        return Evidence.SILENT if record is None else await self._probe_by_call(record, timeout, interim)
-
-    async def _has_moved(self, uuid: UUID) -> bool:
-        """Whether a peer whose port is closed is still registered at a hub.
-
-        Every node probes a killed process. Its neighbours ask the hubs before they report it, so the others need not.
-        """
-        record = self._table.records.get(uuid)
-        if record is not None and record.reporters and not (record.is_neighbour or record.is_connected):
-            return False
-        has_own_hub = (client := self._client()) is not None and bool(client.hubs)
-        return await self.is_at_hub(uuid, ask_peers=not has_own_hub)
-
-    async def _probe_by_call(
-        self, record: PeerRecord, timeout: float, interim: Callable[[Evidence], None]
-    ) -> Evidence:
-        """Call a peer. A call takes several round trips, so it continues while its timeouts count as failed probes."""
-        clock = asyncio.get_running_loop().time
-        accepted = partial(interim, Evidence.ACCEPTS)
-        calling = asyncio.create_task(
-            self._keep_calling(record.uuid, timeout, accepted), name="probe by call"
-        )
-        try:
-            while record.is_suspect:
-                ends_at = clock() + timeout
-                await asyncio.wait((calling,), timeout=timeout)
-                if calling.done():
-                    calling.result()
-                    return Evidence.GREETS
-                if self._counts_as_failed(record):
-                    interim(Evidence.SILENT)
-        except OSError:
-            # A hub that does not know the peer proves nothing: either of them may be reconnecting.
-            await asyncio.sleep(ends_at - clock())
-        finally:
-            abandon(calling)
-        return Evidence.SILENT
-
-    async def _keep_calling(self, uuid: UUID, timeout: float, accepted: Callable[[], None]) -> _Connection:
-        """Call a peer again for as long as it is registered at a hub and does not answer."""
-        while True:
-            with suppress(ConnectionAbortedError):
-                return await self._call(uuid, Target.MAILBOX, timeout, accepted)
-            accepted()
-            await asyncio.sleep(_HEAD_START)
-
-    def _counts_as_failed(self, record: PeerRecord) -> bool:
-        """Whether an unconfirmed ring counts. TCP alone backs off too far under loss, so datagrams must agree."""
-        client = self._client()
-        hub_clients = self._table.detector.ring.hub_clients
-        # Behind NAT, only the mapping to a hub is sure to be alive.
-        is_pinged_directly = record.relay is None and (record in hub_clients or not record.needs_call)
-        has_datagram_evidence = (record.is_on_ring and is_pinged_directly) or bool(record.reporters)
-        return (
-            has_datagram_evidence and not record.is_open and client is not None and client.hubs_confirm_rings
-        )
 
 
 class _PeerTransport:

@@ -107,7 +107,8 @@ def _retry_delay(record: PeerRecord) -> float:
     if is_stalled or record.pings >= _MAX_FAST_PINGS:
         return 1.0
     if record.relay is not None:
-        return _RELAYED_RETRY
+        awaits_hub = record.is_left_to_hub and record.is_evasive and not record.reporters
+        return 1.0 if awaits_hub else _RELAYED_RETRY
     if record.report is not None:
         return _BRIEF_RETRY if record.is_check_brief else REPORTED_RETRY
     return _FIRST_RETRY if record.pings == 1 and record.is_on_ring else RETRY

@@ -107,6 +107,20 @@ async def test_members_meet_again_after_an_outage_that_ends_without_udp(remote, 
     await talk(members)
 
 
+async def test_members_behind_nat_meet_again_through_their_seed_after_an_outage(remote, lan, options):
+    server, laptop, robot = two_sites(lan, others=("office",))
+    *others, returning = await meet(remote, server, [laptop, server._lan["office"], robot], options)
+    robot.cut()
+    for node in others:
+        await node.wait_event("Exited", name="m2")
+    await returning.wait_alive()
+    robot.heal()
+    for node in others:
+        await node.wait_event("Entered", name="m2")
+    await returning.wait_alive("seed", "m0", "m1")
+    await talk([*others, returning])
+
+
 def connections(host):
     """Return the remote ports of a host's established TCP connections."""
     return sorted(
@@ -172,7 +186,7 @@ async def test_a_member_behind_nat_keeps_its_public_peers_when_the_only_seed_fai
     seed.driver.program.kill()
     assert [(await private.wait_event("Exited"))["name"] for _ in range(2)] == ["seed", "m1"]
     await public.wait_alive("m0", "m1")
-    assert connections(laptop) == []
+    await until(lambda: not connections(laptop), interval=0.1)  # Queries about lost nodes connect briefly.
     await talk([private, public])
 
 

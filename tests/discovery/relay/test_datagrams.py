@@ -116,10 +116,16 @@ def test_only_the_hubs_own_datagrams_are_queued_for_a_stopped_member(members):
     assert (recipient.events, sender.events) == ([(2, b"report")], [])
 
 
+def test_an_empty_datagram_is_a_probe_that_the_node_does_not_see(members):
+    _, hub, _, recipient = members
+    assert hub.switch.send(recipient.uuid, b"")
+    assert recipient.events == []
+
+
 def test_a_flood_is_limited_for_its_sender_alone(members):
     _, _, sender, recipient = members
     for _ in range(25_000):
-        recipient.client.send(sender.uuid, b"")
+        recipient.client.send(sender.uuid, b"ping")
     assert 10_000 < len(sender.events) <= 20_000
     sender.client.send(recipient.uuid, b"ping")
     assert recipient.events == [(2, b"ping")]

@@ -237,6 +237,16 @@ async def test_datagrams_stop_when_a_member_is_revoked_or_does_not_read(hub, obs
     assert hub.sent.qsize() == (obstacle is None)
 
 
+@pytest.mark.parametrize(("silence", "is_alive"), [(0.0, True), (1000.0, False)])
+async def test_a_probe_succeeds_if_the_host_of_the_member_acknowledges_it(hub, silence, is_alive):
+    for message in (Wait(CALLER, 1, hub.relay.nonce), Forward(NOBODY, 0, b"")):
+        hub.relay.handle_message(b"caller", encode(message, Unsealed()), "10.0.0.2:700")
+        hub.sent.get_nowait()
+    hub.silence = silence
+    assert await hub.relay.probe(CALLER, 0.1) == is_alive
+    assert hub.sent.get_nowait() == (b"caller", Forward(member_digest(CALLER), 0, b""))
+
+
 async def invited(hub, sequence):
     inviting = await hub.connect(encode(Invite(CALLER, sequence, sequence, hub.relay.nonce), Unsealed()))
     if await read_exactly(inviting, 1) != bytes((CallAnswer.WAITING,)):
