@@ -321,7 +321,7 @@ def test_ctrl_c_ends_the_waits_of_all_threads() -> None:
                     pass
             finally:
                 os.write(1, b"ended\\n")  # whole, from two threads
-        threads = [threading.Thread(target=read, args=(one,)) for one in (node.subscribe(), pull)]
+        threads = [threading.Thread(target=read, args=(source,)) for source in (node.subscribe(), pull)]
         for thread in threads:
             thread.start()
         begun.wait()
@@ -393,8 +393,8 @@ def test_creating_a_socket_fails_without_descriptors_and_works_again_later() -> 
             covey.Pull()
         except covey.ResourceError as error:
             print(error)
-        for one in taken:
-            os.close(one)
+        for descriptor in taken:
+            os.close(descriptor)
         covey.Pull().close()
         """
     )

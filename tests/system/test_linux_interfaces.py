@@ -71,7 +71,7 @@ def test_a_real_bridge_is_wireless_if_one_of_its_ports_is(lan) -> None:
     host.pretend_wireless("eth1")
     program = (
         "from covey.system.interfaces import *\n"
-        "print(*sorted({f'{one.name}={is_wireless(one)}' for one in list_interfaces()}))"
+        "print(*sorted({f'{row.name}={is_wireless(row)}' for row in list_interfaces()}))"
     )
     answers = host.run_sync([sys.executable, "-c", program]).output.split()
     assert {"br0=True", "eth0=False", "eth1=True", "lo=False"} <= set(answers)

@@ -36,8 +36,8 @@ def test_behaves_like_a_linear_search_over_a_dict(steps: list[tuple[str, int, in
         else:
             due = list(timers.due(when))
             assert due == sorted((key for key in model if model[key] <= when), key=lambda k: (model[k], k))
-            for each in due:
-                del model[each]
+            for expired in due:
+                del model[expired]
         assert len(timers) == len(model)
         assert timers.next() == min(model.values(), default=None)
 
