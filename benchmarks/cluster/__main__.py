@@ -29,6 +29,8 @@ from .programs import Covey, Serf
 from .steps import Scenarios
 
 _STEPS = ("rest", "tag", "kill", "cable", "split", "restart", "third", "churn")
+_UPHEAVALS = ("start", "split", "restart", "third")
+"""Steps after which the nodes stay busy for a while, which would slow down the next one."""
 _FALSE, _ERRORS = "false failures", "errors"
 _MAX_SHOWN = 10
 
@@ -69,7 +71,12 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
         default=3,
         help="of tag, kill and cable; the median counts (default: %(default)s)",
     )
-    add("--settle", type=float, default=25, help="seconds before the first step (default: %(default)s)")
+    add(
+        "--settle",
+        type=float,
+        default=25,
+        help="seconds after steps that involve many nodes (default: %(default)s)",
+    )
     add("--rest", type=float, default=20, help="seconds of the step rest (default: %(default)s)")
     add("--split", type=float, default=30, help="seconds of the split (default: %(default)s)")
     add("--minutes", type=float, default=60, help="of churn (default: %(default)s)")
@@ -110,13 +117,16 @@ def _measure(program: Covey | Serf, network: Network, arguments: argparse.Namesp
     column: dict[str, float] = {}
     with closing(Cluster(program, network.hosts[-1], arguments.timeout)) as cluster:
         scenarios = Scenarios(cluster, network, arguments)
-        for step in ("start", *arguments.steps):
+        steps = ("start", *arguments.steps)
+        for number, step in enumerate(steps, 1):
             for row, value in getattr(scenarios, step)():
                 print(f"{program.name}: {row}: {_format(value)}", file=sys.stderr)
                 column[row] = value
             if cluster.wait_until(cluster.has_converged) == inf:
                 cluster.errors.append(f"the nodes did not converge after the step {step}")
                 break
+            if step in _UPHEAVALS and number < len(steps):
+                cluster.sleep(arguments.settle)
     for line in (*cluster.false_failures[:_MAX_SHOWN], *cluster.errors[:_MAX_SHOWN]):
         print(f"{program.name}: {line}", file=sys.stderr)
     return column | {_FALSE: len(cluster.false_failures), _ERRORS: len(cluster.errors)}

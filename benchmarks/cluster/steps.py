@@ -36,7 +36,6 @@ class Scenarios:
     def start(self) -> Rows:
         """Start all nodes at once."""
         yield "all nodes start, s", self._time(lambda: self._cluster.start(self._network.hosts))
-        self._cluster.sleep(self._arguments.settle)
 
     def rest(self) -> Rows:
         """Measure the cost of an idle node."""

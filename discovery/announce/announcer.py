@@ -374,11 +374,7 @@ class Announcer:
             self._handle_broadcast_report(known, notice)
             return
         if notice.sequence <= (known.highest if known else self._departed.sequence(uuid)):
-            self.discarded += 1
-            # This older datagram was either replayed or reordered in transit.
-            is_past = known.is_past(notice.sequence) if known else not self._departed.is_ignored(uuid, now)
-            if is_past and place.relay is None and self.replayed is not None:
-                self.replayed(place)
+            self._handle_stale(known, notice, place, now)
             return
         is_proven = notice.echo != NO_TOKEN and self._tokens.is_recent(notice.echo, now)
         if known is not None:
@@ -394,6 +390,22 @@ class Announcer:
             self._meet(notice, place, now)
         else:
             self._challenge(notice, place, now)
+
+    def _handle_stale(self, known: ProvenNode | None, notice: Notice, place: Place, now: float) -> None:
+        """Discard a datagram that was either replayed or reordered in transit."""
+        self.discarded += 1
+        uuid = notice.uuid
+        is_past = known.is_past(notice.sequence) if known else not self._departed.is_ignored(uuid, now)
+        if is_past and place.relay is None and self.replayed is not None:
+            self.replayed(place)
+        elif known and not is_past and notice.flags & WANTS_REPLY and self._is_new_hub_path(known, place):
+            # UDP overtakes a busy hub, so a node that needs this path may never get a newer query through.
+            self._reroute(known, place)
+            self._send_advertisement(uuid, place, self._flags, notice.token, now)
+
+    def _is_new_hub_path(self, known: ProvenNode, place: Place) -> bool:
+        is_third_node = place.relay not in (None, self._uuid, known.uuid)
+        return is_third_node and known.place.relay is None and known.is_at(place)
 
     def _handle_broadcast_report(self, known: ProvenNode, notice: Notice) -> None:
         """Accept each report once. They are ordered separately, because the sender's pings often overtake them."""
@@ -458,23 +470,27 @@ class Announcer:
         self, known: ProvenNode, notice: Notice, place: Place, now: float, *, is_proven: bool
     ) -> None:
         """Switch to a node's new address, if it has proved that address and gone silent at the old one."""
+        # A hub and its client never go silent, and they forward their own pings only if UDP is blocked.
+        may_move = now - known.seen_at > _MOVED or known.place.relay in (self._uuid, known.uuid)
         if known.is_at(place):
             known.seen_at = now
             if is_proven or place.relay is not None:
                 self._reroute(known, place)
             elif known.is_off_link and place.port != known.place.port and notice.flags & WANTS_REPLY:
-                self._ask_for_proof(notice, place, now)  # Its NAT has assigned another port.
-        elif place.relay is None and now - known.seen_at > _MOVED and notice.kind == KIND_ADVERTISEMENT:
+                self._ask_for_proof(known, notice, place, now)  # Its NAT has assigned another port.
+        elif place.relay is None and may_move and notice.kind == KIND_ADVERTISEMENT:
             if is_proven:
                 known.seen_at = now
                 self._reroute(known, place)
                 self._listener.moved(notice.uuid, decode_advertisement(notice.content), place)
             else:
-                self._ask_for_proof(notice, place, now)
+                self._ask_for_proof(known, notice, place, now)
 
-    def _ask_for_proof(self, notice: Notice, place: Place, now: float) -> None:
+    def _ask_for_proof(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
         if self._query_limit.take(now):
             self._send_advertisement(notice.uuid, place, WANTS_REPLY | self._flags, notice.token, now)
+            if known.place.relay is not None:
+                notice.flags &= ~WANTS_REPLY  # A second reply through the hub would move the node back there.
 
     def _reroute(self, known: ProvenNode, place: Place) -> None:
         former, known.place = known.place, place

@@ -45,9 +45,9 @@ class OpenAnnouncer(Announcer):
 
     def _handle_unverified(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
         """Handle an unverified datagram from a different address, and query the known address about any change."""
+        self._follow(known, notice, place, now, is_proven=False)
         if notice.kind == KIND_ADVERTISEMENT and notice.content != known.content:
             if self._reply_limit.take(now):
                 self.ping(notice.uuid, now)
         else:
             self._handle_known(known, notice, now)
-        self._follow(known, notice, place, now, is_proven=False)

@@ -37,12 +37,13 @@ _MAX_WAITING = 20_000
 class _Referral:
     """A reported node that is waiting for its query, or for the reply."""
 
-    __slots__ = ("accepts_connections", "due", "place", "sighting", "was_asked")
+    __slots__ = ("accepts_connections", "due", "place", "rounds", "sighting")
 
     def __init__(self, sighting: Sighting, place: Place, due: float) -> None:
         self.sighting = sighting
         self.place = place
-        self.accepts_connections = self.was_asked = False
+        self.accepts_connections = False
+        self.rounds = 0
         self.due = due
         """When to send the query, or to check for the reply."""
 
@@ -111,11 +112,11 @@ class Referrals:
         due, silent = [], []
         for referral in list(self._due(self._asked, now)):
             uuid = referral.sighting.uuid
-            if not self._announcer.has_met(uuid):
+            if not self._announcer.has_met(uuid) or (referral.accepts_connections and referral.rounds == 1):
                 due.append(referral)
                 continue
             # After a network failure, every node that replied before is silent. Only an open TCP port shows
-            # that this one is alive and that UDP alone is blocked.
+            # that this one is alive. If it misses a second round, too, it is not just busy: UDP is blocked.
             del self._asked[uuid]
             if referral.accepts_connections and not self._announcer.knows(uuid, now):
                 silent.append(referral.sighting)
@@ -147,9 +148,10 @@ class Referrals:
         sighting = referral.sighting
         if not self._announcer.beacon_heard(sighting.uuid, referral.place, now, sighting.public_key):
             return False
-        if not referral.was_asked:
+        if not referral.rounds:
             self._plan_check(sighting, referral.place, now)
-        referral.due, referral.was_asked = now + _REPLY_TIMEOUT, True
+        referral.due = now + _REPLY_TIMEOUT
+        referral.rounds += 1
         self._asked[sighting.uuid] = referral
         return True
 

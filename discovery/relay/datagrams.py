@@ -47,7 +47,7 @@ class DatagramListener:
         """Whether a member or hub reads its gossip connection, as far as this node knows."""
         return True
 
-    def reconnected(self) -> None:
+    def reconnected(self, hub: UUID) -> None:
         """Handle a hub that has started to forward to this node. Earlier datagrams may have been lost."""
 
     def confirmed(self, hub: UUID) -> None:
@@ -179,7 +179,7 @@ class DatagramClient:
         """Use a hub that has confirmed this node's registration."""
         if self.listener.accepts_datagrams and send not in self.hubs:
             self.hubs[send] = hub
-            self.listener.reconnected()
+            self.listener.reconnected(hub)
 
     def release(self) -> None:
         """Tell the hubs that they no longer have to monitor this node."""

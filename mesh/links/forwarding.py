@@ -21,6 +21,7 @@ from covey.discovery.announce.precautions import TokenBucket
 from covey.discovery.announce.wire import Suspicion
 from covey.discovery.relay.datagrams import DatagramClient, DatagramListener
 from covey.discovery.sighting import Place
+from covey.timers import EarliestTimer
 from covey.unexpected import contained
 
 from ..events import AnyEvent, Entered, Evasive, Exited
@@ -32,12 +33,15 @@ from .unreachable import UnreachablePorts
 _QUERY_INTERVAL, _MAX_QUERIES = 4.0, 5
 """Seconds between the forwarded queries to a node, and their number before it gets a connection instead. They travel
 over TCP, so they are far more often late than lost."""
-_DIRECT_RETRY_LIMIT = (0.2, 4.0)
-"""Rate per second and burst of the direct attempts to reach lost nodes whose port was unreachable."""
+_RETRY_LIMIT, _DIRECT_RETRY_LIMIT = (2.0, 16.0), (0.2, 4.0)
+"""Rate per second and burst of the attempts to reach lost nodes whose port was unreachable: through a hub that has not
+reported them, and directly."""
 _RECONNECT_TIME = 5.0
 """Seconds that an evasive peer, or this node, gets to reconnect to a hub."""
 _STALL_TIME, _STALL_CHECK_INTERVAL = 10.0, 1.0
 """Seconds for which a hub may be stalled before its peers move to another one, and between later checks."""
+_FIRST_UDP_RETRY, _UDP_RETRY_INTERVAL = 1.0, 5.0
+"""Seconds until a hub that is heard only over TCP is queried by UDP, and between further queries."""
 _GOODBYE_TIMEOUT = 0.2
 """Seconds for the hubs to confirm the goodbyes, which would be lost if the connection were reset first."""
 _MAX_NODES = 20_000
@@ -74,6 +78,8 @@ class Forwarding(DatagramListener):
         self._lost_hubs: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
         self._confirmations: dict[UUID, asyncio.Future[None]] = {}
         self._unreachable = UnreachablePorts(driver, self._still_unreachable)
+        self._udp_timer = EarliestTimer(self._retry_udp_to_hubs)
+        self._retry_limit = TokenBucket(*_RETRY_LIMIT)
         self._direct_retry_limit = TokenBucket(*_DIRECT_RETRY_LIMIT)
         self._announcer.forward = self.datagrams.send
         self._detector.is_hub = self.datagrams.is_hub
@@ -84,6 +90,7 @@ class Forwarding(DatagramListener):
         self.monitor.close()
         self._meetings.clear()
         self._unreachable.close()
+        self._udp_timer.cancel()
 
     async def say_goodbye(self) -> None:
         """Say goodbye to the peers that are reached through hubs, and answer them no more."""
@@ -147,15 +154,17 @@ class Forwarding(DatagramListener):
         self._announcer.query(uuid, Place.through(min(self.datagrams.hubs.values())), now, meeting.key)
         self._loop.call_later(_QUERY_INTERVAL + self._announcer.rtt.delay(now), self._query, uuid, meeting)
 
-    def meet_again(self, uuid: UUID, key: bytes | None) -> bool:
+    def meet_again(self, uuid: UUID, key: bytes | None, *, is_reported: bool) -> bool:
         """Query a lost node through a hub if its port was unreachable; return False to try the direct path, too.
 
         A partition loses many nodes at once. Direct attempts would fail again, and use up CPU time meanwhile.
         """
         if uuid not in self._unreachable:
             return False
-        self.meet(uuid, key)
-        return not self._direct_retry_limit.take(self._loop.time())
+        now = self._loop.time()
+        if uuid not in self._meetings and (is_reported or self._retry_limit.take(now)):
+            self.meet(uuid, key)
+        return not self._direct_retry_limit.take(now)
 
     def was_unreachable(self, uuid: UUID) -> bool:
         """Whether a node's port was unreachable when it was last a peer."""
@@ -197,10 +206,19 @@ class Forwarding(DatagramListener):
             self._is_monitored = True
             if self._meetings.pop(record.uuid, None) is not None:
                 self._enter(record)
+            if self.datagrams.is_hub(record.uuid):
+                self._udp_timer.set(self._loop.time() + _FIRST_UDP_RETRY)
             return
         self._release_if_direct()
         if record.needs_call and self._has_hub():
             self._unreachable.check(record)
+
+    def _retry_udp_to_hubs(self) -> None:
+        """Move the hubs that were met over TCP to UDP, by which they detect this node's failure twice as fast."""
+        for hub in set(self.datagrams.hubs.values()):
+            if (record := self._table.records.get(hub)) is not None and record.relay is not None:
+                self._unreachable.query_directly(record)
+                self._udp_timer.set(self._loop.time() + _UDP_RETRY_INTERVAL)
 
     def _has_hub(self) -> bool:
         return any(map(self.is_responsive, self.datagrams.hubs.values()))
@@ -262,19 +280,22 @@ class Forwarding(DatagramListener):
         pingable = [record for record in orphans if record.relay is not None or not record.needs_call]
         self._detector.ping(pingable, self._loop.time())
 
-    def reconnected(self) -> None:
-        """Ping the peers that are reached through hubs, because reports about them may have been missed.
+    def reconnected(self, hub: UUID) -> None:
+        """Ping the peers that had no connected hub, because reports about them may have been missed.
 
         Those that have fallen back to UDP return to a hub, and the queries that may have been lost are repeated.
         """
-        relayed = [record for record in self._table.ready() if record.relay is not None]
-        for uuid, meeting in list(self._meetings.items()):
-            self._meetings[uuid] = meeting = _Meeting(meeting.key, meeting.fallback)
-            self._query(uuid, meeting)
-        for record in list(self._table.ready()):
+        self._udp_timer.set(self._loop.time() + _FIRST_UDP_RETRY)
+        others = set(self.datagrams.hubs.values()) - {hub}
+        if not others:
+            for uuid, meeting in list(self._meetings.items()):
+                self._meetings[uuid] = repeated = _Meeting(meeting.key, meeting.fallback)
+                self._query(uuid, repeated)
+        peers = [record for record in self._table.ready() if record.relay not in others]
+        for record in peers:
             if record.needs_call and record.relay is None and not record.is_connected:
                 self.meet(record.uuid)
-        self._detector.ping(relayed, self._loop.time())
+        self._detector.ping((record for record in peers if record.relay is not None), self._loop.time())
         self._driver.process_actions()
 
     # -- datagrams

@@ -96,21 +96,24 @@ class FoundNodes(AnnouncementListener):
 
     # -- sightings
 
-    def sighted(self, sighting: Sighting) -> None:
-        """Handle a sighting by querying the node or connecting to it, if necessary."""
-        links = self.links
+    def sighted(self, sighting: Sighting, *, is_retry: bool = False) -> None:
+        """Handle a sighting by querying the node or connecting to it, if necessary.
+
+        Args:
+            is_retry: whether it repeats an old sighting of a lost node, and so is no sign of life.
+        """
+        links, uuid = self.links, sighting.uuid
         if sighting.endpoint is None:
             if not self._handle_departure(sighting) and links.is_open:
                 links.sighted(sighting)
             return
-        record = links.table.records.get(sighting.uuid)
+        if not is_retry and uuid not in links.table and links.announcer.has_met(uuid):
+            self._lost.reported_again(uuid)
+        record = links.table.records.get(uuid)
+        if record is None and self._retry_through_hub(sighting, is_reported=not is_retry):
+            return
         if (record is None or record.is_connected) and not self._query_by_datagram(sighting):
             links.sighted(sighting)
-
-    def reported_again(self, uuid: UUID) -> None:
-        """Handle a backend's report about a node, which may be a lost one."""
-        if uuid not in self.links.table and self.links.announcer.has_met(uuid):
-            self._lost.reported_again(uuid)
 
     def _handle_departure(self, sighting: Sighting) -> bool:
         """Handle a reported departure; return whether it needs no further handling."""
@@ -146,8 +149,6 @@ class FoundNodes(AnnouncementListener):
             or not announces(uuid)
         ):
             return False
-        if self._retry_through_hub(sighting):
-            return True
         if self._referrals is None:
             from covey.discovery.announce.referrals import Referrals
 
@@ -159,7 +160,7 @@ class FoundNodes(AnnouncementListener):
         self._timer.set(self._referrals.next_timeout(now))
         return is_asked
 
-    def _retry_through_hub(self, sighting: Sighting) -> bool:
+    def _retry_through_hub(self, sighting: Sighting, *, is_reported: bool) -> bool:
         """Query a lost node that needed a hub; return False if it is to be queried directly."""
         uuid, forwarding = sighting.uuid, self.links.hubs.forwarding
         if (
@@ -168,7 +169,7 @@ class FoundNodes(AnnouncementListener):
             or self.links.announcer.knows(uuid, self._loop.time())
         ):
             return False
-        return forwarding.meet_again(uuid, sighting.public_key)
+        return forwarding.meet_again(uuid, sighting.public_key, is_reported=is_reported)
 
     def _on_timer(self) -> None:
         """Connect to the nodes that did not answer."""

@@ -85,9 +85,7 @@ class PathProbe:
         """Call a peer. A call takes several round trips, so it continues while its timeouts count as failed probes."""
         clock = asyncio.get_running_loop().time
         accepted = partial(interim, Evidence.ACCEPTS)
-        calling = asyncio.create_task(
-            self._keep_calling(record.uuid, timeout, accepted), name="probe by call"
-        )
+        calling = asyncio.create_task(self._keep_calling(record, timeout, accepted), name="probe by call")
         try:
             while record.is_suspect:
                 ends_at = clock() + timeout
@@ -105,12 +103,16 @@ class PathProbe:
         return Evidence.SILENT
 
     async def _keep_calling(
-        self, uuid: UUID, timeout: float, accepted: Callable[[], None]
+        self, record: PeerRecord, timeout: float, accepted: Callable[[], None]
     ) -> tuple[socket.socket, Hub | None]:
         """Call a peer again for as long as it is registered at a hub and does not answer."""
+        # Any other peer was met through this node's own hubs, and a partition can make dozens of them suspect.
+        ask_peers = record.is_connected or record in self._table.detector.ring.hub_clients
         while True:
             with suppress(ConnectionAbortedError):
-                return await self._routes.call(uuid, Target.MAILBOX, timeout, accepted)
+                return await self._routes.call(
+                    record.uuid, Target.MAILBOX, timeout, accepted, ask_peers=ask_peers
+                )
             accepted()
             await asyncio.sleep(_CALL_INTERVAL)
 

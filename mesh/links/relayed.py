@@ -301,8 +301,15 @@ class RelayRoutes:
         target: Target,
         timeout: float | None = None,
         ringing: Callable[[], None] = lambda: None,
+        *,
+        ask_peers: bool = True,
     ) -> _Connection:
-        """Ask a peer for a connection, through hubs and by datagram; `timeout` applies to the datagram request.
+        """Ask a peer for a connection, through hubs and by datagram.
+
+        Args:
+            timeout: applies to the request by datagram.
+            ringing: as for `RelayClient.call`.
+            ask_peers: also use some peers that are hubs, besides this node's own hubs.
 
         Raises:
             OSError: as `RelayClient.call`.
@@ -316,9 +323,8 @@ class RelayRoutes:
 
         if client is None:
             return await by_datagram()
-        return await first_connected(
-            [client.call(uuid, target, self._hubs_among_peers(), ringing), by_datagram()]
-        )
+        others = self._hubs_among_peers() if ask_peers else ()
+        return await first_connected([client.call(uuid, target, others, ringing), by_datagram()])
 
     async def is_at_hub(self, uuid: UUID, *, ask_peers: bool = True) -> bool:
         """Whether a node is registered at a hub, even if it does not answer now.

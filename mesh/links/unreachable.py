@@ -61,6 +61,12 @@ class UnreachablePorts:
         if record.is_ready and (place := udp_place(record.endpoint)) is not None:
             self._checks.check(record.uuid, place, place.port)
 
+    def query_directly(self, record: PeerRecord) -> None:
+        """Query a peer that is reached through a hub by UDP. Its reply moves both ends to the direct path."""
+        if record.relay is not None and (place := udp_place(record.endpoint)) is not None:
+            self._announcer.query(record.uuid, place, self._loop.time())
+            self._announcer.transmit()
+
     def _check_next(self) -> None:
         for record in [record for record in self._turns if not _is_indirect(record)]:
             del self._turns[record]
@@ -78,9 +84,7 @@ class UnreachablePorts:
             return
         has_recovered, record.needs_call = record.needs_call, False
         self._nodes.pop(uuid, None)
-        if record.relay is not None and (place := udp_place(record.endpoint)) is not None:
-            self._announcer.query(uuid, place, now)
-            self._announcer.transmit()
+        self.query_directly(record)
         if has_recovered and self._check_all_limit.take(now):
             for other in [other for other in self._turns if other.needs_call]:
                 self.check(other)

@@ -366,6 +366,7 @@ class FailureDetector:
         if record.reporters:
             self._mass_failure.refuted(now)
         if record.evidence is Evidence.GREETS:
+            record.greetings += 1
             record.report, record.reporters = None, ()
             record.suspected_at, record.probe_at = now, now + _AFTER_GREETING * interval
         elif record.is_neighbour and record.is_evasive:

@@ -41,7 +41,9 @@ class Pinger:
     def ping(self, record: PeerRecord, now: float) -> float:
         """Ping a peer, and return when to check it again."""
         interval, due = self._schedule.interval(record), now + self._schedule.delay
-        if record.is_routine:
+        if record.is_left_to_hub and record.reporters:
+            due = min(due, now + PROBE_TIMEOUT * interval)  # The hub has allowed for slow replies already.
+        elif record.is_routine:
             # Silence does not count while this process was paused, or expected nothing from the peer.
             record.silent_since = max(record.silent_since, now - PING_AFTER * interval)
             if not record.needs_ping:

@@ -119,8 +119,8 @@ class PeerRecord:
     pinged_at = suspected_at = reported_at = -inf
 
     # The current suspicion, which `clear_suspicion` resets.
-    pings = failed_probes = 0
-    """Unanswered pings, and consecutive unanswered probes."""
+    pings = failed_probes = greetings = 0
+    """Unanswered pings, consecutive unanswered probes, and probes that it has answered."""
     evidence: Evidence | None = None
     """The result of the last probe."""
     report: Suspicion | None = None
@@ -233,7 +233,7 @@ class PeerRecord:
 
     def clear_suspicion(self) -> None:
         """Forget all pings, probes and reports, because it was heard."""
-        self.pings = self.failed_probes = 0
+        self.pings = self.failed_probes = self.greetings = 0
         self.evidence = self.report = None
         self.reporters = ()
         self.was_reported_by_us = self.has_hung_up = self.is_check_brief = False

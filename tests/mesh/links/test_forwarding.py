@@ -41,13 +41,23 @@ def queries(driver):
 
 
 async def test_retries_of_a_lost_node_share_one_query_and_seldom_take_the_direct_path(forwarding, driver):
-    direct_attempts = [forwarding.meet_again(LOST, None) for _ in range(100)].count(False)
+    direct_attempts = [forwarding.meet_again(LOST, None, is_reported=False) for _ in range(100)].count(False)
     assert 0 < direct_attempts < 10
     assert queries(driver) == [(LOST, HUB)]
 
 
+async def test_retries_of_a_node_that_no_hub_knows_are_limited_but_a_report_is_not(forwarding, driver):
+    for _ in range(100):
+        forwarding.meet_again(LOST, None, is_reported=False)
+        forwarding.undeliverable(LOST)
+        await asyncio.sleep(0)
+    retries = len(queries(driver))
+    forwarding.meet_again(LOST, None, is_reported=True)
+    assert len(queries(driver)) - 1 == retries < 50
+
+
 async def test_a_new_node_is_tried_directly_first(forwarding, driver):
-    assert not forwarding.meet_again(NEW, None)
+    assert not forwarding.meet_again(NEW, None, is_reported=True)
     assert queries(driver) == []
 
 
@@ -57,7 +67,7 @@ async def test_a_query_is_repeated_when_a_hub_connects_and_falls_back_when_none_
     has_fallen_back = asyncio.Event()
     assert forwarding.meet(NEW, None, has_fallen_back.set)
     assert forwarding.meet(NEW)
-    forwarding.reconnected()
+    forwarding.reconnected(HUB)
     assert queries(driver) == [(NEW, HUB)] * 2
     forwarding.undeliverable(NEW)
     await has_fallen_back.wait()
