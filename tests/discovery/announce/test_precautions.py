@@ -63,3 +63,8 @@ def test_the_delay_grows_until_replies_arrive_within_it() -> None:
         # Queries are repeated until a reply arrives, which takes about two seconds.
         rtt.answered(now - rng.uniform(1.5, 2.5) % pause, now)
     assert rtt.delay(now) > 2.5
+
+
+def test_the_delay_ends_soon_after_the_replies_have_become_fast():
+    rtt = after(*[2.0] * 16, *[0.005] * 4)
+    assert (rtt.delay(101.0), rtt.delay(102.0)) == (4.0, 0.0)
