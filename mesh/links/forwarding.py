@@ -34,14 +34,14 @@ _QUERY_INTERVAL, _MAX_QUERIES = 4.0, 5
 """Seconds between the forwarded queries to a node, and their number before it gets a connection instead. They travel
 over TCP, so they are far more often late than lost."""
 _RETRY_LIMIT, _DIRECT_RETRY_LIMIT = (2.0, 16.0), (0.2, 4.0)
-"""Rate per second and burst of the attempts to reach lost nodes whose port was unreachable: through a hub that has not
-reported them, and directly."""
+"""Rate per second and burst of the retries for lost nodes whose port was unreachable: through a hub, and directly.
+A node that has just been reported is queried through a hub regardless."""
 _RECONNECT_TIME = 5.0
 """Seconds that an evasive peer, or this node, gets to reconnect to a hub."""
 _STALL_TIME, _STALL_CHECK_INTERVAL = 10.0, 1.0
 """Seconds for which a hub may be stalled before its peers move to another one, and between later checks."""
 _FIRST_UDP_RETRY, _UDP_RETRY_INTERVAL = 1.0, 5.0
-"""Seconds until a hub that is heard only over TCP is queried by UDP, and between further queries."""
+"""Seconds before the first UDP query to a hub that is heard only over TCP, and between later ones."""
 _GOODBYE_TIMEOUT = 0.2
 """Seconds for the hubs to confirm the goodbyes, which would be lost if the connection were reset first."""
 _MAX_NODES = 20_000
@@ -77,7 +77,7 @@ class Forwarding(DatagramListener):
         self._meetings: BoundedTable[UUID, _Meeting] = BoundedTable(_MAX_NODES)
         self._lost_hubs: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
         self._confirmations: dict[UUID, asyncio.Future[None]] = {}
-        self._unreachable = UnreachablePorts(driver, self._still_unreachable)
+        self._unreachable = UnreachablePorts(driver, self._still_unreachable, self._has_hub)
         self._udp_timer = EarliestTimer(self._retry_udp_to_hubs)
         self._retry_limit = TokenBucket(*_RETRY_LIMIT)
         self._direct_retry_limit = TokenBucket(*_DIRECT_RETRY_LIMIT)
@@ -159,7 +159,7 @@ class Forwarding(DatagramListener):
 
         A partition loses many nodes at once. Direct attempts would fail again, and use up CPU time meanwhile.
         """
-        if uuid not in self._unreachable:
+        if uuid not in self._unreachable or self.datagrams.is_hub(uuid):
             return False
         now = self._loop.time()
         if uuid not in self._meetings and (is_reported or self._retry_limit.take(now)):
@@ -210,11 +210,10 @@ class Forwarding(DatagramListener):
                 self._udp_timer.set(self._loop.time() + _FIRST_UDP_RETRY)
             return
         self._release_if_direct()
-        if record.needs_call and self._has_hub():
-            self._unreachable.check(record)
+        self._unreachable.returned_to_udp(record)
 
     def _retry_udp_to_hubs(self) -> None:
-        """Move the hubs that were met over TCP to UDP, by which they detect this node's failure twice as fast."""
+        """Try UDP to the hubs that are heard only over TCP. With UDP, they detect this node's failure sooner."""
         for hub in set(self.datagrams.hubs.values()):
             if (record := self._table.records.get(hub)) is not None and record.relay is not None:
                 self._unreachable.query_directly(record)
@@ -256,7 +255,7 @@ class Forwarding(DatagramListener):
         if not record.is_evasive or now < record.heard_at + _STALL_TIME:
             return
         if self.datagrams.is_hub(hub) and not self._has_hub():
-            # The last hub may only be overloaded, for as long as its connection has not timed out.
+            # The last hub may just be overloaded, so keep it until its connection times out.
             self._loop.call_later(_STALL_CHECK_INTERVAL, self._leave_stalled_hub, hub)
         else:
             self._leave_hub(hub)

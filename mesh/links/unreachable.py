@@ -16,7 +16,7 @@ from ..peers.record import PeerRecord
 from .driver import PeerDriver
 
 _RECHECK_INTERVAL = 5.0
-"""Seconds between checks of one port. The peers take turns, which keeps the idle traffic constant."""
+"""Seconds between port checks. The peers take turns, which keeps the idle traffic constant."""
 _MAX_NODES = 20_000
 
 
@@ -28,19 +28,29 @@ class UnreachablePorts:
 
     Args:
         on_confirmed: called with a peer whose port is still unreachable.
+        has_hub: returns whether a hub forwards datagrams for this node.
+        interval: seconds between two routine checks.
     """
 
-    def __init__(self, driver: PeerDriver, on_confirmed: Callable[[PeerRecord], None]) -> None:
+    def __init__(
+        self,
+        driver: PeerDriver,
+        on_confirmed: Callable[[PeerRecord], None],
+        has_hub: Callable[[], bool],
+        interval: float = _RECHECK_INTERVAL,
+    ) -> None:
         self._table = driver.table
         self._announcer = driver.announcer
         self._on_confirmed = on_confirmed
+        self._has_hub = has_hub
+        self._interval = interval
         self._loop = asyncio.get_running_loop()
         self._nodes: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
         self._turns: BoundedTable[PeerRecord, None] = BoundedTable(_MAX_NODES)
         """The current peers among them, least recently checked first."""
         self._checks = ReachChecks(self._on_checked)
         self._timer = EarliestTimer(self._check_next)
-        self._check_all_limit = TokenBucket(1 / _RECHECK_INTERVAL, 1.0)
+        self._check_all_limit = TokenBucket(1 / interval, 1.0)
 
     def __contains__(self, uuid: UUID) -> bool:
         return uuid in self._nodes
@@ -52,13 +62,23 @@ class UnreachablePorts:
 
     def add(self, record: PeerRecord) -> None:
         """Record that a peer's port is unreachable."""
+        if record.uuid in self._nodes and not record.is_ready and not self._has_hub():
+            self._check(record)  # It is back although no hub helped, so the network may have changed.
         record.needs_call = True
         self._turns[record] = self._nodes[record.uuid] = None
-        self._timer.set(self._loop.time() + _RECHECK_INTERVAL)
+        self._timer.set(self._loop.time() + self._interval)
 
-    def check(self, record: PeerRecord) -> None:
-        """Check a peer's port now."""
-        if record.is_ready and (place := udp_place(record.endpoint)) is not None:
+    def returned_to_udp(self, record: PeerRecord) -> None:
+        """Handle a peer whose datagrams no longer travel through a hub."""
+        if not record.needs_call:
+            # If the peer cannot reach this node, it returns to a hub. Querying it again would make the path flap.
+            self._turns.pop(record, None)
+            self._nodes.pop(record.uuid, None)
+        elif self._has_hub():
+            self._check(record)
+
+    def _check(self, record: PeerRecord) -> None:
+        if (place := udp_place(record.endpoint)) is not None:
             self._checks.check(record.uuid, place, place.port)
 
     def query_directly(self, record: PeerRecord) -> None:
@@ -72,12 +92,12 @@ class UnreachablePorts:
             del self._turns[record]
         if self._turns:
             self._turns.move_to_end(record := next(iter(self._turns)))
-            self.check(record)
-            self._timer.set(self._loop.time() + _RECHECK_INTERVAL)
+            self._check(record)
+            self._timer.set(self._loop.time() + self._interval)
 
     def _on_checked(self, uuid: UUID, failure: OSError | None) -> None:
         record, now = self._table.records.get(uuid), self._loop.time()
-        if record is None:
+        if record is None or not record.is_ready:
             return
         if failure is not None:
             self._on_confirmed(record)
@@ -86,8 +106,16 @@ class UnreachablePorts:
         self._nodes.pop(uuid, None)
         self.query_directly(record)
         if has_recovered and self._check_all_limit.take(now):
-            for other in [other for other in self._turns if other.needs_call]:
-                self.check(other)
+            self._reconsider_all()
+
+    def _reconsider_all(self) -> None:
+        """Handle a port that has become reachable, which suggests that others have, too."""
+        for record in [record for record in self._turns if record.needs_call and record.is_ready]:
+            self._check(record)
+        if not self._has_hub():
+            # Only direct attempts can find the lost nodes now, and those are rate-limited while they are listed here.
+            for uuid in [uuid for uuid in self._nodes if uuid not in self._table]:
+                del self._nodes[uuid]
 
 
 def _is_indirect(record: PeerRecord) -> bool:

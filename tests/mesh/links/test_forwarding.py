@@ -56,6 +56,11 @@ async def test_retries_of_a_node_that_no_hub_knows_are_limited_but_a_report_is_n
     assert len(queries(driver)) - 1 == retries < 50
 
 
+async def test_retries_of_a_lost_hub_always_take_the_direct_path(forwarding):
+    forwarding.datagrams.add_hub(LOST, Mock())
+    assert not any(forwarding.meet_again(LOST, None, is_reported=False) for _ in range(100))
+
+
 async def test_a_new_node_is_tried_directly_first(forwarding, driver):
     assert not forwarding.meet_again(NEW, None, is_reported=True)
     assert queries(driver) == []
