@@ -392,14 +392,14 @@ class Announcer:
             self._challenge(notice, place, now)
 
     def _handle_stale(self, known: ProvenNode | None, notice: Notice, place: Place, now: float) -> None:
-        """Discard a datagram that was either replayed or reordered in transit."""
+        """Discard a replayed or reordered datagram, but answer a recent query that asks for the path through a hub."""
         self.discarded += 1
         uuid = notice.uuid
         is_past = known.is_past(notice.sequence) if known else not self._departed.is_ignored(uuid, now)
         if is_past and place.relay is None and self.replayed is not None:
             self.replayed(place)
         elif known and not is_past and notice.flags & WANTS_REPLY and self._is_new_hub_path(known, place):
-            # UDP overtakes a busy hub, so a node that needs this path may never get a newer query through.
+            # The node's own UDP datagrams keep overtaking a busy hub, so all its forwarded queries may look stale.
             self._reroute(known, place)
             self._send_advertisement(uuid, place, self._flags, notice.token, now)
 
@@ -470,7 +470,7 @@ class Announcer:
         self, known: ProvenNode, notice: Notice, place: Place, now: float, *, is_proven: bool
     ) -> None:
         """Switch to a node's new address, if it has proved that address and gone silent at the old one."""
-        # A hub and its client never go silent, and they forward their own pings only if UDP is blocked.
+        # A hub and its client ping each other every second, so waiting for silence would keep them off UDP.
         may_move = now - known.seen_at > _MOVED or known.place.relay in (self._uuid, known.uuid)
         if known.is_at(place):
             known.seen_at = now

@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 _MAX_CONCURRENT = 32
 """Maximum concurrent queries; the other nodes wait for their next retry."""
 _PEER_QUERY_LIMIT = (0.2, 8.0)
-"""Rate per second and burst of unsuccessful queries that include the hubs among the peers. Each takes several
+"""Rate per second and burst of unsuccessful queries that also go to peers that run a hub. Each takes several
 connections, and a partition loses many nodes at once."""
 _MESH_QUERY_RATE, _MESH_QUERY_BURST = 10.0, 100
-"""Unsuccessful queries of the whole mesh about nodes that were reached directly and have not been reported since.
-All members lose the same nodes and ask the same hubs, so a query costs one token for each node of the mesh."""
+"""Mesh-wide rate and burst of unsuccessful queries about nodes that were reached directly and have not been reported
+since. All members lose the same nodes and ask the same hubs, so a query costs one token per node of the mesh."""
 _MAX_REPORTED = 4096
 
 

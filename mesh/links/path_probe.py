@@ -1,4 +1,4 @@
-"""Probes a silent peer by the path of its connection.
+"""Probes a silent peer over the path that its connection takes.
 
 The address of a peer behind NAT leads to a router or another machine, so its port cannot be probed. Such a peer is
 called through a hub instead, and its kernel's acknowledgement of the hub's message takes the place of an open port.
