@@ -102,7 +102,7 @@ class Timings(Value):
     expired: float = EXPIRED_AFTER
     """Silence after which a peer is declared dead."""
     retry: float = 1.0
-    """Connect timeout for one endpoint, after which the peer's next endpoint is tried."""
+    """Connect timeout for one endpoint, after which the peer's next endpoint is tried. It grows if all fail."""
     departed: float = 3.0
     """How long sightings of a node are ignored after its goodbye, because they may predate it."""
     foreign: float = 30.0

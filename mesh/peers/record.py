@@ -105,6 +105,8 @@ class PeerRecord:
     check_ping = 0
     check_reason: ExitReason | None = None
     elsewhere = ""
+    endpoint_rounds = 0
+    """How often all of its endpoints have been tried in vain."""
 
     # Monitoring.
     is_on_ring = is_neighbour = False
@@ -263,12 +265,15 @@ class PeerRecord:
         """Set the state of the connection."""
         self.link = link
         self.link_since = now
+        if link is LinkState.UP:
+            self.endpoint_rounds = 0
 
     def add_endpoint(self, endpoint: str) -> None:
         """Add a possible endpoint; the newest few are kept."""
         if endpoint not in self.endpoints:
             del self.endpoints[MAX_ENDPOINTS - 1 :]
             self.endpoints.append(endpoint)
+            self.endpoint_rounds = 0
 
     def move_to(self, endpoint: str) -> None:
         """Use another endpoint from now on."""
@@ -279,6 +284,7 @@ class PeerRecord:
         self.tried.add(self.endpoint)
         if self.tried.issuperset(self.endpoints):
             self.tried = {self.endpoint}
+            self.endpoint_rounds += 1
         ranked = rank(self.endpoints)
         self.endpoints = sorted(ranked or self.endpoints, key=self.tried.__contains__)
         self.link_since = now

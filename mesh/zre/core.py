@@ -78,6 +78,9 @@ _MAX_EARLY, _MAX_EARLY_BYTES = 10_000, 16 << 20
 """Maximum messages and bytes buffered from a node that we have not reached yet. Beyond that, it enters anyway."""
 _SCAN_INTERVAL = 0.25
 """Minimum seconds between scans of all connections while none is due. The detector's timers are far more frequent."""
+_MAX_DOUBLINGS = 3
+"""How often the connect timeout doubles when all endpoints fail. A call and a handshake take five round trips or more,
+so a fixed timeout would abort every attempt on a slow path."""
 _HELLO_GRACE = 3.0
 """Seconds after first contact in which a second HELLO is not a restart; the peer may have missed ours."""
 
@@ -340,22 +343,22 @@ class ZreCore:
                 self.table.exit(record, "not responding")
 
     def _check_connection(self, record: PeerRecord, now: float) -> None:
-        if self._has_other_endpoint(record) and now >= record.link_since + self._timings.retry:
+        if now >= self._redirect_at(record):
             self._outbound.redirect(record, now)
         if record.is_ready:
             self._checks.handle_timeout(record, now)
         if record.state is not PeerState.GONE:
             self._wake_for(record)
 
-    def _has_other_endpoint(self, record: PeerRecord) -> bool:
-        """Whether there is another endpoint to try for a connection that is not established yet."""
-        return record.link is LinkState.CONNECTING and len(record.endpoints) > 1
+    def _redirect_at(self, record: PeerRecord) -> float:
+        """Return when to try the next endpoint for a connection that is not established yet; infinite for never."""
+        if record.link is not LinkState.CONNECTING or len(record.endpoints) == 1:
+            return inf
+        return record.link_since + self._timings.retry * (1 << min(record.endpoint_rounds, _MAX_DOUBLINGS))
 
     def _wake_for(self, record: PeerRecord) -> None:
         due = self._checks.next_timeout(record) if record.is_ready else inf
-        if self._has_other_endpoint(record):
-            due = min(due, record.link_since + self._timings.retry)
-        self._wake_at = min(self._wake_at, due)
+        self._wake_at = min(self._wake_at, due, self._redirect_at(record))
 
     # -- HELLO
 

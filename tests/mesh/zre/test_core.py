@@ -444,6 +444,17 @@ def test_replayed_sightings_do_not_move_a_live_peer() -> None:
     assert a.take() == []
 
 
+def test_the_connect_timeout_grows_when_all_endpoints_fail() -> None:
+    a, b, net = two()
+    for host in ("10.6.6.6", "10.6.6.7"):
+        a.core.sighting(b.sighting(endpoint=f"tcp://{host}:7000"), net.now)
+    attempts = []
+    for second in range(25):
+        a.core.handle_timeout(net.now + second)
+        attempts += [second for action in iter(a.core.next_action, None) if isinstance(action, Connect)]
+    assert attempts == [0, 1, 2, 4, 8, 16, 24]
+
+
 def test_a_replayed_beacon_is_superseded_by_the_real_one() -> None:
     a, b, net = two()
     a.core.sighting(b.sighting(endpoint="tcp://10.6.6.6:7000"), net.now)
