@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 from uuid import UUID
 
 from covey.bounded import BoundedTable
@@ -38,6 +39,8 @@ _RETRY_LIMIT, _DIRECT_RETRY_LIMIT = (2.0, 16.0), (0.2, 4.0)
 A node that has just been reported is queried through a hub regardless."""
 _RECONNECT_TIME = 5.0
 """Seconds that an evasive peer, or this node, gets to reconnect to a hub."""
+_RESTART_TIME = 15.0
+"""Seconds that the last hub gets to restart after its process has ended, before the peers behind it are removed."""
 _STALL_TIME, _STALL_CHECK_INTERVAL = 10.0, 1.0
 """Seconds for which a hub may be stalled before its peers move to another one, and between later checks."""
 _FIRST_UDP_RETRY, _UDP_RETRY_INTERVAL = 1.0, 5.0
@@ -74,6 +77,8 @@ class Forwarding(DatagramListener):
         self._announcer = driver.announcer
         self._loop = asyncio.get_running_loop()
         self._has_left = self._is_monitored = False
+        self._grace_until = -inf
+        """Until when no peer is removed for lack of a hub."""
         self._meetings: BoundedTable[UUID, _Meeting] = BoundedTable(_MAX_NODES)
         self._lost_hubs: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
         self._confirmations: dict[UUID, asyncio.Future[None]] = {}
@@ -243,7 +248,7 @@ class Forwarding(DatagramListener):
             self._meetings.pop(uuid, None)
             self.monitor.entered(uuid)
         elif isinstance(event, Exited) and event.reason != "restarted":
-            self._hub_exited(event.peer.uuid)
+            self._hub_exited(event.peer.uuid, may_restart=event.reason != "expired")
             self._release_if_direct()
         elif isinstance(event, Evasive) and self.datagrams.is_hub(event.peer.uuid):
             self._loop.call_later(_STALL_TIME, self._leave_stalled_hub, event.peer.uuid)
@@ -261,9 +266,11 @@ class Forwarding(DatagramListener):
             self._leave_hub(hub)
             self._driver.process_actions()
 
-    def _hub_exited(self, hub: UUID) -> None:
+    def _hub_exited(self, hub: UUID, *, may_restart: bool) -> None:
         if self.datagrams.is_hub(hub):
             self._lost_hubs[hub] = None  # The gossip connection may take seconds longer to time out.
+        if may_restart and not self._has_hub() and any(record.relay == hub for record in self._table.ready()):
+            self._grace_until = self._loop.time() + _RESTART_TIME
         self._leave_hub(hub)
 
     def _leave_hub(self, hub: UUID) -> None:
@@ -287,6 +294,8 @@ class Forwarding(DatagramListener):
         self._udp_timer.set(self._loop.time() + _FIRST_UDP_RETRY)
         others = set(self.datagrams.hubs.values()) - {hub}
         if not others:
+            # Its other clients may take longer to reconnect.
+            self._grace_until = max(self._grace_until, self._loop.time() + _RECONNECT_TIME)
             for uuid, meeting in list(self._meetings.items()):
                 self._meetings[uuid] = repeated = _Meeting(meeting.key, meeting.fallback)
                 self._query(uuid, repeated)
@@ -332,7 +341,11 @@ class Forwarding(DatagramListener):
         if record is None or not record.is_left_to_hub or not record.is_suspect or self._has_left:
             return
         record.has_hung_up = True
-        if not record.is_evasive or record.reporters or now < record.suspected_at + _RECONNECT_TIME:
+        if (
+            not record.is_evasive
+            or record.reporters
+            or now < max(record.suspected_at + _RECONNECT_TIME, self._grace_until)
+        ):
             return
         if not self._announcer.stop_forwarding(uuid):
             self._detector.reported(uuid, "hub", Suspicion.UNREACHABLE, now)

@@ -428,12 +428,17 @@ class FailureDetector:
         if record.is_check_brief and not record.is_left_to_hub:
             return self._is_corroborated(record, now) and self._schedule.was_pinged(record, _BRIEF_PINGS)
         needed = _PROBES - len(record.reporters)
-        is_verified = now >= record.reported_at + needed * PROBE_TIMEOUT * self._schedule.interval(record)
+        is_verified = now >= self._verified_at(record)
         if record.is_left_to_hub:
             return is_verified and bool(record.reporters and record.pings)
         if not is_verified:
             needed = _PROBES
         return record.failed_probes >= needed and self._schedule.was_pinged(record, needed * _PINGS_PER_PROBE)
+
+    def _verified_at(self, record: PeerRecord) -> float:
+        """Return when a reported peer has had as much time as the probes that the reports do not replace."""
+        probes = _PROBES - len(record.reporters)
+        return record.reported_at + probes * PROBE_TIMEOUT * self._schedule.interval(record)
 
     def _handle_deadline(self, record: PeerRecord, now: float) -> None:
         """Remove an evasive peer, unless it may be computing: its port is open, and calls are pending."""
@@ -529,6 +534,8 @@ class FailureDetector:
             self._pinger.probe_if_due(record, now)
         self._reporter.report_stall_if_due(record, now)
         self.plan(record, min(self._pinger.ping(record, now), record.report_stall_at))
+        if record.is_left_to_hub and record.reporters and (due := self._verified_at(record)) > now:
+            self._plan_by(record, due)  # No probe will end then, and pings through a hub are far apart.
 
     def _advance_goodbye(self, record: PeerRecord, now: float) -> None:
         if self._goodbyes.advance(record, now):

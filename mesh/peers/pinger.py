@@ -41,9 +41,7 @@ class Pinger:
     def ping(self, record: PeerRecord, now: float) -> float:
         """Ping a peer, and return when to check it again."""
         interval, due = self._schedule.interval(record), now + self._schedule.delay
-        if record.is_left_to_hub and record.reporters:
-            due = min(due, now + PROBE_TIMEOUT * interval)  # The hub has allowed for slow replies already.
-        elif record.is_routine:
+        if record.is_routine:
             # Silence does not count while this process was paused, or expected nothing from the peer.
             record.silent_since = max(record.silent_since, now - PING_AFTER * interval)
             if not record.needs_ping:
@@ -51,7 +49,9 @@ class Pinger:
         record.pings += 1
         record.pinged_at, record.needs_ping = now, False
         asks_hub = record.is_left_to_hub and record.is_evasive and not record.is_left_to_neighbours
-        if asks_hub:
+        # A hub that has just reported a peer is still making its last probe, and has no news yet.
+        is_premature = len(record.reporters) == 1 and now < record.reported_at + PROBE_TIMEOUT * interval
+        if asks_hub and not is_premature:
             self.probe_indirectly(record)
         # The hub that reported a peer forwards nothing to it until it has heard it again.
         if not (asks_hub and record.reporters and record.pings > 1):

@@ -190,6 +190,18 @@ async def test_a_member_behind_nat_keeps_its_public_peers_when_the_only_seed_fai
     await talk([private, public])
 
 
+async def test_members_behind_nat_stay_together_while_their_only_seed_restarts(remote, lan):
+    server, *hosts = two_sites(lan)
+    seed, *members = await meet(remote, server, hosts)
+    seed.driver.program.terminate()
+    await members[0].wait_event("Evasive", name="m1")
+    await asyncio.sleep(7.0)  # A peer that no hub knows would have been removed by now.
+    assert [peer["name"] for peer in await members[0].ask("peers")] == ["m1"]
+    await remote("restarted", server, f"gossip_bind={SEED}")
+    await members[0].wait_alive("restarted", "m1")
+    await talk(members)
+
+
 async def test_a_member_that_leaves_at_once_delivers_its_whisper_through_the_seed(remote, lan, options):
     server, laptop, robot = two_sites(lan)
     _, sender, receiver = await meet(remote, server, [laptop, robot], options)
