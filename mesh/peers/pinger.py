@@ -50,12 +50,15 @@ class Pinger:
         record.pinged_at, record.needs_ping = now, False
         asks_hub = record.is_left_to_hub and record.is_evasive and not record.is_left_to_neighbours
         # A hub that has just reported a peer is still making its last probe, and has no news yet.
-        is_premature = len(record.reporters) == 1 and now < record.reported_at + PROBE_TIMEOUT * interval
+        news_at = record.reported_at + PROBE_TIMEOUT * interval
+        is_premature = len(record.reporters) == 1 and now < news_at
         if asks_hub and not is_premature:
             self.probe_indirectly(record)
         # The hub that reported a peer forwards nothing to it until it has heard it again.
         if not (asks_hub and record.reporters and record.pings > 1):
             self._actions.append(SendPing(record.uuid))
+        if asks_hub and is_premature and self._schedule.delay:
+            return min(news_at, record.deadline)  # The verdict does not wait for a slowed-down retry.
         delay = _retry_delay(record) * interval
         retry_at = self._schedule.retry_at(now, delay) if record.pings > 1 else now + delay
         return min(max(due, retry_at), record.deadline)
