@@ -41,6 +41,7 @@ CONNECTION_OPTIONS: dict[str, Any] = {
     "maxmsgsize": 1048576,  # A long tuple from another program must not close the connection.
     "tcp_maxrt": WATCHED_MAXRT,
     **WATCHED_PATH,
+    "tcp_keepalive_idle": 3,  # The client's heartbeats come sooner, so probes are seldom needed.
 }
 """Socket options of hubs and clients. A member behind NAT can only be called while this connection works."""
 PROCESS = "X-covey-hub"
@@ -58,7 +59,7 @@ _CLIENT_OPTIONS: dict[str, Any] = {
     "immediate": True,
     "reconnect_ivl_max": 2000,
     "connect_timeout": 3000,
-    "heartbeat_ivl": 2000,  # This starts `tcp_maxrt` soon after the path has died.
+    "heartbeat_ivl": 2500,  # This starts `tcp_maxrt` soon after the path has died.
     "heartbeat_timeout": 18_000,
 }
 """Extra client options. Only clients send heartbeats, so a busy member stays registered but leaves a stopped hub."""

@@ -8,6 +8,8 @@ from .wire import Interest
 
 _FIRST_PING, _MIN_PING, _MAX_PING = 1.0, 0.4, 10.0
 """Seconds between PINGs."""
+_MAX_COVEY_PING = 60.0
+"""The interval for covey's hubs, which drop no client for being silent."""
 _PING_BACKOFF = 1.5
 _PING_MARGIN = 0.6
 """After an INVALID, the interval stays below this fraction of the one that was too long."""
@@ -61,7 +63,10 @@ class Remote:
 
     def pong(self) -> None:
         """Record that the hub still knew us after this interval."""
-        self.interval = min(self.interval * _PING_BACKOFF, self._ceiling)
+        if self.accepts_interest:
+            self.interval = _MAX_COVEY_PING
+        else:
+            self.interval = min(self.interval * _PING_BACKOFF, self._ceiling)
 
     def invalid(self, now: float) -> bool:
         """Note that the hub had forgotten us; return whether to send HELLO now."""
