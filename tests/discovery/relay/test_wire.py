@@ -71,9 +71,9 @@ def test_damaged_messages_are_refused_and_nothing_else_happens():
 
 
 def test_an_unsealed_request_is_refused():
-    class Stranger(Unsealed):
+    class RejectingSealing(Unsealed):
         def open(self, data):
             return None
 
     with pytest.raises(ProtocolError, match="not from the member"):
-        decode(encode(MESSAGES[0], Unsealed()), Stranger())
+        decode(encode(MESSAGES[0], Unsealed()), RejectingSealing())

@@ -170,11 +170,11 @@ async def test_what_does_not_fit_into_an_announcement_is_learned_by_connecting(e
 async def test_replayed_and_forged_datagrams_have_no_effect(
     enter: Factory, loopback: str, secret: Secret | None
 ) -> None:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ear:
-        ear.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        ear.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        ear.bind(("", PORT))
-        ear.setblocking(False)
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sniffer:
+        sniffer.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        sniffer.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sniffer.bind(("", PORT))
+        sniffer.setblocking(False)
         a, b = await enter("a"), await enter("b")
         await meet(a, b)
         options: dict[str, Any] = {"mesh": "lab", "secret": secret, "interface": loopback}
@@ -184,19 +184,19 @@ async def test_replayed_and_forged_datagrams_have_no_effect(
         loop = asyncio.get_running_loop()
         while True:
             try:
-                recorded.append(ear.recv(2048))
+                recorded.append(sniffer.recv(2048))
             except BlockingIOError:
                 break
         a_events = a.events()
         await next_of(a_events, 3)
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as mouth:
-            mouth.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
-            mouth.setblocking(False)
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as injector:
+            injector.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+            injector.setblocking(False)
             announcements = [datagram for datagram in recorded if datagram.startswith(b"CVA")]
             assert announcements
             for datagram in announcements:
                 for changed in (datagram, datagram[:-1] + bytes([datagram[-1] ^ 1]), datagram[:20]):
-                    await loop.sock_sendto(mouth, changed, ("127.255.255.255", PORT))
+                    await loop.sock_sendto(injector, changed, ("127.255.255.255", PORT))
         await a.whisper(b.uuid, b"still there")
         assert [peer.name for peer in a.peers()] == ["b"]
         assert b.peers()[0].name == "a"
