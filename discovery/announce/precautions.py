@@ -149,7 +149,7 @@ class ProvenNode:
         self._marked_at = now
 
     def is_at(self, place: Place) -> bool:
-        """Whether a datagram has come by an expected path. For a node beyond the link, that includes any hub."""
+        """Whether a datagram arrived over an expected path. For a node beyond the link, that includes any hub."""
         if place.relay is None:
             return place.host == self.place.host
         return self.is_off_link or self.place.relay is not None or place.relay == self.uuid

@@ -145,7 +145,7 @@ class JoinByCode(Value):
 
 
 class Forward(Value):
-    """An announcement on its way through a hub. It is sealed end to end, so the message itself is not."""
+    """An announcement that a hub forwards. It is sealed end to end, so the message itself is not."""
 
     recipient: bytes
     """The result of `member_digest`."""

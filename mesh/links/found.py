@@ -257,7 +257,7 @@ class FoundNodes(AnnouncementListener):
         return True
 
     def _check_reach(self, record: PeerRecord, address: Place, port: int) -> None:
-        """Check that a new node accepts connections, unless the result is known or on its way."""
+        """Check that a new node accepts connections, unless the result is known or pending."""
         uuid, forwarding = record.uuid, self.links.hubs.forwarding
         self.links.arrivals.announced(uuid)
         if record.is_off_link and forwarding is not None and forwarding.was_unreachable(uuid):

@@ -106,7 +106,7 @@ class PeerRecord:
     check_reason: ExitReason | None = None
     elsewhere = ""
     endpoint_rounds = 0
-    """How often all of its endpoints have been tried in vain."""
+    """The number of rounds in which none of its endpoints could be reached."""
 
     # Monitoring.
     is_on_ring = is_neighbour = False

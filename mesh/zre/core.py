@@ -79,8 +79,8 @@ _MAX_EARLY, _MAX_EARLY_BYTES = 10_000, 16 << 20
 _SCAN_INTERVAL = 0.25
 """Minimum seconds between scans of all connections while none is due. The detector's timers are far more frequent."""
 _MAX_DOUBLINGS = 3
-"""How often the connect timeout doubles when all endpoints fail. A call and a handshake take five round trips or more,
-so a fixed timeout would abort every attempt on a slow path."""
+"""The connect timeout doubles after each round in which all endpoints fail, up to this many times. A call and a
+handshake take five round trips or more, so a fixed timeout would abort every attempt on a slow path."""
 _HELLO_GRACE = 3.0
 """Seconds after first contact in which a second HELLO is not a restart; the peer may have missed ours."""
 
@@ -351,7 +351,7 @@ class ZreCore:
             self._wake_for(record)
 
     def _redirect_at(self, record: PeerRecord) -> float:
-        """Return when to try the next endpoint for a connection that is not established yet; infinite for never."""
+        """Return when to try the next endpoint for a connection that is not established yet, or infinity."""
         if record.link is not LinkState.CONNECTING or len(record.endpoints) == 1:
             return inf
         return record.link_since + self._timings.retry * (1 << min(record.endpoint_rounds, _MAX_DOUBLINGS))

@@ -92,7 +92,7 @@ class IssuerFolder:
             raise KeyFileError(self.path, "the authority's key has just been changed; try again")
 
     def write_keys(self, content: bytes, passphrase: bytes | None, cost: Cost, *, overwrite: bool) -> None:
-        """Write the secret key file, whose content is the signing seed and the announcement secret; then the public."""
+        """Write the secret and the public key file. `content` is the signing seed and the announcement secret."""
         stored = content.hex()
         if passphrase is not None:
             stored = lock(content, passphrase, _CONTEXT + self.public_key, cost)

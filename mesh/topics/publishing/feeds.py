@@ -208,9 +208,10 @@ class Feeds:
         self._busy = busy
         self._loads.clear()
         self._routes.clear()
-        for membership in (membership for feed in self._feeds for membership in feed.memberships.values()):
-            if membership.member.seems_unreached:
-                self._eligibility.explain(membership.subscriber, Failure.UNREACHED.value)
+        for feed in self._feeds:
+            for membership in feed.memberships.values():
+                if membership.member.seems_unreached:
+                    self._eligibility.explain(membership.subscriber, Failure.UNREACHED.value)
         self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review) if busy else None
         if not self._is_leaving:
             self._regroup(is_urgent=False)
