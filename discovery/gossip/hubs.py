@@ -42,6 +42,7 @@ CONNECTION_OPTIONS: dict[str, Any] = {
     "tcp_maxrt": WATCHED_MAXRT,
     **WATCHED_PATH,
     "tcp_keepalive_idle": 3,  # The client's heartbeats come sooner, so probes are seldom needed.
+    "tcp_keepalive_cnt": 3,  # One probe fewer makes up for the later start.
 }
 """Socket options of hubs and clients. A member behind NAT can only be called while this connection works."""
 PROCESS = "X-covey-hub"

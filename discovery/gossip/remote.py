@@ -8,8 +8,8 @@ from .wire import Interest
 
 _FIRST_PING, _MIN_PING, _MAX_PING = 1.0, 0.4, 10.0
 """Seconds between PINGs."""
-_MAX_COVEY_PING = 60.0
-"""The interval for covey's hubs, which drop no client for being silent."""
+_INTEREST_HUB_PING = 60.0
+"""The interval for hubs that accept INTEREST, which never drop a silent client."""
 _PING_BACKOFF = 1.5
 _PING_MARGIN = 0.6
 """After an INVALID, the interval stays below this fraction of the one that was too long."""
@@ -17,7 +17,7 @@ _MIN_HELLO_INTERVAL = 0.3
 
 
 class Remote:
-    """Schedules PINGs to a hub. Hubs drop silent clients (czmq after a second) without announcing their timeout.
+    """Schedules PINGs to a hub. Some hubs drop silent clients (czmq after a second), and announce no timeout.
 
     Each PONG therefore lengthens the interval, until an INVALID shows that it was too long. Times are in
     seconds.
@@ -54,6 +54,8 @@ class Remote:
         self.is_connected = True
         self.interest = None
         self._hello_at = now
+        # Another kind of hub may have taken over the address.
+        self.interval = min(self.interval, self._ceiling)
         self.ping_at = now + self.interval
 
     def disconnected(self) -> None:
@@ -64,7 +66,7 @@ class Remote:
     def pong(self) -> None:
         """Record that the hub still knew us after this interval."""
         if self.accepts_interest:
-            self.interval = _MAX_COVEY_PING
+            self.interval = _INTEREST_HUB_PING
         else:
             self.interval = min(self.interval * _PING_BACKOFF, self._ceiling)
 
@@ -72,8 +74,7 @@ class Remote:
         """Note that the hub had forgotten us; return whether to send HELLO now."""
         if now - self._hello_at < _MIN_HELLO_INTERVAL:
             return False
-        self._ceiling = max(_MIN_PING, self.interval * _PING_MARGIN)
-        self.interval = min(self.interval, self._ceiling)
+        self._ceiling = max(_MIN_PING, min(self.interval, self._ceiling) * _PING_MARGIN)
         self.connected(now)
         return True
 

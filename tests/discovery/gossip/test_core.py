@@ -141,15 +141,34 @@ def test_a_ping_carries_a_known_tuple_to_detect_a_hub_that_forgot_us() -> None:
     assert sent(patient) == [(ANN, ControlMessage.PONG)]
 
 
-def test_the_ping_interval_grows_while_the_hub_keeps_us() -> None:
-    core = GossipCore()
-    core.remote_connected(0, 0.0)
-    now = 0.0
-    for _ in range(12):
+def answer_pings(core: GossipCore, count: int) -> float:
+    """Answer the next PINGs to hub 0; return the time of the last one."""
+    for _ in range(count):
         now = core.next_timeout()
         core.handle_timeout(now)
+        assert sent(core)[-1] == (0, ControlMessage.PING)
         core.remote_message(0, encode(ControlMessage.PONG), now)
-    assert core.next_timeout() - now == 10.0
+    return now
+
+
+@pytest.mark.parametrize(("accepts_interest", "interval"), [(False, 10.0), (True, 60.0)])
+def test_the_ping_interval_grows_while_the_hub_keeps_us(accepts_interest: bool, interval: float) -> None:
+    core = GossipCore()
+    core.remote_connected(0, 0.0, accepts_interest=accepts_interest)
+    now = answer_pings(core, 12)
+    assert core.next_timeout() - now == interval
+
+
+@pytest.mark.parametrize("invalid_first", [False, True])
+def test_a_czmq_hub_does_not_inherit_the_long_ping_interval(invalid_first: bool) -> None:
+    core = GossipCore()
+    core.remote_connected(0, 0.0, accepts_interest=True)
+    now = answer_pings(core, 3)
+    if invalid_first:
+        core.remote_message(0, encode(ControlMessage.INVALID), now)
+    core.remote_disconnected(0)
+    core.remote_connected(0, now)
+    assert core.next_timeout() - now <= 10.0
 
 
 def test_own_tuples_are_refreshed_and_others_expire() -> None:
