@@ -22,7 +22,7 @@ from covey.messaging.dealer_router import Dealer
 from covey.messaging.events import Disconnected, HandshakeSucceeded, Retried
 from covey.transports.connector import Backoff
 from covey.transports.lookup import SocketAddress, lookup
-from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH
+from covey.transports.tcp import WATCHED_PATH
 from covey.unexpected import contained
 from covey.values import Value
 
@@ -39,10 +39,10 @@ CONNECTION_OPTIONS: dict[str, Any] = {
     "sndhwm": 20_000,
     "linger": 0,
     "maxmsgsize": 1048576,  # A long tuple from another program must not close the connection.
-    "tcp_maxrt": WATCHED_MAXRT,
     **WATCHED_PATH,
     "tcp_keepalive_idle": 3,  # The client's heartbeats come sooner, so probes are seldom needed.
-    "tcp_keepalive_cnt": 3,  # One probe fewer makes up for the later start.
+    "tcp_keepalive_cnt": 3,
+    "tcp_maxrt": 5500,  # On Linux, this allows the third probe, which outlasts an outage of two seconds.
 }
 """Socket options of hubs and clients. A member behind NAT can only be called while this connection works."""
 PROCESS = "X-covey-hub"
