@@ -16,8 +16,8 @@ The node starts at once and prints `{"event": "ready", "uuid": ..., "topics_port
     call (service, data; optionally peer, timeout)         returns the answer or the name of the error
 
 Events are printed as they occur: `{"event": "Entered", "uuid": ..., "name": ...}`, `{"event": "message", ...}` for
-topics, and `{"event": "sealed", ...}` for sealed multicast. Bytes are encoded as Latin-1 text. The node leaves at the
-end of its input, or on SIGTERM.
+topics, and `{"event": "sealed", ...}` for sealed multicast. No reply overtakes an earlier peer event. Bytes are encoded
+as Latin-1 text. The node leaves at the end of its input, or on SIGTERM.
 """
 
 from __future__ import annotations
@@ -267,6 +267,7 @@ async def answer(program: Program, lines: AsyncIterator[bytes], stop: asyncio.Ev
         except CoveyError as error:
             emit(id=request["id"], error=f"{type(error).__name__}: {error}", errno=None)
         else:
+            await asyncio.sleep(0)  # The events that led to this result are printed first.
             emit(id=request["id"], ok=done)
     stop.set()
 
