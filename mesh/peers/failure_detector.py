@@ -325,9 +325,10 @@ class FailureDetector:
         if has_fixed_times(record):
             if found is Evidence.REFUSED and record.is_ready and record.link is LinkState.LOST:
                 self._peers.exit(record, "link lost")
+        elif found is Evidence.REFUSED and self._goodbyes.is_recent(record, now):
+            self._peers.exit(record, "goodbye")
         elif record.leaving_since < inf:
-            if self._goodbyes.probed(record, found, now):
-                self._peers.exit(record, "goodbye")
+            self._goodbyes.probed(record, found, now)
         elif record.is_suspect or (record.pings and found is Evidence.REFUSED):
             record.evidence, record.probe_at, record.report_stall_at = found, inf, inf
             if found is Evidence.REFUSED:
@@ -451,6 +452,9 @@ class FailureDetector:
             self._declare_dead(record, now)
 
     def _declare_dead(self, record: PeerRecord, now: float) -> None:
+        if self._goodbyes.is_recent(record, now):
+            self._peers.exit(record, "goodbye")
+            return
         if not record.is_evasive:
             self._peers.suspect(record)  # Applications see `Evasive` before every failure.
         is_lost = record.is_link_broken or record.evidence is Evidence.REFUSED

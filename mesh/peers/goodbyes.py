@@ -14,6 +14,7 @@ from .record import PeerRecord
 _TIMEOUT = 0.3           # intervals    in which the peer can refute the goodbye
 _EXPIRY = 1.0            # intervals    after which the goodbye is ignored if the peer's port is still open
 _CLOSING = 0.1           # intervals    until a port that still greeted is probed again; it may be closing
+_MEMORY = 5.0            # intervals    after the goodbye in which the peer's end still confirms it
 # fmt: on
 
 
@@ -26,16 +27,25 @@ class GoodbyeChecks:
 
     def start(self, record: PeerRecord, now: float) -> None:
         """Start verifying a goodbye."""
-        record.leaving_since, record.evidence = now, None
+        record.goodbye_at = record.leaving_since = now
+        record.evidence = None
         self._probe(record)
 
-    def probed(self, record: PeerRecord, found: Evidence, now: float) -> bool:
-        """Handle the result of a probe; return whether it confirms the goodbye."""
+    def is_recent(self, record: PeerRecord, now: float) -> bool:
+        """Whether a peer's goodbye is being verified, or seemed to be refuted only a moment ago.
+
+        Its last pings arrive on another socket and may be read after the goodbye, and a busy peer closes its port late.
+        """
+        return record.leaving_since < inf or now < record.goodbye_at + _MEMORY * self._schedule.interval(
+            record
+        )
+
+    def probed(self, record: PeerRecord, found: Evidence, now: float) -> None:
+        """Handle the result of a probe that did not find the port closed."""
         record.evidence = found
         record.probe_at = (
             now + _CLOSING * self._schedule.interval(record) if found is Evidence.GREETS else inf
         )
-        return found is Evidence.REFUSED
 
     def advance(self, record: PeerRecord, now: float) -> bool:
         """Take the next step; return whether the peer's silence confirms the goodbye."""

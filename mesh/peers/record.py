@@ -118,7 +118,7 @@ class PeerRecord:
     """Since when its connection has been waiting for a reply."""
     needs_ping = False
     """Whether to ping it even if it is not silent."""
-    pinged_at = suspected_at = reported_at = -inf
+    pinged_at = suspected_at = reported_at = goodbye_at = -inf
 
     # The current suspicion, which `clear_suspicion` resets.
     pings = failed_probes = greetings = 0

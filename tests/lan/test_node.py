@@ -51,6 +51,24 @@ async def test_a_killed_node_is_evasive_then_gone_and_a_terminated_one_is_gone_a
     assert await ended.driver.program.wait() == 0
 
 
+async def test_a_goodbye_is_not_mistaken_for_a_crash_by_a_node_that_reads_it_late(
+    remote: RemoteFactory, lan: LanFactory, options: list[str]
+) -> None:
+    hosts = lan(hosts=2).hosts
+    late = await remote("late", hosts[0], *options)
+    leaving = await remote("leaving", hosts[1], *options)
+    await late.wait_alive("leaving")
+    await leaving.wait_alive("late")
+    late.driver.program.send_signal(signal.SIGSTOP)
+    try:
+        await leaving.wait_event("Evasive")  # Its pings are now queued in another socket than its goodbye.
+        leaving.driver.program.send_signal(signal.SIGTERM)
+        assert await leaving.driver.program.wait() == 0
+    finally:
+        late.driver.program.send_signal(signal.SIGCONT)
+    assert (await late.wait_event("Exited"))["reason"] == "goodbye"
+
+
 async def test_nodes_survive_a_short_cut_of_the_cable(
     remote: RemoteFactory, lan: LanFactory, options: list[str]
 ) -> None:

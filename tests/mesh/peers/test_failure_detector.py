@@ -422,6 +422,40 @@ def test_a_mailbox_that_is_closing_is_probed_again() -> None:
     assert len(watch.probed) > 2
 
 
+@pytest.mark.parametrize(
+    "machine", [(Evidence.REFUSED, 0.02), (Evidence.SILENT, 9.0)], ids=["port closed", "machine off"]
+)
+def test_a_goodbye_counts_although_an_earlier_ping_is_read_after_it(machine) -> None:
+    watch = Watch()
+    watch.meet(ONE)
+    watch.machine = machine
+    watch.detector.said_goodbye(ONE, watch.now)
+    watch.table.heard(ONE, None, watch.now)
+    watch.pass_time(5.0)
+    assert watch.names()[-1] == "Exited goodbye"
+
+
+def test_a_goodbye_counts_although_a_busy_peer_closes_its_port_late() -> None:
+    watch = Watch()
+    watch.meet(ONE)
+    watch.machine = (Evidence.ACCEPTS, 0.01)
+    watch.detector.said_goodbye(ONE, watch.now)
+    watch.pass_time(3.0)
+    watch.detector.evidence(ONE, Evidence.REFUSED, watch.now)
+    watch.drain()
+    assert watch.names()[-1] == "Exited goodbye"
+
+
+def test_a_forged_goodbye_does_not_disguise_a_later_crash() -> None:
+    watch = Watch()
+    watch.meet(ONE)
+    watch.detector.said_goodbye(ONE, watch.now)
+    watch.pass_time(5.0, lambda: True)
+    watch.machine = (Evidence.REFUSED, 0.01)
+    watch.pass_time(3.0)
+    assert watch.names() == ["Entered", "Evasive", "Exited link lost"]
+
+
 def test_a_forged_goodbye_does_not_remove_a_stopped_peer() -> None:
     watch = Watch()
     watch.meet(ONE)
