@@ -1,4 +1,4 @@
-"""The socket patterns of ZeroMQ, each loaded on first use: a node needs only four of them to start."""
+"""ZeroMQ's socket patterns. Each is imported on first use, because a node needs only four of them to start."""
 
 # ruff: noqa: I001 - one import per module, not per name
 

@@ -3,8 +3,8 @@
 A source is an address without its port, and each source has a token bucket. Every connection that ends before
 completing its handshake costs one token, whatever the reason. Connections from a source with no tokens are closed on
 accept, before any byte is read or any key is used. Tokens are refilled over time and by successful handshakes. There is
-also a global limit, so that an attacker gains little from using many addresses. Above it, sources that failed several
-times in the last few seconds are refused on accept.
+also a global limit, so that an attacker gains little from using many addresses. Once that limit is exceeded, sources
+that failed several times in the last few seconds are refused on accept.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ class Admission:
         return False
 
     def failed(self, source: str, now: float) -> None:
-        """Count a failed handshake of a source."""
+        """Charge a source one token for a failed handshake."""
         known = self._sources.pop(source, None) or _Source(float(self._burst), now)
         self._sources[source] = known
         self._refilled(known, now).tokens = max(0.0, known.tokens - 1.0)
@@ -148,7 +148,7 @@ L = TypeVar("L")
 
 
 class HalfOpen(Generic[P, L]):
-    """Connections with an unfinished handshake, with a limit for accepted ones.
+    """Tracks connections that are still in their handshake, and limits the number of incoming ones.
 
     Args:
         limit: maximum number of accepted connections with an unfinished handshake.
@@ -254,7 +254,7 @@ class Handshakes:
             self._admission.succeeded(without_port(pipe.address))
 
     def failed(self, pipe: Pipe) -> None:
-        """Count a failed handshake of an accepted connection."""
+        """Record a failed handshake; only accepted connections count towards the rate limit."""
         if self._guarded and not pipe.connecting:
             now = asyncio.get_running_loop().time()
             self._admission.failed(without_port(pipe.address), now)

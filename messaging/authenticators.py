@@ -1,4 +1,4 @@
-"""Ready-made authenticators. Any function that takes a request and returns a reply is one, too (RFC 27)."""
+"""Ready-made authenticators. Any function that takes a request and returns a reply also works (RFC 27)."""
 
 from __future__ import annotations
 
@@ -48,9 +48,9 @@ class Passwords:
 
 
 class CertificateDirectory:
-    """Accepts peers whose public key is in a directory of czmq certificates (CURVE). The key in Z85 is the user id.
+    """Accepts peers whose public key is in a directory of czmq certificates (CURVE). The user id is the Z85 key.
 
-    The directory is checked for every peer and reloaded after a change.
+    The directory is checked whenever a peer connects, and reloaded if it has changed.
 
     Args:
         path: the directory. Files that are not certificates are ignored.

@@ -250,7 +250,7 @@ class Connections:
         self.changed.wake_all()
 
     def attach(self, pipe: Pipe) -> None:
-        """Let the socket use a pipe."""
+        """Make a pipe available to the socket."""
         if pipe not in self.pipes:
             self.pipes[pipe] = None
             self.socket.pipe_attached(pipe)
@@ -315,7 +315,7 @@ class Connections:
         dialer.lost(CoveyError(reason))
 
     def refuse_peers(self, is_meant: Callable[[PeerProperties], bool], reason: str) -> int:
-        """Disconnect the peers that `is_meant` selects, drop their queued messages, and return their number."""
+        """Disconnect the peers that `is_meant` selects and drop their queued messages; return the peer count."""
         selected = [pipe for pipe in self.pipes if pipe.properties is not None and is_meant(pipe.properties)]
         for pipe in selected:
             self.refuse(pipe, reason)

@@ -29,7 +29,7 @@ _SUPERSEDED = object()  # marks a pipe whose routing id now belongs to a newer c
 
 
 class Dealer(Conflating, Probing, Hiccup, SendsHello, BalancedSender, Receiver[list[bytes]]):
-    """Sends to its peers round-robin and receives from all of them, in no particular order.
+    """Sends to its peers round-robin and receives from all of them; sends and receives need not alternate.
 
     ::
 
@@ -48,8 +48,8 @@ class Dealer(Conflating, Probing, Hiccup, SendsHello, BalancedSender, Receiver[l
 class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
     """Addresses its peers by routing id, the first frame of each message received and sent.
 
-    A peer chooses its routing id with the option `routing_id`. Without one, the ROUTER gives it an id of five bytes for
-    the lifetime of the connection. To answer, send a message with the same first frame::
+    A peer chooses its routing id with the option `routing_id`. Without one, the ROUTER assigns it a 5-byte id
+    for the lifetime of the connection. To reply, send a message with the same first frame::
 
         async with covey.Router() as echo:
             await echo.bind("tcp://127.0.0.1:5555")
@@ -126,7 +126,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
     # -- peers --------------------------------------------------------------------------------------------
 
     def pipe_opened(self, pipe: Pipe) -> None:
-        """Add the peer under its routing id, or under a new one."""
+        """Register the peer under its own routing id, or under a generated one."""
         self._add_route(pipe)
         if pipe.link is None:
             return  # refused
@@ -138,7 +138,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         """Assign `connect_routing_id`, if it is set, to the new peer.
 
         Raises:
-            UsageError: another peer has it.
+            UsageError: the routing id is already in use.
         """
         name = self.connect_routing_id
         if not name:
@@ -199,7 +199,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
             self.inject(pipe, [pipe.identity, b""])
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
-        """Prepend the routing id to each message; drop messages of a peer whose routing id was taken over."""
+        """Prepend the routing id to each message; drop messages from a peer whose routing id was taken over."""
         if pipe.state is _SUPERSEDED:
             self.count_dropped(pipe, len(messages), _HANDED_OVER)
             return []
@@ -224,7 +224,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         """Send `frames[1:]` to the peer whose routing id is `frames[0]`.
 
         If the id is unknown or the peer's queue is full, the message is dropped and counted. With `router_mandatory`,
-        an unknown id raises, and a full queue makes the call wait.
+        an unknown id raises `NoRoute`, and the call waits while the queue is full.
 
         Raises:
             NoRoute: no peer has this routing id (`router_mandatory`).
@@ -255,7 +255,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         raise UsageError("a ROUTER needs a routing id; use send_multipart_nowait([routing_id, data])")
 
     async def send_many(self, messages: Iterable[Sequence[Payload]]) -> int:
-        """Send many messages, each in the form used by `send_multipart`, and return their number."""
+        """Send many messages, each in the form used by `send_multipart`, and return how many were sent."""
         count = 0
         for frames in messages:
             await self.send_multipart(frames)
@@ -292,6 +292,6 @@ def queue_length(router: Router, identity: bytes) -> int:
 
 
 def unanswered_for(router: Router, identity: bytes) -> float:
-    """Return for how many seconds a peer's host has been silent, if data to it is unacknowledged; otherwise 0."""
+    """Return how many seconds a peer's host has been silent while sent data is unacknowledged; otherwise 0."""
     pipe = router._routes.get(identity)
     return pipe.link.unanswered_for if pipe is not None and isinstance(pipe.link, StreamLink) else 0.0

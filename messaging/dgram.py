@@ -63,7 +63,7 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
 
         Raises:
             WouldBlock: the queue is full.
-            UsageError, MessageTooLarge, StateError, SocketClosed: as `send_multipart`.
+            UsageError, MessageTooLarge, StateError, SocketClosed: see `send_multipart`.
         """
         pipe, message = self._route(frames)
         if pipe.full:
@@ -71,13 +71,13 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
         pipe.write(message)
 
     async def send_to(self, address: str, data: Payload) -> None:
-        """Send a datagram; waits and raises as `send_multipart`."""
+        """Send a datagram; waits and raises like `send_multipart`."""
         await self.send_multipart([address.encode(), data])
 
     async def recv_from(self) -> tuple[str, bytes]:
         """Return (address, body) of the next datagram.
 
-        Cancel: no datagram is lost; it stays for the next call.
+        Cancel: no datagram is lost; the next call returns it.
         """
         address, body = await self.recv_multipart()
         return address.decode(), body
@@ -98,7 +98,7 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
         raise StateError(f"the socket is not bound to an address from which {host} can be reached")
 
     async def connect(self, endpoint: str, *, security: Security | None = None) -> None:
-        """Raise an error: a DGRAM only binds.
+        """Raise an error: a DGRAM socket can only bind.
 
         Raises:
             EndpointError: always.

@@ -1,4 +1,4 @@
-"""Events of a socket's connections (`async for event in sock.events()`), and its counters."""
+"""A socket's connection events (`async for event in sock.events()`) and its counters."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from covey.values import Value
 
 
 class SocketEvent(Value):
-    """Base of every event."""
+    """Base class of all socket events."""
 
     endpoint: str
     """The endpoint that was bound or connected."""
@@ -60,7 +60,7 @@ class HandshakeFailure(SocketEvent):
 
 
 class Refused(SocketEvent):
-    """Connections were closed on accept; `count` is their number since the last such event for this address."""
+    """Connections were closed on accept; `count` says how many since the last such event for this address."""
 
     peer_address: str
     count: int
@@ -105,7 +105,7 @@ class Lost(SocketEvent):
     """Multicast packets were lost and could not be repaired; later messages still arrive."""
 
     sender: str
-    """Address and identifier of their sender."""
+    """Address and identifier of the sender."""
     first: int
     """Sequence number of the first lost packet."""
     count: int
@@ -205,7 +205,7 @@ class Monitor:
         self._callbacks.append(callback)
 
     def open(self) -> EventStream:
-        """Return a new stream of the events from now on; it is empty if the socket is closed."""
+        """Return a new stream of future events; it is empty if the socket is closed."""
         stream = EventStream(self)
         self._streams.append(stream)
         if self._ended:
@@ -213,7 +213,7 @@ class Monitor:
         return stream
 
     def remove(self, stream: EventStream) -> None:
-        """Forget a listener."""
+        """Unregister a listener."""
         if stream in self._streams:
             self._streams.remove(stream)
 
@@ -227,7 +227,7 @@ class Monitor:
 
 
 class PipeStatistics(Value):
-    """Counters of one peer."""
+    """Counters for one peer."""
 
     endpoint: str
     peer_address: str
@@ -242,11 +242,11 @@ class PipeStatistics(Value):
     inbox: int
     """Messages queued for the application."""
     multicast: Any = None
-    """Counters of a multicast link: UdpStatistics, pgm's SenderStatistics or ReceiverStatistics, ..."""
+    """For a multicast link, its counters: UdpStatistics, pgm's SenderStatistics or ReceiverStatistics, ..."""
 
 
 class SocketStatistics(Value):
-    """Counters of a socket since its creation, and of its current peers."""
+    """A socket's totals since it was created, and the counters for its current peers."""
 
     messages_sent: int
     messages_received: int

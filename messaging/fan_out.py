@@ -2,8 +2,8 @@
 
 Writing each message to each pipe would dominate a publisher's CPU time. While successive messages go to the same pipes
 and all of these have room, a message is only appended to a list, called a run. Every pipe receives the run in the next
-event loop iteration, or before anything else is written to one of the pipes. If every subscriber wants everything, as
-multicast addresses do, topics are not even compared.
+event loop iteration, or before anything else is written to one of the pipes. If every subscriber has subscribed to
+everything, as a multicast address always has, topics are not even compared.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Connects to a name: one connection to each socket that is bound to it, as such sockets come and go.
+"""Connects to a name: one connection to each socket that is bound to it, updated as those sockets come and go.
 
 `connect` creates the first pipe, so that a program may send before any socket is bound. Pipes for further sockets are
 added when their connection is ready. When a socket disappears, its pipe connects to a new one. If there is none, its
@@ -118,7 +118,7 @@ class NamedPeers:
         self.schedule_assignment()
 
     def may_retry(self, dialer: NamedDialer, error: Exception, delay: float) -> bool:
-        """Return whether to connect to the same socket again; otherwise the pipe gets another one."""
+        """Return whether to retry the same socket; if not, the pipe is assigned to another one."""
         target = dialer.target
         assert target is not None
         if target.key in self._bound and not any(

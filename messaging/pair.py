@@ -12,7 +12,7 @@ from .sending import BalancedSender
 class Pair(BalancedSender, Receiver[Any]):
     """Exchanges messages with exactly one other PAIR; other peers are refused while it is connected.
 
-    If you connect it to several endpoints, it uses the first, and the next one after `disconnect`.
+    If you connect it to several endpoints, it uses the first one and moves on to the next after `disconnect`.
 
     ::
 

@@ -1,8 +1,8 @@
 """One peer of a socket: an outbox, an inbox and their high-water marks, in front of a link.
 
-The pipe of a connecting end is created by `connect` and survives the loss of its link; the pipe of an accepted
-connection lives as long as the connection. High-water marks count whole messages; a full outbox counts as writable
-again when half of it is free, as in libzmq.
+An outgoing pipe is created by `connect` and survives the loss of its link; an incoming pipe lives only as
+long as its connection. High-water marks count whole messages; a full outbox becomes writable again when
+half of it is free, as in libzmq.
 
 A second pair of marks counts bytes, so that a slow peer cannot exhaust memory. In the outbox, only messages of at least
 `LARGE` bytes are counted, since the first mark limits the others. For the inbox, the link counts the received bytes. A
@@ -137,12 +137,12 @@ class PipeHost(Protocol):
 
 
 class Pipe:
-    """Both queues of one peer. Implements `LinkOwner`.
+    """The send and receive queues for one peer. Implements `LinkOwner`.
 
     Args:
         host: the socket.
         endpoint: the bound or connected endpoint, for events.
-        connecting: whether this end connects; then the pipe outlives its link.
+        connecting: whether this is the connecting end, in which case the pipe outlives its link.
         limits: high-water marks.
     """
 
@@ -202,7 +202,7 @@ class Pipe:
         self._resume_at = -1
         self._sent_waiter: asyncio.Future[None] | None = None
         self.leaving = False
-        """Whether the socket is disconnecting from the peer, and only sends the queued messages."""
+        """Whether the socket is disconnecting from the peer and is only draining the outbox."""
         self.security: Security | None = None
         """This connection's security, or None to use the socket's."""
         self._capacity = 0  # the high-water mark minus the messages in the link
@@ -240,7 +240,7 @@ class Pipe:
         """Queue one message. The caller must check `full` first.
 
         Returns:
-            True if the outbox was flushed because it held enough messages; it may be `full` then.
+            True if the outbox was flushed because it held enough messages; the pipe may now be `full`.
 
         Raises:
             MessageTooLarge: the message exceeds the peer's limit, and the peer would close the connection.

@@ -18,7 +18,7 @@ _COUNTERS = Struct("=Q")
 
 
 class ProxyStatistics(Value):
-    """Counters of a proxy, in frames and bytes, as in libzmq."""
+    """A proxy's counters, as (frames, bytes) pairs like libzmq's."""
 
     frontend_received: tuple[int, int]
     frontend_sent: tuple[int, int]
@@ -74,7 +74,7 @@ class Proxy:
         self._may_run.set()
 
     def stop(self) -> None:
-        """End `run`; no message is lost."""
+        """Make `run` return; no message is lost."""
         self._stopped.set()
 
     def statistics(self) -> ProxyStatistics:
@@ -154,7 +154,7 @@ class Proxy:
                 action()
 
     def _pack_counters(self) -> list[bytes]:
-        """Return eight counters as libzmq's steerable proxy sends them."""
+        """Return the eight counters in the format of libzmq's steerable proxy."""
         stats = self.statistics()
         pairs = (
             stats.frontend_received,

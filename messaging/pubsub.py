@@ -1,4 +1,4 @@
-"""PUB and XPUB: one message to every subscriber of its topic (RFC 29)."""
+"""PUB and XPUB: each message goes to every subscriber to its topic (RFC 29)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _CHUNK = 1024  # messages that a batch call sends before yielding to other tasks
 
 
 class Publisher(AddressedSender):
-    """The common part of PUB and XPUB: the subscriptions of each peer, and sending to matching peers."""
+    """Base class of PUB and XPUB: tracks each peer's subscriptions and sends messages to the peers that match."""
 
     takes_subscriptions = True
     peer_types = frozenset(("SUB", "XSUB"))
@@ -112,9 +112,9 @@ class Publisher(AddressedSender):
         self._distribute_now(as_message(frames))
 
     async def send_many(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
-        """Send many messages and return their number.
+        """Send many messages and return how many were sent.
 
-        Cancel: a prefix of the messages was sent, in order.
+        Cancel: the messages up to some point were sent, in order.
         """
         count = 0
         upcoming = iter(messages)
@@ -258,10 +258,10 @@ class Publisher(AddressedSender):
         return self._table.add(topic, pipe)[0]
 
     def check_topics(self, table: SubscriptionTable[Pipe], pipe: Pipe) -> None:
-        """Check the number of a peer's subscriptions, so that it cannot exhaust memory.
+        """Enforce the limit on a peer's subscriptions, so that it cannot exhaust memory.
 
         Raises:
-            ProtocolError: it has too many.
+            ProtocolError: the peer has too many subscriptions.
         """
         table.check_count(pipe)
 
@@ -354,7 +354,7 @@ class XPub(Publisher, Receiver[Any]):
         return self.xpub_manual or self.xpub_manual_last_value
 
     def subscribe(self, topic: Topic) -> None:
-        """Subscribe the sender of the subscription that was received last (`xpub_manual`).
+        """Subscribe the sender of the most recently received subscription (`xpub_manual`).
 
         Raises:
             StateError: `xpub_manual` is not set, or the sender is gone.
@@ -365,7 +365,7 @@ class XPub(Publisher, Receiver[Any]):
         self._subscribed.wake_all()
 
     def unsubscribe(self, topic: Topic) -> None:
-        """Unsubscribe the sender of the subscription that was received last (`xpub_manual`).
+        """Unsubscribe the sender of the most recently received subscription (`xpub_manual`).
 
         Raises:
             StateError: `xpub_manual` is not set, or the sender is gone.
@@ -426,7 +426,7 @@ class XPub(Publisher, Receiver[Any]):
         return super()._deliver(message)
 
     def _topics_removed(self, pipe: Pipe) -> list[bytes]:
-        """Report cancellations: of topics that lost their last subscriber, or of all in verboser or manual mode."""
+        """Report a cancellation for each topic left without subscribers; in verboser or manual mode, for all."""
         everything = (self._requested if self._is_manual else self._table).topics(pipe)
         self._requested.remove_peer(pipe)
         unique = super()._topics_removed(pipe)

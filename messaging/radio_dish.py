@@ -29,7 +29,7 @@ P = TypeVar("P")
 
 
 def group_bytes(group: str | bytes) -> bytes:
-    """Return a group's name in bytes, as it is sent.
+    """Return a group's name in its wire encoding.
 
     Raises:
         OptionError: it is longer than 255 bytes, or is neither str nor bytes.
@@ -57,7 +57,7 @@ class GroupTable(Generic[P]):
         self._cache: dict[bytes, tuple[P, ...]] = {}
 
     def join(self, group: bytes, peer: P) -> None:
-        """Add a peer to a group; no effect if it is a member."""
+        """Add a peer to a group; no effect if it is already a member."""
         self._cache.clear()
         self._peers.setdefault(group, {})[peer] = None
         self._groups.setdefault(peer, set()).add(group)
@@ -92,7 +92,7 @@ class GroupTable(Generic[P]):
         return len(self._groups.get(peer, ()))
 
     def members(self, group: bytes) -> Collection[P]:
-        """Return the peers that receive messages of the group."""
+        """Return the peers that receive the group's messages."""
         found = self._cache.get(group)
         if found is None:
             found = tuple({**self._in_all_groups, **self._peers.get(group, {})})
@@ -156,7 +156,7 @@ class Radio(AddressedSender):
 
         Raises:
             WouldBlock: `send` would wait for a full queue; nothing was sent.
-            OptionError, MessageTooLarge, SocketClosed: as `send`.
+            OptionError, MessageTooLarge, SocketClosed: see `send`.
         """
         message = self._as_message(data, group)
         self._check_open()
@@ -164,9 +164,9 @@ class Radio(AddressedSender):
             raise WouldBlock("a receiver's queue is full")
 
     async def send_many(self, messages: Iterable[Payload], group: str | bytes = "") -> int:
-        """Send many messages to one group and return their number.
+        """Send many messages to one group and return how many were sent.
 
-        Cancel: a prefix of the messages was sent, in order.
+        Cancel: the messages up to some point were sent, in order.
         """
         count = 0
         for data in messages:
@@ -252,7 +252,7 @@ class Radio(AddressedSender):
 
 
 class Dish(Receiver[bytes]):
-    """Receives the messages of the groups that it joined; names must match exactly.
+    """Receives messages sent to the groups that it has joined; names must match exactly.
 
     ::
 
@@ -278,7 +278,7 @@ class Dish(Receiver[bytes]):
         return tuple(map(group_as_text, self._groups))
 
     def join(self, group: str | bytes) -> None:
-        """Receive the messages of `group`.
+        """Start receiving messages sent to `group`.
 
         Raises:
             OptionError: the name has more than 255 bytes.
@@ -292,7 +292,7 @@ class Dish(Receiver[bytes]):
         self._send_membership(name, join=True)
 
     def leave(self, group: str | bytes) -> None:
-        """Stop receiving messages of `group`, including those that have already arrived.
+        """Stop receiving messages sent to `group`, including those that have already arrived.
 
         Raises:
             StateError: the group is not joined.
@@ -308,7 +308,7 @@ class Dish(Receiver[bytes]):
     async def recv_with_group(self) -> tuple[str, bytes]:
         """Return (group, message) of the next message.
 
-        Cancel: no message is lost; it stays for the next call.
+        Cancel: no message is lost; the next call returns it.
 
         Raises:
             SocketClosed: the socket is closed and has no more messages.
@@ -333,7 +333,7 @@ class Dish(Receiver[bytes]):
             pipe.link.send_subscription(group, subscribe=True)
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
-        """Keep the messages of joined groups; drop and count messages without a group."""
+        """Keep messages for joined groups; drop and count messages without a group."""
         groups = self._groups
         valid = [message for message in messages if type(message) is list and len(message) == 2]
         if len(valid) < len(messages):

@@ -45,7 +45,7 @@ class Receiver(Socket, Generic[Item]):
     async def recv(self) -> bytes:
         """Return the next message, which must have one frame.
 
-        Cancel: no message is lost; it stays for the next call.
+        Cancel: no message is lost; the next call returns it.
 
         Raises:
             MultipartMessage: the message has several frames; it stays queued for `recv_multipart`.
@@ -65,11 +65,11 @@ class Receiver(Socket, Generic[Item]):
     async def recv_multipart(self) -> list[bytes]:
         """Return the frames of the next message.
 
-        Cancel: no message is lost; it stays for the next call.
+        Cancel: no message is lost; the next call returns it.
         """
         while not self._ready and not self._refill():
             await self._wait_readable()
-        return self._open(self._ready.popleft())
+        return self._unwrap(self._ready.popleft())
 
     async def recv_message(self) -> ReceivedMessage:
         """Return the next message with the properties of its sender (needs the option `peer_info`).
@@ -102,7 +102,7 @@ class Receiver(Socket, Generic[Item]):
     def _take_message(self) -> ReceivedMessage:
         entry = self._ready.popleft()
         peer = entry.peer if type(entry) is Tagged else None
-        return ReceivedMessage(self._open(entry), peer)
+        return ReceivedMessage(self._unwrap(entry), peer)
 
     def recv_nowait(self) -> bytes:
         """Return the next message, which must have one frame, without waiting.
@@ -124,10 +124,10 @@ class Receiver(Socket, Generic[Item]):
         if not self._ready and not self._refill():
             self._check_open()
             raise WouldBlock("no message is waiting")
-        return self._open(self._ready.popleft())
+        return self._unwrap(self._ready.popleft())
 
     async def recv_many(self, limit: int = 1000) -> Sequence[Message]:
-        """Wait for a message and return it with the others that have arrived, at most `limit`.
+        """Wait for a message and return it with any others that have arrived, up to `limit` in total.
 
         Each is `bytes` when it has one frame, a list of frames otherwise.
         """
@@ -138,7 +138,7 @@ class Receiver(Socket, Generic[Item]):
         return self._take_many(limit)
 
     def recv_many_nowait(self, limit: int = 1000) -> Sequence[Message]:
-        """Return the messages that have arrived, at most `limit`, as `recv_many` does; the list may be empty."""
+        """Return up to `limit` messages that have already arrived, like `recv_many`; the list may be empty."""
         if not self._ready and not self._refill():
             self._check_open()
             return []
@@ -161,7 +161,7 @@ class Receiver(Socket, Generic[Item]):
     def _take_many(self, limit: int) -> Sequence[Message]:
         ready = self._ready
         if self.wraps_entries():
-            opened = [self._open(ready.popleft()) for _ in range(min(limit, len(ready)))]
+            opened = [self._unwrap(ready.popleft()) for _ in range(min(limit, len(ready)))]
             return [frames[0] if len(frames) == 1 else frames for frames in opened]
         if len(ready) <= limit:
             batch = list(ready)
@@ -190,18 +190,18 @@ class Receiver(Socket, Generic[Item]):
     # -- from the inboxes ---------------------------------------------------------------------------------
 
     def _single_frame(self, message: Any) -> bytes:
-        frames = self._open(message)
+        frames = self._unwrap(message)
         if len(frames) == 1:
             return frames[0]
         self._ready.appendleft(message)
-        self._readers.wake(1)  # another task may wait in recv_multipart
+        self._readers.wake(1)  # another task may be waiting in recv_multipart
         raise MultipartMessage(len(frames))
 
     def wraps_entries(self) -> bool:
-        """Return whether inbox entries wrap their messages and must be opened."""
+        """Return whether inbox entries wrap their messages and must be unwrapped."""
         return self.peer_info
 
-    def _open(self, entry: Any) -> list[bytes]:
+    def _unwrap(self, entry: Any) -> list[bytes]:
         return self._deliver(entry.entry if type(entry) is Tagged else entry)
 
     def _deliver(self, message: Any) -> list[bytes]:

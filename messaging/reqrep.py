@@ -225,7 +225,7 @@ class Req(Probing, BalancedSender, _Lockstep):
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
         """Keep the reply from the peer that received the request, without its envelope; drop other messages.
 
-        As in libzmq, a reply may have a number even if the request had none; the number is checked afterwards.
+        As in libzmq, a reply may carry a request number even if the request had none; it is checked afterwards.
         """
         correlates = self.option_values.get("req_correlate")
         envelope = [self._number.to_bytes(4), b""] if correlates else [b""]

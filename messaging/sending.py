@@ -29,7 +29,7 @@ def as_payload(data: Payload) -> bytes:
     """Return `data` as bytes. Mutable data is copied, so that the caller may change it afterwards.
 
     Raises:
-        TypeError: it is not bytes-like. Encode a str first.
+        TypeError: the data is not bytes-like; a str must be encoded first.
     """
     if type(data) is bytes:
         return data
@@ -43,7 +43,7 @@ def as_message(frames: Sequence[Payload]) -> Message:
 
     Raises:
         TypeError: a frame is not bytes-like.
-        ValueError: there is no frame.
+        ValueError: there are no frames.
     """
     if type(frames) is list and len(frames) > 1 and [*map(type, frames)].count(bytes) == len(frames):
         return frames.copy()
@@ -157,7 +157,7 @@ class BalancedSender(Socket):
             raise WouldBlock("every peer's queue is full, or there is no peer")
 
     async def send_many(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
-        """Queue many messages, each bytes-like or a sequence of frames; return their number.
+        """Queue many messages, each bytes-like or a sequence of frames; return how many were queued.
 
         Cancel: the last message taken from `messages` was not queued; all earlier ones were.
         """
@@ -198,7 +198,7 @@ class BalancedSender(Socket):
         return done
 
     def send_many_nowait(self, messages: Sequence[Message]) -> int:
-        """Queue messages as long as there is room, and return their number.
+        """Queue messages as long as there is room, and return how many were queued.
 
         Args:
             messages: `bytes`, or lists of frames.
@@ -224,7 +224,7 @@ class BalancedSender(Socket):
         return bool(self._writable)
 
     def _outgoing(self, message: Message) -> Message:
-        """Return the message in the form that is sent."""
+        """Return the message as it will be sent, with an envelope if the socket type adds one."""
         return message
 
     def _push(self, message: Message) -> bool:

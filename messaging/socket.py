@@ -48,7 +48,7 @@ _CANCELLED_LINGER = 1000  # maximum linger after a cancellation, in milliseconds
 
 
 class Socket(SocketType):
-    """Base of every socket type. Use sockets in `async with`, or call `await close()`.
+    """Base class of all socket types. Use sockets in `async with`, or call `await close()`.
 
     Args:
         security: `CurveServer(...)`, `CurveClient(...)`, ...; None for NULL, which is unencrypted.
@@ -62,7 +62,7 @@ class Socket(SocketType):
     warns_of_unsent = True
     """Whether `close` logs the number of unsent messages."""
     warns_after = 5.0
-    """Seconds after which a `close` that is still waiting for unsent messages logs why."""
+    """Seconds after which `close` logs a warning if it is still waiting for unsent messages."""
 
     _loop: asyncio.AbstractEventLoop | None = None
     _failure: BaseException | None = None
@@ -90,7 +90,7 @@ class Socket(SocketType):
 
         Raises:
             EndpointError: the endpoint is invalid.
-            ResourceError: the port is in use, permission is missing, or the address does not exist.
+            ResourceError: the port is in use, permission is denied, or the address does not exist.
         """
         self._enter_loop()
         return await self._endpoints.bind(endpoint)
@@ -113,7 +113,7 @@ class Socket(SocketType):
     async def unbind(self, endpoint: str) -> None:
         """Stop listening on an endpoint, as passed to `bind` or as returned by it, and close its connections.
 
-        Queued messages are still sent, within `linger`. Connections of `inproc://` stay open.
+        Queued messages are still sent, within `linger`. Existing `inproc://` connections stay open.
 
         Raises:
             EndpointError: the socket does not listen on it.
@@ -139,7 +139,7 @@ class Socket(SocketType):
         self._connections.acceptor(AdoptedTransport(address), f"tcp://{address}")(sock)
 
     def refuse_peers(self, is_meant: Callable[[PeerProperties], bool], reason: str) -> int:
-        """Disconnect the peers that `is_meant` selects, drop their queued messages, and return their number."""
+        """Disconnect the peers that `is_meant` selects and drop their queued messages; return the peer count."""
         return self._connections.refuse_peers(is_meant, reason)
 
     # -- PipeHost -----------------------------------------------------------------------------------------
@@ -265,7 +265,7 @@ class Socket(SocketType):
             await self._wait(self._connections.changed)
 
     def events(self) -> EventStream:
-        """Return the events from now on, as an async iterator that ends with `Closed`."""
+        """Return an async iterator over the socket's future events; it ends with `Closed`."""
         return self._connections.monitor.open()
 
     def report_to(self, callback: Callable[[SocketEvent], None]) -> None:

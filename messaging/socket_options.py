@@ -1,4 +1,4 @@
-"""The options of sockets, with ZeroMQ's names and units."""
+"""Socket options, with ZeroMQ's names and units."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ UNSUPPORTED_OPTIONS = {
     "mechanism, plain_*, curve_*": "use `security=` with `PlainServer`, `CurveClient(keys, server_key)` ...",
     "gssapi_*": "Kerberos is not supported",
     "blocky": "use `linger`",
-    "only_first_subscribe": "only messages of one frame can be subscriptions",
-    "loopback_fastpath, busy_poll": "they are specific to single operating systems",
+    "only_first_subscribe": "only single-frame messages can be subscriptions",
+    "loopback_fastpath, busy_poll": "they only work on particular operating systems",
     "in_batch_size, out_batch_size": "batch sizes adapt automatically",
     "vmci_*, norm_*, wss_*": "these transports are not supported",
     "topics_count": "a read-only attribute of publishers and subscribers",
@@ -44,7 +44,7 @@ UNSUPPORTED_OPTIONS = {
 
 
 class SocketOptions(OptionHolder):
-    """Options of every socket type. Set them before `bind` or `connect`, unless noted."""
+    """Options common to all socket types. Set them before `bind` or `connect`, unless noted."""
 
     sndhwm = Option(
         1000,

@@ -44,7 +44,7 @@ class SocketType(SocketOptions):
     # -- how it connects ----------------------------------------------------------------------------------
 
     def connection_config(self, usual: ConnectionConfig) -> ConnectionConfig:
-        """Return the configuration of a new connection, given the one derived from the options."""
+        """Return the configuration for a new connection; `usual` is the default, derived from the options."""
         return usual
 
     def transport_to(self, endpoint: str) -> StreamTransport:

@@ -56,7 +56,7 @@ class Stream(AddressedSender, Receiver[list[bytes]]):
         """Assign `connect_routing_id`, if it is set, to the new connection.
 
         Raises:
-            UsageError: another connection has it.
+            UsageError: the routing id is already in use.
         """
         if self.connect_routing_id in self._routes:
             raise UsageError(f"routing id {self.connect_routing_id!r} is taken")

@@ -1,4 +1,4 @@
-"""SUB and XSUB: receiving messages of subscribed topics (RFC 29)."""
+"""SUB and XSUB: receiving messages on subscribed topics (RFC 29)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class _Subscriber(Receiver[Any]):
-    """The common part of SUB and XSUB: topic prefixes, sent to every publisher and applied to received messages."""
+    """Base class of SUB and XSUB: sends its topic prefixes to every publisher and filters messages by them."""
 
     peer_types = frozenset(("PUB", "XPUB"))
 

@@ -28,7 +28,7 @@ def as_topic(topic: Topic) -> bytes:
 
 
 class SubscriptionTable(Generic[P]):
-    """The topic prefixes of many peers. As in libzmq, each peer has a set, so duplicates do not count.
+    """The topic prefixes that each peer has subscribed to. As in libzmq, duplicates are ignored.
 
     To match a message, its topic is truncated to each prefix length in use and looked up. The cost depends on the
     number of distinct lengths, not on the number of prefixes.
@@ -86,7 +86,7 @@ class SubscriptionTable(Generic[P]):
         return [topic for topic in list(self._topics.get(peer, ())) if self.remove(topic, peer)[0]]
 
     def topics(self, peer: P) -> list[bytes]:
-        """Return the topics of a peer."""
+        """Return the topics that a peer has subscribed to."""
         return list(self._topics.get(peer, ()))
 
     def is_subscribed(self, topic: bytes) -> bool:
@@ -94,14 +94,14 @@ class SubscriptionTable(Generic[P]):
         return topic in self._peers
 
     def topics_of(self, peer: P) -> int:
-        """Return the number of a peer's topics."""
+        """Return how many topics a peer has subscribed to."""
         return len(self._topics.get(peer, ()))
 
     def check_count(self, peer: P) -> None:
         """Check that a peer may add another topic.
 
         Raises:
-            ProtocolError: it has too many.
+            ProtocolError: the peer has reached the limit.
         """
         if self.topics_of(peer) >= _MAX_TOPICS_PER_PEER:
             raise ProtocolError(f"more than {_MAX_TOPICS_PER_PEER} subscriptions from one peer")
@@ -153,7 +153,7 @@ class PrefixSet:
         return len(self._counts)
 
     def topics(self) -> list[bytes]:
-        """Return every prefix once."""
+        """Return the distinct prefixes."""
         return list(self._counts)
 
     def add(self, topic: bytes) -> bool:

@@ -21,7 +21,7 @@ def yield_points() -> Iterator[bool]:
 
 
 class WaitQueue:
-    """Futures of coroutines waiting for one condition, woken in order of arrival.
+    """A queue of coroutines that wait for one condition and are woken in order of arrival.
 
     A cancelled coroutine passes its wake-up on.
     """
