@@ -51,7 +51,7 @@ def jitter() -> float:
 
 
 class Connector:
-    """Retries until a socket is connected, hands it over, and starts again when `lost` is called.
+    """Retries until a socket connects, passes it to a callback, and starts over when `lost` is called.
 
     Args:
         endpoint: the address to connect to.

@@ -10,7 +10,7 @@ from covey.transports.zmtp.events import PeerProperties
 
 
 class BaseGroupLink:
-    """A `GroupLink` that neither sends nor reads; subclasses do one of them, or both."""
+    """A `GroupLink` that neither sends nor reads; subclasses implement either or both."""
 
     received = 0
 
@@ -55,7 +55,7 @@ class BaseGroupLink:
         """Close immediately."""
 
     async def finish(self) -> None:
-        """Close; receivers need no notice."""
+        """Close immediately; receivers do not need to be notified."""
         self.close()
 
     @abstractmethod

@@ -1,4 +1,4 @@
-"""`inproc://`: connects sockets of one event loop without framing, copying or system calls.
+"""`inproc://`: connects sockets in the same event loop without framing, copying or system calls.
 
 The receiver gets the same object that was sent. A socket may connect before the other one binds, and reconnects when
 the name is bound again. Names belong to an event loop: each loop has its own namespace.
@@ -24,7 +24,7 @@ _RECONNECT_DELAY = 0.1  # seconds, libzmq's RECONNECT_IVL
 
 
 class _Names:
-    """The bound sockets of one event loop, and those that wait for a name to be bound."""
+    """The bound sockets of one event loop, and those waiting for a name to be bound."""
 
     def __init__(self) -> None:
         self.bound: dict[str, InprocBinding] = {}
@@ -67,7 +67,7 @@ class InprocTransport:
         options: StreamOptions,
         new_owner: Callable[[], LinkOwner],
     ) -> InprocBinding:
-        """Bind the name, and connect all sockets that wait for it."""
+        """Bind the name, and connect all sockets that are waiting for it."""
         names = _names_of_this_loop()
         if self.check(endpoint, for_bind=True) in names.bound:
             raise ResourceError(endpoint, "another socket of this event loop is bound to that name")

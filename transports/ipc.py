@@ -1,7 +1,7 @@
 """`ipc://`: unix sockets, at a path, in the abstract namespace (`ipc://@name`), or in a temporary directory (`ipc://*`).
 
-A peer's address contains its user, group and process, `localhost:UID:GID:PID`, which is also what libzmq passes to an
-authenticator.
+A peer's address contains its user, group and process ids, `localhost:UID:GID:PID`, which is also what libzmq
+passes to an authenticator.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _BIND_ERRORS = {
     errno.ENOENT: ("the directory does not exist", ""),
     errno.EACCES: ("no permission to create a socket there", ""),
 }
-"""Reason and advice for each error of a failed bind."""
+"""The reason and hint to report for each errno that bind can fail with."""
 _PROBE_DELAYS = (0.0,) if DETECTS_BUSY_LISTENERS else (0.0, *[0.05] * 10)
 """Delays in seconds before each probe for a listener, since a busy one may have refused the previous probe."""
 _SEND_BUFFER = 1 << 20
@@ -120,7 +120,7 @@ def _listen(endpoint: str, path: str, options: StreamOptions) -> ListeningSocket
 
 
 def _adopt(endpoint: str, options: StreamOptions) -> ListeningSocket:
-    """Use a listening socket that another program created, such as a service manager; its file is not removed."""
+    """Adopt a listening socket created by another program, such as a service manager; its file is not removed."""
     sock = None
     try:
         sock = socket.socket(fileno=options.use_fd)

@@ -33,7 +33,7 @@ __all__ = [
 
 
 class LostReport(Value):
-    """Packets of one sender that could not be repaired."""
+    """Packets from one sender that could not be repaired."""
 
     sender: str
     first: int
@@ -48,7 +48,7 @@ class MalformedReport(Value):
 
 
 class AppearedReport(Value):
-    """The first packet of a sender arrived, or a member joined."""
+    """The first packet from a sender arrived, or a member joined."""
 
     sender: str
 
@@ -71,7 +71,7 @@ def message_size(message: Message) -> int:
 
 
 class LinkSettings(Value):
-    """The settings of a socket that a transport needs to create links for it."""
+    """The socket settings that a transport needs to create links."""
 
     connection: ConnectionConfig
     security: Security
@@ -118,7 +118,7 @@ class Link(Protocol):
         ...
 
     async def finish(self) -> None:
-        """Close once the peer has all transmitted messages. The outbox must be empty.
+        """Close once the peer has received all transmitted messages. The outbox must be empty.
 
         Cancel: closes immediately.
         """

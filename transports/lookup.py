@@ -1,8 +1,8 @@
 """Resolves host names without blocking the event loop or its thread pool.
 
-asyncio looks names up in its default thread pool, which also reads files, and waits for that pool at the end of the
-program. With an unresponsive name server, that takes ten seconds or more per name. So lookups have their own threads:
-at most `MAX_THREADS`, and one per name. Nothing waits for a cancelled lookup.
+asyncio looks names up in its default thread pool, which also reads files, and waits for that pool when the
+program exits. With an unresponsive name server, that takes ten seconds or more per name. So lookups have
+their own threads: at most `MAX_THREADS`, and one per name. Nothing waits for a cancelled lookup.
 """
 
 from __future__ import annotations
@@ -132,7 +132,7 @@ _lookups = _Lookups()
 
 
 def _reset_after_fork() -> None:
-    """Reset in a forked process, which has none of the threads."""
+    """Start afresh after a fork, because the child does not inherit the lookup threads."""
     global _lookups
     _lookups = _Lookups()
 

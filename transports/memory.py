@@ -1,9 +1,9 @@
 """Reduces allocation costs with per-thread buffers and by tuning the allocator to keep freed blocks.
 
-glibc's allocator gets every block of 128 KiB or more from the system and returns it when it is freed. It also returns
-free memory at the top of its heap. A program that moves messages of 64 KiB, or batches of small ones, then pays for
-new, zeroed pages each time, which halved the rate of an encrypted stream. Both thresholds rise to the size of the
-largest such block that was ever freed, so freeing a large one once is enough; its pages are never touched.
+glibc's allocator maps every block of 128 KiB or more separately, and unmaps it when it is freed. It also trims
+free memory at the top of its heap. A program that moves messages of 64 KiB, or batches of small ones, then pays
+for new, zeroed pages each time, which halved the throughput of an encrypted stream. Both thresholds rise to the size of
+the largest such block that was ever freed, so freeing a large one once is enough; its pages are never touched.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _thread_buffers = _ThreadBuffers()
 
 
 def receive_buffer() -> memoryview:
-    """Return this thread's receive buffer. Callers must copy the data that they keep before they return."""
+    """Return this thread's receive buffer. Callers must copy any data that they want to keep."""
     view = _thread_buffers.receive
     if view is None:
         keep_freed_memory()

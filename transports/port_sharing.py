@@ -12,7 +12,7 @@ from covey.system.readers import socket_watcher
 from .authentication import Spawner
 
 _SILENCE_TIMEOUT = 3.0
-"""Seconds after which a silent connection goes to the default handler: its client may await our greeting.
+"""Seconds after which a silent connection goes to the default handler: its client may be waiting for our greeting.
 This is long because a busy client sends its first bytes late, and a wrong guess would be reported as an attack."""
 _MAX_UNDECIDED = 64
 """Maximum number of silent connections. Beyond it, the oldest goes to the default handler, which has its own limits."""

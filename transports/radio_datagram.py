@@ -17,7 +17,7 @@ _LENGTHS = tuple(bytes((size,)) for size in range(256))
 
 
 def encode_datagram(group: bytes, body: bytes) -> bytes:
-    """Return the datagram of a group whose name has at most 255 bytes."""
+    """Encode a message as a datagram. The group name must be at most 255 bytes long."""
     return _LENGTHS[len(group)] + group + body
 
 

@@ -42,7 +42,7 @@ class RawConnection:
         ]
 
     def overhead(self, message: Message) -> int:
-        """Return a negative overhead, which cancels out the frame headers, which raw connections lack."""
+        """Return a negative overhead that cancels out the frame headers, since raw connections have none."""
         frames = [message] if isinstance(message, bytes) else message
         return sum(map(len, frames)) - wire_size(message)
 

@@ -1,8 +1,8 @@
 """A multicast link with encryption: packs and seals outgoing messages, opens and unpacks incoming ones.
 
 It sits between a pipe and the link of any multicast transport. To that link it passes ordinary messages for the group
-with an empty name, whose body is a record (`docs/wire/sealed-multicast.md`). So retransmitted packets have identical
-bytes, and the transports need no code for encryption.
+with an empty name, whose body is a record (`docs/wire/sealed-multicast.md`). Retransmitted packets are therefore
+byte-identical, and the transports need no encryption code.
 """
 
 from __future__ import annotations
@@ -146,7 +146,7 @@ class SealedGroupLink:
 
     @property
     def in_flight(self) -> int:
-        """Messages that were sealed and not yet sent."""
+        """Messages that have been sealed but not yet sent."""
         below = self._inner.in_flight if self._inner is not None else 0
         return sum(self._messages_per_record) + below
 

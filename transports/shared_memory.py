@@ -30,7 +30,7 @@ class MemoryWriter:
 
     Attributes:
         descriptor: the file descriptor through which the peer opens the memory; -1 once it has done so.
-        accepts_blocks: whether the other end also accepts references for messages of one frame.
+        accepts_blocks: whether the other end also accepts references for single-frame messages.
 
     Raises:
         OSError: a system call fails.
@@ -48,7 +48,7 @@ class MemoryWriter:
         self.accepts_blocks = False
 
     def release(self) -> None:
-        """Prevent further programs from opening the memory."""
+        """Prevent any more processes from opening the memory."""
         if self.descriptor >= 0:
             os.close(self.descriptor)
             self.descriptor = -1
@@ -56,7 +56,8 @@ class MemoryWriter:
     def place(self, messages: list[Message]) -> list[Message]:
         """Return the messages with large frames replaced by references, stopping early if the memory is full.
 
-        An empty first frame means that the other frames are pieces of one, of at least `MIN_SHARED_SIZE` bytes.
+        An empty first frame means that the other frames are pieces of a single frame of at least
+        `MIN_SHARED_SIZE` bytes.
         """
         placed: list[Message] = []
         for message in messages:
@@ -101,7 +102,7 @@ class MemoryReader:
     def restore(self, messages: list[Message]) -> Iterator[Message | memoryview]:
         """Yield the messages with their references replaced by the frames.
 
-        A message of one frame is not copied. Its view is valid until the next message is requested.
+        A single-frame message is not copied. Its view is valid until the next message is requested.
 
         Raises:
             ValueError: a reference is invalid.

@@ -117,7 +117,7 @@ class StreamLink(StreamSender):
     # -- reading
 
     def direct_descriptor(self) -> int:
-        """Return the descriptor for a blocked thread to poll before `read`; -1 if only the event loop may read."""
+        """Return the descriptor that a blocked thread can poll before `read`; -1 if only the event loop may read."""
         return self._sock.fileno() if self._ready and not self._paused and not self._closed else -1
 
     @property

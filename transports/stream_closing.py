@@ -42,7 +42,7 @@ def discard_unread(sock: socket.socket) -> bool:
     try:
         for _ in range(MAX_CLOSING_READS):
             if sock.recv_into(view) == 0:
-                # The peer may still be reading, but we can only wait for it if the system counts unacknowledged bytes.
+                # The peer may still be reading, but we can only wait for it if the OS reports unacknowledged bytes.
                 return COUNTS_UNACKNOWLEDGED
     except OSError as error:
         return isinstance(error, (BlockingIOError, InterruptedError))

@@ -44,14 +44,14 @@ if TYPE_CHECKING:
 
 Method = TypeVar("Method", bound=Callable[..., None])
 
-_BATCH_BYTES = 256 * 1024  # roughly the bytes that are encoded at a time
+_BATCH_BYTES = 256 * 1024  # approximate number of bytes encoded at a time
 _SEALED_BATCH_BYTES = 512 * 1024  # likewise when sealed: each flush ends with a partial record
 _BATCH_MESSAGES = 2048
 _FIRST_BATCH = 64
 _MAX_SEND_BUFFER = 4 << 20
 _IOV_MAX = 512
 _SHARED_MEMORY_RETRY = 0.0005
-"""Seconds after which to check again for room in shared memory."""
+"""Polling interval in seconds while the shared memory is full."""
 _CONTROL_BACKLOG = 64 * 1024  # bytes of PONGs that a peer may leave unread before the connection is closed
 
 
@@ -157,7 +157,7 @@ class StreamSender:
 
     @property
     def is_retransmitting(self) -> bool:
-        """Whether the kernel has had to send data again and the remote host is still silent."""
+        """Whether the kernel has had to retransmit data and the remote host is still silent."""
         return is_retransmitting(self._sock)
 
     @property

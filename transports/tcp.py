@@ -36,12 +36,12 @@ _BIND_ERRORS = {
     errno.EPERM: ("no permission", ""),
     errno.ENODEV: ("no such device", ""),
 }
-"""Reason and advice for each error of a failed bind."""
+"""The reason and hint to report for each errno that bind can fail with."""
 _DEAD_PATH_TIMEOUT = 6
 """Seconds without an acknowledgement after which a watched path counts as dead."""
 WATCHED_MAXRT: Final = 4500
 """`tcp_maxrt` for watched connections that never fill their peer's buffer. Sending data suspends keepalive and starts
-this timeout, so a dead path is found after twice this time at worst."""
+this timeout, so in the worst case a dead path is detected after twice this time."""
 _KEEPALIVE_IDLE = 2
 WATCHED_PATH: Final[dict[str, Any]] = {
     "tcp_keepalive": 1,
@@ -111,13 +111,13 @@ class TcpTransport:
         return sock
 
     def prepare(self, sock: socket.socket, options: StreamOptions) -> None:
-        """Set no-delay, keep-alive and the other options."""
+        """Set TCP_NODELAY, keep-alive and the other socket options."""
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         _set_common(sock, options)
         _set_tcp(sock, options)
 
     def peer_address(self, sock: socket.socket) -> str:
-        """Return `host:port`, an IPv6 host in brackets."""
+        """Return `host:port`; an IPv6 host is in brackets."""
         try:
             name = sock.getpeername()
         except OSError:
@@ -126,7 +126,7 @@ class TcpTransport:
 
 
 def _adopt(endpoint: str, options: StreamOptions) -> ListeningSocket:
-    """Use a listening socket that another program created, such as a service manager."""
+    """Adopt a listening socket created by another program, such as a service manager."""
     try:
         sock = socket.socket(fileno=options.use_fd)
         sock.setblocking(False)
@@ -231,7 +231,7 @@ async def _bind_addresses(endpoint: str, address: TcpAddress, options: StreamOpt
 def _listen_at(
     addresses: list[SocketAddress], options: StreamOptions, *, everywhere: bool
 ) -> list[socket.socket]:
-    """Listen on one port at all `addresses`; with `everywhere`, only at the first that this machine supports.
+    """Listen on the same port on all `addresses`; with `everywhere`, only on the first one that is supported.
 
     Addresses whose family the kernel lacks are skipped if there are others.
     """

@@ -55,7 +55,7 @@ class ListeningSocket(Value):
     sock: socket.socket
     endpoint: str
     cleanup: Callable[[], None] | None = None
-    """Called after the socket was closed; removes a unix socket's file."""
+    """Called after the socket is closed; removes a unix socket's file."""
 
 
 class StreamTransport(Protocol):
@@ -209,7 +209,7 @@ class GroupTransport(Protocol):
 
 
 class GroupDialer:
-    """The dialer of a multicast link, which needs no connecting. Implements `Dialer`."""
+    """The dialer for a multicast link, which is connectionless. Implements `Dialer`."""
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint

@@ -1,8 +1,8 @@
 """Loads numpy for PGM's checksums, if it is installed and a socket may be fast enough to benefit.
 
 Importing it costs a tenth of a second, 18 MB and one OpenBLAS thread per additional CPU. So it is done only for sockets
-with a high `rate`, and when they open, not in the middle of a stream. Another thread loads it, so that the loop is not
-blocked; until then, checksums are computed without numpy.
+with a high `rate`, and when the socket is opened rather than in the middle of a stream. Another thread loads it, so
+that the loop is not blocked; until then, checksums are computed without numpy.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def load_numpy() -> threading.Thread:
     """Return the thread that loads numpy; only the first call starts one."""
     loader = threading.Thread(target=_load, name="load numpy")
     loader.start()
-    # a process forked during the import could never import numpy: the lock would never be released
+    # A process forked during the import could never import numpy, because the import lock would stay held.
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(before=loader.join)
     return loader

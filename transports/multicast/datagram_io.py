@@ -13,7 +13,7 @@ from covey.system.readers import socket_watcher
 from .offload import OffloadedSender
 
 _QUEUE_FULL_DELAY: Final = 0.002
-"""Seconds to wait after the interface's queue dropped a datagram. The socket itself stays writable then."""
+"""Retry delay in seconds after the interface's queue drops a datagram; the socket itself still polls as writable."""
 
 
 class DatagramSender:
@@ -56,7 +56,7 @@ class DatagramSender:
         return False
 
     def close(self) -> None:
-        """Close the socket, and drop the datagrams that wait."""
+        """Close the socket, and drop any queued datagrams."""
         self._close_socket()
 
     def _replace(self, sock: socket.socket) -> None:
@@ -92,7 +92,7 @@ class DatagramSender:
 
 
 class DatagramReceiver:
-    """Calls `on_readable` with each of its sockets on which datagrams wait; it owns the sockets.
+    """Owns a set of datagram sockets, and calls `on_readable` with each one that becomes readable.
 
     Read them with `covey.system.datagrams.receive`, since one call may return several datagrams.
     """

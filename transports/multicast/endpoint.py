@@ -1,4 +1,4 @@
-"""Multicast endpoints, in the forms that libzmq accepts, and their interfaces.
+"""Multicast endpoints, in the forms that libzmq accepts, and interface selection.
 
 `scheme://[interface;]group[,group ...][;send-group]:port`. The interface is an address, a network (`10.0.0.0/24`)
 or a name. The default group is 239.192.0.1. IPv6 groups must be in brackets.
@@ -141,7 +141,7 @@ def group_endpoint(interface: Interface, group: str, port: int) -> MulticastEndp
 
 
 def matching_interfaces(address: MulticastAddress, rows: list[Interface]) -> list[Interface]:
-    """Return the rows that an endpoint names, or those on the route to its group if it names none."""
+    """Return the interfaces in `rows` that an endpoint names; if it names none, those on its group's route."""
     try:
         wanted = address.interface.strip("[]") or _address_on_route("", address.send_group, address.port)
     except EndpointError:

@@ -1,4 +1,4 @@
-"""The sender and the receiver of a multicast group. Both follow their interface (see `tracker`)."""
+"""The sender and the receiver for a multicast group. Both track changes to their interface (see `tracker`)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .sockets import open_group_socket, open_sending_socket, set_multicast
 from .tracker import InterfaceTracker
 
 OnMove = Callable[[Interface], None]
-"""Reopens the user's other sockets on the interface. It may raise ResourceError, and is then called again later."""
+"""Reopens the caller's other sockets on the interface. It may raise ResourceError, and is then called again later."""
 
 _ETHERNET_MTU: Final = 1500
 _HEADER_SIZES: Final = {4: 28, 6: 48}
@@ -63,18 +63,18 @@ class GroupSender(DatagramSender):
 
     @property
     def interface(self) -> Interface:
-        """The interface that is used now."""
+        """The interface currently in use."""
         return self._tracker.interface
 
     @property
     def max_datagram_size(self) -> int:
-        """The largest UDP payload that needs no fragments. Jumbo frames are not used, as receivers may lack them."""
+        """The largest UDP payload that is not fragmented. Jumbo frames are not used: receivers may not support them."""
         return (
             min(path_mtu(self._sock) or _ETHERNET_MTU, _ETHERNET_MTU) - _HEADER_SIZES[self.interface.family]
         )
 
     def close(self) -> None:
-        """Close the socket, and stop following the interface."""
+        """Close the socket, and stop tracking the interface."""
         self._tracker.close()
         super().close()
 
@@ -102,7 +102,7 @@ class GroupReceiver(DatagramReceiver):
     Args:
         endpoint: the groups, the port and the interface.
         options: buffer size and loopback.
-        on_readable: called with a socket on which datagrams wait.
+        on_readable: called with each socket that becomes readable.
         on_move: called before the receiver switches to a new interface or address.
         prepare: called with each new socket, to set further options.
 
@@ -124,7 +124,7 @@ class GroupReceiver(DatagramReceiver):
         self._on_move = on_move
         self._prepare = prepare
         self.groups = tuple(dict.fromkeys(endpoint.address.groups))
-        """The group of each of `sockets`."""
+        """The group that each socket in `sockets` receives."""
         with ExitStack() as undo:
             sockets = self._open(endpoint.interface, undo)
             self._tracker = InterfaceTracker(endpoint, self._move)
@@ -138,11 +138,11 @@ class GroupReceiver(DatagramReceiver):
 
     @property
     def capacity(self) -> int:
-        """The number of full datagrams that a socket's buffer holds."""
+        """The number of full-sized datagrams that a socket's buffer holds."""
         return self.buffer_size // _DATAGRAM_COST
 
     def close(self) -> None:
-        """Leave the groups, and stop following the interface."""
+        """Leave the groups, and stop tracking the interface."""
         self._tracker.close()
         super().close()
 

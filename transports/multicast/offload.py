@@ -22,7 +22,7 @@ class OffloadedSender:
         self._data = b""
         self._segment = 0
         self._position = 0
-        self._is_singly = False
+        self._sends_singly = False
         self.refused = 0
         """Datagrams that the system refused."""
         self.is_queue_full = False
@@ -34,7 +34,7 @@ class OffloadedSender:
 
     @property
     def is_blocked(self) -> bool:
-        """Whether datagrams are waiting for the socket to become writable; call `flush` then."""
+        """Whether datagrams are waiting for the socket to become writable; call `flush` when it does."""
         return self._position < len(self._data)
 
     @property
@@ -47,7 +47,7 @@ class OffloadedSender:
 
         A queueing discipline may split a batch and drop part of it silently. It reports every drop if `singly` is set.
         """
-        self._is_singly = singly
+        self._sends_singly = singly
         self._data, self._segment, self._position = data, segment, 0
         return self.flush()
 
@@ -76,7 +76,7 @@ class OffloadedSender:
         if len(data) <= segment:
             self._sock.send(data)
             self._position = len(data)
-        elif self._batches and self._position == 0 and not self._is_singly:
+        elif self._batches and self._position == 0 and not self._sends_singly:
             send_run(self._sock, data, segment)
             self._position = len(data)
         else:

@@ -32,7 +32,7 @@ _MAX_BATCH_SIZE: Final = 64
 
 
 class DatagramBatch:
-    """Datagrams of one sender and one size (the last may be shorter), which the core can read together."""
+    """Equal-sized datagrams from one sender (the last may be shorter), which the core can decode in bulk."""
 
     def __init__(self) -> None:
         self._datagrams: list[bytes] = []
@@ -61,7 +61,7 @@ class DatagramBatch:
         return True
 
     def parts(self) -> tuple[bytes, str]:
-        """Return all bytes and their sender."""
+        """Return the concatenated datagrams and their sender."""
         known = self._datagrams
         return known[0] if len(known) == 1 else b"".join(known), self._source
 

@@ -55,13 +55,9 @@ _HIGH_WATER: Final = 1024 * 1024
 """Maximum number of bytes queued in the core. The rest stays in the owner's queue."""
 _LOW_WATER: Final = 256 * 1024
 _FLUSH_BYTES: Final = 16 * 1024
-"""With this many bytes queued, the core can fill datagrams and sends immediately instead of in the next loop
-iteration.
-"""
+"""With this many bytes queued, the core can fill datagrams, so it sends without waiting for the next iteration."""
 _FLUSH_MESSAGES: Final = 256
-"""This many queued messages also trigger an immediate send, or the owner's queue would fill before the next
-iteration.
-"""
+"""This many queued messages also trigger an immediate send; otherwise the owner's queue would fill up first."""
 _BATCH: Final = 1024
 """Number of messages dequeued from the owner at a time."""
 _MAX_CALLS_PER_ITERATION: Final = 16
@@ -137,7 +133,7 @@ class PgmSenderLink(BaseGroupLink):
 
     @property
     def in_flight(self) -> int:
-        """Messages that were not yet sent completely."""
+        """Messages that have not been completely sent yet."""
         return self._core.waiting_messages
 
     def transmit(self, outbox: deque[Message]) -> None:
@@ -161,7 +157,7 @@ class PgmSenderLink(BaseGroupLink):
             if core.waiting >= _FLUSH_BYTES or core.waiting_messages >= _FLUSH_MESSAGES:
                 self._pump()
         if outbox or core.waiting_messages:
-            # only if messages are in flight: otherwise owner and link would wake each other forever
+            # Only while messages are in flight; otherwise the owner and the link would wake each other forever.
             self._owner_waits = True
             self._owner_has_more = bool(outbox)
             self._schedule_pump()

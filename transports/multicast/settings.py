@@ -1,4 +1,4 @@
-"""Converts a socket's options, which have ZeroMQ's names and units, to the settings of PGM."""
+"""Converts a socket's options, which have ZeroMQ's names and units, to PGM settings."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Forwards NAKs between senders that share an address and port on one machine.
 
 The kernel delivers a datagram to any one of them. Each also has a Unix socket named after its session, to which the
-others forward its NAKs. Windows has no such sockets, so each sender should have its own port there.
+others forward its NAKs. Windows has no such sockets, so on Windows each sender should have its own port.
 
 libzmq's senders are bound to the port on every address. The kernel prefers our sockets, which are bound to one address,
 so libzmq's would never receive a NAK. NAKs for sessions that are not covey's are therefore forwarded to another
@@ -38,7 +38,7 @@ class SiblingSocket:
     """Receives the NAKs that other senders forward to this one, and forwards theirs."""
 
     def __init__(self, tsi: bytes, port: int, address: str) -> None:
-        """Open the socket of the session `tsi` (GSI and source port), whose sender is bound to `address` and `port`."""
+        """Open the socket for session `tsi` (GSI and source port), whose sender is bound to `address` and `port`."""
         self._tsi = tsi
         self._port = port
         self._foreign_address = _other_address(address)

@@ -2,7 +2,7 @@
 
 A receiver binds to the group's own address, so that it does not get the traffic of other groups on the port, or NAKs
 for a sender on this machine. A sender has a second socket on its own unicast address for NAKs: the kernel prefers it to
-the wildcard sockets that other programs (libzmq's) have on the port. All set SO_REUSEPORT, like libzmq's.
+the wildcard sockets that other programs (libzmq's) have on the port. All of them set SO_REUSEPORT, as libzmq does.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ def open_listening_sockets(
     """Return the sockets on which a sender gets feedback: one for its own address, one for all hosts.
 
     Raises:
-        ResourceError: the system refuses the first. The second is optional (see `upstream`).
+        ResourceError: the first socket cannot be opened. The second is optional (see `upstream`).
     """
     listeners: list[socket.socket] = []
     for address in (interface.address, all_hosts(interface)):
@@ -139,12 +139,12 @@ def open_listening_sockets(
 
 
 def all_hosts(interface: Interface) -> str:
-    """Return the group of all hosts on the interface's link."""
+    """Return the all-hosts multicast group for the interface's address family."""
     return _ALL_HOSTS_IPV6 if ":" in interface.address else _ALL_HOSTS_IPV4
 
 
 def open_upstream_socket(endpoint: str, interface: Interface, *, raw: bool) -> socket.socket:
-    """Return the socket with which a receiver sends to senders, and to the group within one hop.
+    """Return the socket that carries a receiver's feedback to senders, and to the group with a TTL of 1.
 
     Raises:
         ResourceError: a system call fails.

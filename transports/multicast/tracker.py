@@ -1,4 +1,4 @@
-"""Follows an endpoint's interface while cables are replugged and addresses change."""
+"""Tracks an endpoint's interface as cables are replugged and addresses change."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class InterfaceTracker:
         self._endpoint = endpoint
         self._on_move = on_move
         self.interface = endpoint.interface
-        """The interface that the sockets use now."""
+        """The interface that the sockets currently use."""
         self._is_down = False
         self._watch = InterfaceWatch(self._check)
         try:
@@ -37,7 +37,7 @@ class InterfaceTracker:
             raise ResourceError.of(endpoint.text, error) from error
 
     def close(self) -> None:
-        """Stop following the interface."""
+        """Stop tracking the interface."""
         self._watch.stop()
 
     def _check(self) -> None:
@@ -56,7 +56,7 @@ class InterfaceTracker:
         if not self._is_down:
             _logger.warning("%s waits for interface %s: %s", self._endpoint.text, self.interface.name, reason)
         self._is_down = True
-        self._watch.repeat()  # A new route causes no notification.
+        self._watch.repeat()  # There is no notification when a route is added.
 
     def _is_current(self, interface: Interface) -> bool:
         return (interface.index, interface.address) == (self.interface.index, self.interface.address)

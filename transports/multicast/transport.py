@@ -36,7 +36,7 @@ def open_receiver(
     owner: LinkOwner,
     report: Callable[[Event], None] | None = None,
 ) -> PgmReceiverLink:
-    """Return a started receiver on `epgm://` or `pgm://`; raises as `open_sender`."""
+    """Return a started receiver on `epgm://` or `pgm://`; raises like `open_sender`."""
     link = PgmReceiverLink(resolve_endpoint(endpoint), options, owner, report)
     link.start()
     return link
@@ -70,8 +70,10 @@ class PgmTransport:
         *,
         for_bind: bool,
     ) -> GroupLink:
-        """Return a started link. Raises ResourceError if a socket cannot be opened, as when `pgm://` lacks the
-        privilege for raw sockets.
+        """Return a started link.
+
+        Raises:
+            ResourceError: a socket cannot be opened, for example a raw socket for `pgm://` without privileges.
         """
         check_parity(options)
         if settings.connection.socket_type in _SENDERS:

@@ -68,14 +68,14 @@ class UpstreamSockets:
         return False
 
     def _route(self, number: int) -> socket.socket:
-        """Return the socket of a route. Further sockets are opened when they are first needed, if possible."""
+        """Return the socket for a route. Further sockets are opened when they are first needed, if possible."""
         index, known = number % self._max_routes, self._sockets
         if index >= len(known):
             endpoint = self._endpoint
             try:
                 known.append(open_upstream_socket(endpoint.text, endpoint.interface, raw=endpoint.raw))
             except ResourceError:
-                # reusing a route is better than not sending the request
+                # Reusing a route is better than not sending the request.
                 self._max_routes = len(known)
             index = len(known) - 1
         return known[index]

@@ -5,7 +5,7 @@ modulo 65535. Reading it as a little-endian number is faster, and swaps the byte
 multiplying by 256 swaps them back. Folding the number in halves first (2**5824, 2**2912 and 2**1456 are 1 as well)
 saves most of the division: 1.7 microseconds for 1428 bytes instead of 13 for a sum over words.
 
-For many packets, numpy takes a tenth of the time of Python's integers. The owner of the sockets loads it and passes it
+In bulk, numpy is ten times as fast as Python's integers. The owner of the sockets loads it and passes it
 to `use_numpy`, because importing it here would block a stream. Both implementations return numbers that are equal
 modulo 65535.
 """
@@ -76,7 +76,7 @@ def are_intact(data: bytes, begin: int, size: int, count: int) -> bool:
     """Whether all `count` packets of `size` bytes have correct checksums, in which case their total sum is zero."""
     numpy = _numpy
     if numpy is None or size % 4:
-        packets = _cut(size, size, count).unpack_from(data, begin)
+        packets = _splitter(size, size, count).unpack_from(data, begin)
         return not sum(map(int.from_bytes, packets, repeat(_LITTLE))) % _MODULUS
     words = numpy.frombuffer(data, "<u4", size * count // 4, begin)
     return not int(numpy.add.reduce(words, 0, numpy.uint64)) % _MODULUS
@@ -84,7 +84,7 @@ def are_intact(data: bytes, begin: int, size: int, count: int) -> bool:
 
 def _sums_by_pieces(data: bytes | memoryview, size: int, count: int) -> list[int]:
     """Sum each payload in pieces and fold the sum, which is faster than dividing whole payloads."""
-    pieces = _cut(size, _PIECE, count).unpack_from(data)
+    pieces = _splitter(size, _PIECE, count).unpack_from(data)
     per_payload = len(pieces) // count
     numbers = list(map(int.from_bytes, pieces, repeat(_LITTLE)))
     sums: Iterable[int] = numbers[::per_payload]
@@ -94,7 +94,7 @@ def _sums_by_pieces(data: bytes | memoryview, size: int, count: int) -> list[int
 
 
 @lru_cache(maxsize=256)
-def _cut(size: int, piece: int, count: int) -> struct.Struct:
-    """Return the layout that splits `count` packets of `size` bytes into pieces."""
+def _splitter(size: int, piece: int, count: int) -> struct.Struct:
+    """Return the `Struct` that splits `count` packets of `size` bytes into pieces."""
     sizes = (min(piece, size - begin) for begin in range(0, size, piece))
     return struct.Struct("".join(f"{length}s" for length in sizes) * count)

@@ -32,7 +32,7 @@ ACK: Final = 0xD
 UPSTREAM_TYPES: Final = frozenset({POLR, NAK, NNAK, SPMR, ACK})
 """Types that receivers send to sources: their two ports are swapped."""
 
-# The header that all packets have (section 8.1)
+# The common header (section 8.1)
 HEADER_SIZE: Final = 16
 TYPE_OFFSET: Final = 4
 CHECKSUM_OFFSET: Final = 6

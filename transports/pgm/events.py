@@ -26,7 +26,7 @@ class SourceId(Value):
 
 
 class Departure(enum.Enum):
-    """The reason why a source left."""
+    """Why a source left."""
 
     FIN = "fin"
     """It closed, and all its packets were delivered or declared lost."""
@@ -35,7 +35,7 @@ class Departure(enum.Enum):
     TIMEOUT = "timeout"
     """It was silent for too long."""
     EVICTED = "evicted"
-    """It was evicted as the longest-silent source when there were too many."""
+    """It was evicted to make room for a new source."""
 
 
 class Delivered(Struct):
@@ -53,12 +53,12 @@ class LostPackets(Value):
 
     source: SourceId
     first: int
-    """Sequence number of the first one, as in its packet."""
+    """Sequence number of the first lost packet, as on the wire."""
     count: int
 
 
 class SourceJoined(Value):
-    """The first packet of a source arrived."""
+    """The first packet from a source arrived."""
 
     source: SourceId
 
@@ -81,12 +81,12 @@ class SenderStatistics(Value):
     octets: int
     """Total size of those packets in bytes, PGM headers included."""
     rate: float
-    """Bytes of these packets per second, over the last second or more; 0.0 soon after the last one."""
+    """ODATA bytes per second, over the last second or more; 0.0 soon after the last one."""
     messages: int
     naks: int
-    """NAK packets for this sender."""
+    """NAK packets addressed to this sender."""
     requested: int
-    """Sequences and parity packets requested in them."""
+    """Data and parity packets requested by those NAKs."""
     confirmations: int
     """NCF packets sent."""
     repairs: int
@@ -133,7 +133,7 @@ class SourceStatistics(Value):
     round_trip: float
     """Smoothed time from NAK to repair in seconds; 0.0 until measured."""
     missing: int
-    """Packets that are missing and being requested now."""
+    """Missing packets that are currently being requested."""
     window_packets: int
     """Packets buffered while waiting for a missing one."""
 
@@ -143,7 +143,7 @@ class ReceiverStatistics(Value):
 
     datagrams: int
     malformed: int
-    """Packets that could not be read."""
+    """Packets that could not be decoded."""
     ignored: int
     """Packets that are not for a receiver, or belong to no session that it follows."""
     sources: tuple[SourceStatistics, ...]

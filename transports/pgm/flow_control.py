@@ -6,8 +6,8 @@ limit; one that makes no progress is ignored after a while.
 
 Without reports, there may still be receivers. Reports and requests are delayed by a second or more if the network loses
 an ARP request, or if a process gets no CPU time. So when reports are absent or stop, the sender throttles itself for a
-few seconds, enough that everything can still be repaired. Only then does it conclude that its receivers, if there are
-any, never report (OpenPGM's do not), and send at full speed.
+few seconds, so that everything it sends can still be repaired. Only then does it conclude that its receivers, if there
+are any, never report (OpenPGM's do not), and send at full speed.
 """
 
 from __future__ import annotations
@@ -51,11 +51,11 @@ class FlowControl:
         self._timeout = timeout
         self._unproven_timeout = min(timeout, _UNPROVEN_TIMEOUT)
         self._given_up_at: float | None = None
-        self._moving: dict[str, None] = {}
+        self._proven: dict[str, None] = {}
         """Dropped receivers that had made progress, and so are not forged."""
         self._silence = silence
         self._silent_from, self._silent_at = first, now
-        """The next sequence and the time when the reports stopped."""
+        """The next sequence number at the moment when reports stopped, and the time of that moment."""
         self._reporters: dict[str, _Reporter] = {}
         self._limit: int | None = None
         self.given_up = 0
@@ -70,7 +70,7 @@ class FlowControl:
         reporter = self._reporters.get(receiver)
         if reporter is None:
             if len(self._reporters) < _MAX_RECEIVERS:
-                has_progressed = receiver in self._moving
+                has_progressed = receiver in self._proven
                 self._reporters[receiver] = _Reporter(expected, lead, window, now, has_progressed)
             return
         if expected > reporter.expected or lead > reporter.lead:
@@ -143,8 +143,8 @@ class FlowControl:
             self._unproven_timeout /= 2
         if moving:
             self._silent_at = now
-            room = _MAX_RECEIVERS - len(self._moving)
-            self._moving |= dict.fromkeys(moving[:room])
+            room = _MAX_RECEIVERS - len(self._proven)
+            self._proven |= dict.fromkeys(moving[:room])
         if not self._reporters:
             self._silent_from = sequence
 

@@ -32,7 +32,7 @@ _FRAME_MORE: Final = 0x01
 _LONG_LENGTH: Final = 0xFF
 _MAX_SHORT_BODY: Final = 253
 _MAX_FRAMES: Final = 65_536
-"""Maximum number of frames of one message that a receiver accepts."""
+"""Maximum number of frames per message that a receiver accepts."""
 _UNIFORM: Final = 8
 """Minimum number of equal-sized messages for which bulk joining is faster."""
 _LAST: Final = tuple(bytes((size + 1, 0)) for size in range(_MAX_SHORT_BODY + 1))
@@ -46,7 +46,7 @@ def _head(size: int, more: int) -> bytes:
 
 
 class Stretch(Struct):
-    """A piece of the stream, and the positions at which messages start, including its end if a message ends there."""
+    """A chunk of the stream and the message boundaries in it, including one at the very end."""
 
     data: Buffer
     starts: Sequence[int]
@@ -224,7 +224,7 @@ _LONG_HEAD: Final = 10
 _BLOCK: Final = 32
 _FEW: Final = 8
 _MAX_BULK_FRAME_SIZE: Final = 8192
-"""Longest frame with a long header that is decoded together with others."""
+"""Largest frame with a long header that is still decoded in bulk."""
 _SAME: Final = tuple(bytes((byte,)) * _BLOCK for byte in range(_LONG_LENGTH))
 
 
@@ -241,7 +241,7 @@ def _long_block(length: int) -> struct.Struct:
 
 
 class Unpacker:
-    """The decoder of one source's stream, which starts only at message boundaries.
+    """Decodes one source's stream. Decoding can only start at a message boundary.
 
     It never raises: after invalid data it resynchronizes at the next boundary and increments `resyncs`.
     """

@@ -1,4 +1,4 @@
-"""The receiver's side of repair by parity (RFC 3208 section 11): stores packets and plans the requests for parity."""
+"""The receiver's side of parity repair (RFC 3208 section 11): stores packets and plans parity requests."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _BACK_OFF_FACTOR: Final = 4.0
 
 
 class ParityPlan(Struct):
-    """The requests for missing packets of a source that offers parity."""
+    """The repair requests to send to a source that offers parity."""
 
     parity: list[int] = []
     """The numbers in a parity NAK: a group's first sequence, with the count of packets minus one in the low bits."""
@@ -46,7 +46,7 @@ class _ReceivedGroup(Struct):
     """OPTIONS_VAR_PKTLEN of the parity packets; None before the first."""
     seen: int = 0
     """Parity packets that arrived or have timed out."""
-    oldest_confirmed: int = 0
+    confirmed_count: int = 0
     """Parity packets that the source has sent or confirmed."""
     waits_until: float | None = None
 
@@ -80,7 +80,7 @@ class GroupRepair:
         """Return the last sequence of a group."""
         return group + self.group_size - 1
 
-    def _at(self, group: int) -> _ReceivedGroup:
+    def _get_or_create(self, group: int) -> _ReceivedGroup:
         found = self._groups.get(group)
         if found is None:
             found = self._groups[group] = _ReceivedGroup()
@@ -90,7 +90,7 @@ class GroupRepair:
         """Store a TSDU while its group may need it."""
         group = self.group_of(sequence)
         if group >= self._floor:
-            self._at(group).data[sequence - group] = tsdu
+            self._get_or_create(group).data[sequence - group] = tsdu
 
     def lead_advanced(self, before: int, lead: int, now: float) -> None:
         """Record that the newest packet is `lead`, and request parity for groups that have ended."""
@@ -124,7 +124,7 @@ class GroupRepair:
             or self._missing_count(group) <= 0
         ):
             return
-        known, varying = self._at(group), bool(header.flags & c.OPTIONS_VAR_PKTLEN)
+        known, varying = self._get_or_create(group), bool(header.flags & c.OPTIONS_VAR_PKTLEN)
         if known.varying is None:
             known.varying = varying
         if known.varying != varying or index in known.parity:
@@ -132,7 +132,7 @@ class GroupRepair:
         known.parity[index] = data.tsdu
         self.byte_count += len(data.tsdu)
         known.seen = max(known.seen, index + 1)
-        known.oldest_confirmed = max(known.oldest_confirmed, known.seen)
+        known.confirmed_count = max(known.confirmed_count, known.seen)
         if self._missing_count(group) > 0 and not self._is_confirmed(group):
             self._expedite(group, now, again=True)
 
@@ -155,14 +155,14 @@ class GroupRepair:
         for group in groups:
             count = max(self._missing_count(group), 1)
             plan.parity.append(group + count - 1)
-            plan.seen.append(self._at(group).seen)
+            plan.seen.append(self._get_or_create(group).seen)
             plan.count += count
             self._detector.mark_requested(range(group, self.end_of(group) + 1), now)
         return plan
 
     def _wait(self, group: int, lead: int, now: float) -> float:
         """Return the deadline for the end of an incomplete group, or `now` if waiting would take too long."""
-        known = self._at(group)
+        known = self._get_or_create(group)
         if known.waits_until is None:
             wait = _UNKNOWN_WAIT
             if self._pace:
@@ -191,10 +191,10 @@ class GroupRepair:
                 continue
             done.add(group)
             if group >= self._floor:
-                known = self._at(group)
+                known = self._get_or_create(group)
                 total = (reported[position] if position < len(reported) else known.seen) + low + 1
-                known.oldest_confirmed = max(
-                    known.oldest_confirmed, min(total, max_parity_packets(self.group_size))
+                known.confirmed_count = max(
+                    known.confirmed_count, min(total, max_parity_packets(self.group_size))
                 )
             if self._is_confirmed(group):
                 for sequence in range(max(group, expected), self.end_of(group) + 1):
@@ -203,19 +203,19 @@ class GroupRepair:
     def _is_confirmed(self, group: int) -> bool:
         """Whether the source will send all packets that the group lacks."""
         known = self._groups.get(group)
-        return known is not None and known.seen + self._missing_count(group) <= known.oldest_confirmed
+        return known is not None and known.seen + self._missing_count(group) <= known.confirmed_count
 
     def overdue(self, sequences: Iterable[int]) -> None:
         """Stop waiting for the confirmed parity packets of these sequences' groups, so that others are requested."""
         for group in {self.group_of(sequence) for sequence in sequences}:
             known = self._groups.get(group)
             if known is not None:
-                known.seen = max(known.seen, known.oldest_confirmed)
+                known.seen = max(known.seen, known.confirmed_count)
 
     # --- recovery ------------------------------------------------------------------------------------------
 
     def recover(self, group: int, window: ReceiveWindow, now: float) -> int:
-        """Compute a group's missing packets if enough have arrived; return their number."""
+        """Reconstruct a group's missing packets if enough have arrived; return how many were recovered."""
         known = self._groups.get(group)
         if known is None or not known.parity or self._missing_count(group) > 0:
             return 0

@@ -1,4 +1,4 @@
-"""The missing packets of one source, and when to request them (RFC 3208 section 6.3).
+"""Tracks the missing packets from one source, and decides when to request them (RFC 3208 section 6.3).
 
 The states of a missing packet::
 
@@ -44,7 +44,7 @@ _MAX_SCANNED: Final = 256
 _MAX_SUPPRESSIONS: Final = 3
 _EXTENSION: Final = 2.0
 _FIRST: Final = itemgetter(0)
-_MERGED: Final = 0.05
+_MERGE_WINDOW: Final = 0.05
 """Adjacent ranges found within this many seconds are merged, so that SPMs cannot create many of them."""
 
 
@@ -58,7 +58,7 @@ class _Missing(Struct):
     is_extended: bool = False
     """Whether the wait for the current answer was extended."""
     is_overtaken: bool = False
-    """Whether that wait was shortened, because answers to later requests have arrived."""
+    """Whether that wait was shortened because answers to later requests have arrived."""
     suppressions: int = 0
     """How often other receivers' requests have postponed ours since our last one."""
     unconfirmed: int = 0
@@ -79,7 +79,7 @@ class RepairStep(Struct):
 
 
 class LossDetector:
-    """The missing packets of one source."""
+    """Runs the NAK state machine for each missing packet from one source."""
 
     def __init__(self, settings: ReceiverSettings, random_bytes: Callable[[int], bytes]) -> None:
         self._settings = settings
@@ -112,7 +112,11 @@ class LossDetector:
         room = MAX_ACTIVE - len(self._active)
         if self._ranges or last - first >= room:
             since = now
-            if self._ranges and self._ranges[-1][1] == first - 1 and now - self._ranges[-1][2] < _MERGED:
+            if (
+                self._ranges
+                and self._ranges[-1][1] == first - 1
+                and now - self._ranges[-1][2] < _MERGE_WINDOW
+            ):
                 first, _, since = self._ranges.pop()
             self._ranges.append((first, last, since))
             self._admit(now)
@@ -140,7 +144,7 @@ class LossDetector:
         """Remove `sequence`, which has arrived or never will; return whether it was missing."""
         missing = self._active.pop(sequence, None)
         if missing is None:
-            return self._cut(sequence)
+            return self._remove_from_range(sequence)
         self._timers.cancel(sequence)
         if is_repair:
             self._reorder *= _REORDER_DECAY
@@ -158,20 +162,20 @@ class LossDetector:
     def repaired(self, sequences: Collection[int], now: float) -> int:
         """Remove `sequences`, whose repairs have arrived; return how many of them were missing.
 
-        Sources repair in the order of the requests. So if an earlier request is still unanswered, it or its repair was
+        Sources send repairs in request order. So if an earlier request is still unanswered, it or its repair was
         lost, and the wait for it can be shortened.
         """
         active = self._active
-        mark_requested = [
+        requested = [
             (active[sequence].first_asked_at, sequence) for sequence in sequences if sequence in active
         ]
         count = sum([self.arrived(sequence, now, is_repair=True) for sequence in sequences])
-        if mark_requested:
-            self._overtake(max(mark_requested), now)
+        if requested:
+            self._overtake(max(requested), now)
         return count
 
     def _overtake(self, newest: tuple[float, int], now: float) -> None:
-        """Shorten the waits for answers to requests before `newest`, a time and a sequence."""
+        """Shorten the timeouts of the requests sent before `newest`, a (time, sequence) pair."""
         for sequence, missing in self._active.items():
             if missing.state == _BACK_OFF or missing.is_overtaken or (missing.asked_at, sequence) >= newest:
                 continue
@@ -179,7 +183,7 @@ class LossDetector:
             wait = self._data.minimum_wait(missing.unanswered + 1) if missing.state == _WAIT_DATA else 0.0
             self._timers.set(sequence, now + wait)
 
-    def _cut(self, sequence: int) -> bool:
+    def _remove_from_range(self, sequence: int) -> bool:
         """Remove `sequence` from its range; return False if it is in none."""
         index = bisect_right(self._ranges, sequence, key=_FIRST) - 1
         if index < 0:
@@ -265,7 +269,7 @@ class LossDetector:
                 self._timers.set(sequence, deadline)
 
     def mark_requested(self, sequences: range, now: float) -> None:
-        """Record that the missing ones of `sequences` were requested together with others."""
+        """Record that the missing packets among `sequences` were covered by a request for their group."""
         for sequence in sequences:
             missing = self._active.get(sequence)
             if missing is not None and missing.state == _BACK_OFF:
@@ -294,21 +298,21 @@ class LossDetector:
     def handle_timer(self, now: float, lag: float = 0.0) -> RepairStep:
         """Run the timers that are due at `now`; the caller must send NAKs for the result's `ask`.
 
-        `lag` is the age in seconds of the last packet read, while a backlog remains, which may contain answers that
-        seem to be missing.
+        While the socket has a backlog, `lag` is the age in seconds of the last packet read. Timeouts are
+        extended by it, because an overdue answer may be waiting in that backlog.
         """
-        verdict = RepairStep()
+        step = RepairStep()
         slack = min(self._data.smoothed * _SLACK, _SLACK_MAX)
         again = 0.0
         for sequence in list(self._timers.due(now + slack)):
             missing = self._active[sequence]
             if self._is_unrecoverable(missing, now):
                 del self._active[sequence]
-                verdict.lost.append(sequence)
+                step.lost.append(sequence)
             elif missing.state == _BACK_OFF:
                 self._request(sequence, missing, now)
-                verdict.ask.append(sequence)
-                verdict.is_repeated = verdict.is_repeated or missing.unconfirmed > 0
+                step.ask.append(sequence)
+                step.is_repeated = step.is_repeated or missing.unconfirmed > 0
             elif (excess := self._excess(missing, lag)) > 0:
                 missing.is_extended = True
                 self._timers.set(sequence, now + excess)
@@ -317,15 +321,15 @@ class LossDetector:
                     missing.unconfirmed += 1
                 else:
                     missing.unanswered += 1
-                    verdict.overdue.append(sequence)
+                    step.overdue.append(sequence)
                 missing.state = _BACK_OFF
                 again = again or now + self._back_off.delay(self._confirm.smoothed)
                 self._timers.set(sequence, again)
-        if verdict.lost:
+        if step.lost:
             self._admit(now)
-        verdict.ask.sort()
-        verdict.lost.sort()
-        return verdict
+        step.ask.sort()
+        step.lost.sort()
+        return step
 
     def _excess(self, missing: _Missing, lag: float) -> float:
         """Return the part of `lag` that the wait for an answer did not include; 0.0 if it was extended already."""

@@ -155,7 +155,7 @@ class NakList(OptionValue):
 
     @classmethod
     def from_option(cls, option: PacketOption) -> Self:
-        """Read the wire form; raises PgmError."""
+        """Decode the option. Raises PgmError if it is malformed."""
         count, odd = divmod(len(option.value), 4)
         if odd or not 1 <= count <= c.MAX_NAK_LIST:
             raise PgmError(f"NAK list of {len(option.value)} bytes")
@@ -185,7 +185,7 @@ class ParityParameters(OptionValue):
 
     @classmethod
     def from_option(cls, option: PacketOption) -> Self:
-        """Read the wire form; raises PgmError."""
+        """Decode the option. Raises PgmError if it is malformed."""
         return cls(option.specific, *cls._numbers(option))
 
 
@@ -205,15 +205,15 @@ class FlowReport(OptionValue):
     expected: int
     """The oldest sequence that it still lacks."""
     window: int
-    """Packets after RX_MAX that its socket's buffer can store."""
+    """Number of packets beyond RX_MAX that its socket buffer can hold."""
 
 
 class ParitySeen(OptionValue):
     """covey's option in parity NAKs and NCFs: the requester's number of parity packets, by group. `u16 tag | u8 ...`.
 
-    These packets arrived or have timed out. The count lets the source determine, regardless of delays, whether it has
-    already sent the ones that the requester still needs. The largest request for a group counts, not the sum. Other
-    implementations ignore this option.
+    The count includes packets that have arrived and those that have timed out. It lets the source determine,
+    regardless of delays, whether it has already sent the ones that the requester still needs. The largest request
+    for a group counts, not the sum. Other implementations ignore this option.
     """
 
     kind: ClassVar = 0x62
@@ -227,7 +227,7 @@ class ParitySeen(OptionValue):
 
     @classmethod
     def from_option(cls, option: PacketOption) -> Self:
-        """Read the wire form; raises PgmError."""
+        """Decode the option. Raises PgmError if it is malformed."""
         counts = option.value[_U16.size :]
         if not 1 <= len(counts) <= c.MAX_NAK_LIST + 1:
             raise PgmError(f"option PARITY_SEEN of {len(option.value)} bytes")

@@ -121,7 +121,7 @@ class Nak(_Body):
 
     @property
     def sequences(self) -> tuple[int, ...]:
-        """All sequence numbers, including those of the list. Raises PgmError if the list is malformed."""
+        """All sequence numbers, including those in the NAK list. Raises PgmError if the list is malformed."""
         others = NakList.find(self.options)
         return (self.sequence,) if others is None else (self.sequence, *others.sequences)
 
@@ -131,7 +131,7 @@ class Spm(_Body):
 
     layout: ClassVar = ("!III", _NLA)
     sequence: int
-    """The counter of SPMs."""
+    """The SPM's own sequence number."""
     trail: int
     lead: int
     """trail - 1 if the window is empty."""
@@ -264,7 +264,7 @@ def _decode_fields(kind: Any, data: bytes) -> tuple[list[Any], int]:
 
 
 def encode_nla(address: bytes) -> bytes:
-    """Return the 8 or 20 bytes of `address` (packed, 4 or 16 bytes)."""
+    """Encode a packed IPv4 or IPv6 address as an NLA of 8 or 20 bytes."""
     return _NLA_HEAD.pack(_FAMILIES[len(address)], 0) + address
 
 

@@ -1,7 +1,7 @@
 """Parity of transmission groups: a Reed-Solomon erasure code over their TSDUs (RFC 3208 section 11).
 
-TSDUs of different lengths are padded with zeros to the longest, and each gets its length, as two bytes, after the
-padding; the parity packet then has OPTIONS_VAR_PKTLEN and is two bytes longer than the longest TSDU.
+TSDUs of different lengths are padded with zeros to the longest, and their two-byte length is appended after
+the padding; the parity packet then has OPTIONS_VAR_PKTLEN and is two bytes longer than the longest TSDU.
 
 The code is the systematic Reed-Solomon erasure code of RFC 3208, section 11, and RFC 5510. Its generator is the
 Vandermonde matrix v(i, j) = 2**(i * j), multiplied by the inverse of its first k columns. Column by column, this
@@ -77,7 +77,7 @@ def _distances_among(known: tuple[int, ...]) -> tuple[int, ...]:
 
 
 def combine(symbols: Sequence[bytes], factors: Sequence[int], size: int) -> bytes:
-    """Return the sum of symbols times factors, `size` bytes; shorter symbols count as padded with zeros."""
+    """Return the sum of symbols times factors, `size` bytes; shorter symbols are treated as zero-padded."""
     total = 0
     for symbol, factor in zip(symbols, factors, strict=True):
         product = symbol.translate(multiplication_table(factor)) if factor != 1 else symbol

@@ -1,8 +1,8 @@
 """Decodes runs of data packets without options: the receiver's hot path.
 
 Many datagrams arrive in one buffer (UDP_GRO). Those of one size are decoded by columns, so that the loop over packets
-runs in C: all sequences together, all payloads together. Their checksums are also verified together: the sum of a
-packet with its checksum is zero, so that of all packets is, too. If not, each is checked separately.
+runs in C: all sequences together, all payloads together. Their checksums are also verified together: a valid packet
+sums to zero, so a run of them does too. If it does not, each packet is checked separately.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Reorders the packets of one source and decodes their messages.
+"""Reorders the packets from one source and decodes their messages.
 
 `expected` is the next sequence to deliver, `lead` the highest one known. Packets after a missing one are buffered. A
 lost packet is stored as None, so that the loss is reported in order.
@@ -94,11 +94,11 @@ class FragmentJoiner:
 Item = bytes | Fragmented | None
 _HEAD = c.FRAMING_HEAD_SIZE
 _WHOLE = {bytes}
-"""The types of items without fragments and lost packets."""
+"""The set of item types when there are no fragments and no lost packets."""
 
 
 class ReceiveWindow:
-    """The window of one source."""
+    """The receive window for one source."""
 
     def __init__(self, first: int, settings: ReceiverSettings) -> None:
         """Start with `first` as the next sequence to deliver."""
@@ -122,7 +122,7 @@ class ReceiveWindow:
 
     @property
     def is_plain(self) -> bool:
-        """Whether the next packets in order can be delivered directly."""
+        """Whether the next in-order packets can be delivered directly."""
         return not self._stored and self.expected > self.lead and self._joiner.is_empty
 
     @property

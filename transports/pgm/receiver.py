@@ -34,7 +34,7 @@ from .timers import Timers
 from .upstream import Upstream, UpstreamWriter
 
 Key = tuple[str, bytes]
-"""A source's first address and its session (GSI and port). All hosts with libzmq share one GSI."""
+"""A source's first address and its session (GSI and port). All hosts that run libzmq use the same GSI."""
 _MIN_PROVEN_PACKETS: Final = 16
 """After this many packets, a source is proven and cannot be evicted by new ones."""
 
@@ -103,15 +103,15 @@ class SourceTable:
 
 _SPM_TIMEOUT: Final = 1.0
 _SPMR_INTERVAL: Final = 0.05
-"""Seconds between two requests for an SPM."""
+"""Seconds between SPM requests."""
 
 
 class PendingSources:
     """Sources whose SPM has not arrived yet; if there are too many, the oldest are evicted.
 
-    To get a source's history (OPT_JOIN), a receiver needs an SPM before it delivers any data, because older data could
-    not follow. So it requests one. If none arrives, because requests were lost or the source does not support them, it
-    starts with the current data after a while.
+    To get a source's history (OPT_JOIN), a receiver needs an SPM before it delivers any data, because older
+    data cannot be delivered after newer data. So it requests one. If none arrives, because requests were lost
+    or the source does not support them, it starts with the current data after a while.
     """
 
     def __init__(self, limit: int) -> None:
@@ -315,7 +315,7 @@ class PgmReceiver:
         self._dirty[key] = source
 
     def _is_revived(self, key: Key, source: PgmSource, sequence: int) -> bool:
-        """Whether a source that announced its end still exists."""
+        """Whether a source that sent FIN turns out to be still active."""
         if not source.revives(sequence):
             return False
         if self._left.pop(key, None) is not None:

@@ -90,10 +90,10 @@ class _RequestedGroup(Struct):
 class ParityQueue:
     """The requested parity packets by group. Each packet sent has a new index, until the indices are exhausted.
 
-    If a requester reports how many packets it has (`seen`), it gets only the further ones that have not been sent yet.
-    The largest request therefore counts rather than the sum, regardless of delays. For other requesters, packets sent
-    within `linger` are assumed to be still in flight. The queue pauses after as many parity packets as a group has data
-    packets.
+    If a requester reports how many packets it has (`seen`), it gets only the additional ones that have not been sent
+    yet. The largest request therefore counts rather than the sum, regardless of delays. For other requesters, packets
+    sent within `linger` are assumed to be still in flight. The queue pauses after as many parity packets as a group has
+    data packets.
     """
 
     def __init__(self, linger: float, spare: int, size: int, first: int = 0) -> None:
@@ -131,7 +131,7 @@ class ParityQueue:
         """Return how many parity packets are needed, counted from the group's first."""
         if seen is not None and known.sent < self._spare:
             return min(seen, known.sent) + count
-        # the requester does not report a number, or all indices were used
+        # The requester does not report a count, or all indices have been used.
         fresh = known.sent_last if known.sent_at + self._linger > now else 0
         return known.sent - fresh + count
 
@@ -155,13 +155,11 @@ class ParityQueue:
 
 
 _PARITY_BATCH = 8
-"""Number of parity packets computed at a time. For a large group, each delays data by a sizable fraction of a
-millisecond.
-"""
+"""Number of parity packets computed at a time. For a large group, each takes a sizable part of a millisecond."""
 
 
 class Repairer:
-    """Produces one sender's repairs, both selective and parity."""
+    """Produces one sender's repairs: retransmissions and parity packets."""
 
     def __init__(self, session: SenderIdentity, settings: SenderSettings, window: TransmitWindow) -> None:
         self._session = session

@@ -30,13 +30,11 @@ _SPM_COPIES = 3
 _SPMR_PAUSE = 0.001
 _MAX_CONFIRMATIONS = 1024
 _MAX_REPAIR_BURST = 65_536
-"""Data gets a turn after this many bytes of repairs, so that requests, which may be forged, cannot starve the
-stream.
-"""
+"""Data gets a turn after this many bytes of repairs, so that (possibly forged) NAKs cannot starve the stream."""
 _CONFIRMATION_COST = 1024
 """Cost in bytes charged per NCF against that limit, because each needs its own system call."""
 _HEARTBEAT_MIN = 0.005
-"""Seconds from data to the first SPM; the interval doubles from there."""
+"""Seconds from the last data packet to the first heartbeat SPM; the interval doubles from there."""
 _HEARTBEAT_MAX = 8.0
 _AMBIENT = 0.5
 """Maximum time in seconds between SPMs while data is sent."""
@@ -97,19 +95,19 @@ class Sender:
     # --- input ---------------------------------------------------------------------------------------------
 
     def put(self, messages: Iterable[Message]) -> None:
-        """Queue messages; `waiting` has the number of bytes that were not sent yet."""
+        """Queue messages; `waiting` counts the bytes that have not been sent yet."""
         before = len(self._packer)
         self._packer.put(messages)
         self._messages += len(self._packer) - before
 
     @property
     def waiting(self) -> int:
-        """Bytes of the stream that were not sent yet."""
+        """Bytes of the stream that have not been sent yet."""
         return self._packer.byte_count
 
     @property
     def waiting_messages(self) -> int:
-        """Messages that were not sent completely yet."""
+        """Messages that have not been completely sent yet."""
         return len(self._packer)
 
     def change_address(self, nla: bytes) -> None:

@@ -15,7 +15,7 @@ class SenderIdentity(Value):
     source_port: int
     """With the GSI, the session's identity."""
     destination_port: int
-    """The port of the endpoint."""
+    """The endpoint's port."""
     nla: bytes
     """Packed unicast address of the sender, to which NAKs are sent."""
     group: bytes
@@ -34,7 +34,7 @@ class ParitySettings(Value):
     """Reed-Solomon parity of a sender (RFC 3208 section 11)."""
 
     group_size: int = 64
-    """k: data packets of a transmission group, a power of two from 2 to 128."""
+    """k, the number of data packets per transmission group: a power of two from 2 to 128."""
     proactive: int = 0
     """Parity packets sent after every full group without a request."""
     on_demand: bool = True
@@ -49,7 +49,7 @@ class SenderSettings(Value):
     segments: int = 45
     """Datagrams passed to the socket in one call, if the kernel splits them (UDP_SEGMENT); 1 to 64."""
     rate: float | None = None
-    """Limit for original data, including the headers of IP and UDP; None for no limit."""
+    """Limit for original data, including IP and UDP headers; None for no limit."""
     window_octets: int = 32 * 1024 * 1024
     """Maximum number of bytes retained for repairs."""
     window_seconds: float = 10.0
@@ -77,13 +77,11 @@ class ReceiverSettings(Value):
     window_octets: int = 64 * 1024 * 1024
     """Maximum number of bytes buffered per source while a packet is missing."""
     total_octets: int = 128 * 1024 * 1024
-    """Maximum number of bytes buffered for all sources. Above it, the largest consumers abandon missing packets
-    first.
-    """
+    """Maximum bytes buffered for all sources. Above it, the largest consumers abandon missing packets first."""
     source_timeout: float = 300.0
     """Idle timeout after which a source is removed (libzmq: 300)."""
     data_retries: int = 100
-    """How often a packet is requested again if its repair was confirmed but does not arrive."""
+    """How many times a packet is requested again if its repair was confirmed but does not arrive."""
     give_up: float = 10.0
     """Time after which a missing packet is declared lost (libzmq's RECOVERY_IVL)."""
     join_history: bool = False

@@ -106,11 +106,11 @@ class PgmSource:
 
     @property
     def _is_plain(self) -> bool:
-        """Whether packets in order can be delivered directly."""
+        """Whether in-order packets can be delivered directly."""
         return self._parity is None and self.window.is_plain
 
     def _is_buffering(self, gap: int = 0) -> bool:
-        """Whether packets after the newest one, or after a small gap behind it, only need buffering."""
+        """Whether packets after the newest one, or after a small gap following it, only need buffering."""
         if gap:
             return self._parity is None and gap < min(MAX_TRUSTED_GAP, self._settings.window_packets)
         return self._parity is None and self.window.expected <= self.window.lead
@@ -213,7 +213,7 @@ class PgmSource:
             self.window.jump(sequence)
 
     def _raise_lead(self, lead: int, missing: int, now: float) -> None:
-        """Raise the lead to `lead`; the packets from the old one up to `missing` are missing."""
+        """Advance the leading edge to `lead`, and mark the packets after the old edge, up to `missing`, as missing."""
         window, before = self.window, self.window.lead
         if missing > before:
             self._detector.add(before + 1, missing, now)
@@ -224,17 +224,17 @@ class PgmSource:
 
     def _follow(self, lead: int, now: float) -> bool:
         """Accept the newest sequence `lead` from an SPM; return False if it is not plausible."""
-        window, claims, limit = self.window, self._validator, self._settings.window_packets
-        if not claims.admits(lead, window.lead, limit, now):
+        window, validator, limit = self.window, self._validator, self._settings.window_packets
+        if not validator.admits(lead, window.lead, limit, now):
             return False
         self._jump(lead + 1, now)
         if lead > window.lead:
             self._raise_lead(lead, lead, now)
-        elif claims.returns(lead, window.expected, limit):
+        elif validator.returns(lead, window.expected, limit):
             self._retract(lead)
             window.rewind_to(lead + 1)
             self._trail, self._parity = lead + 1, None
-        elif claims.refutes(lead, window.lead, now):
+        elif validator.refutes(lead, window.lead, now):
             self._retract(lead)
         return True
 
@@ -415,16 +415,16 @@ class PgmSource:
         if self._poll is not None and self._poll_at is not None and now >= self._poll_at:
             self._outbox.append(self._writer.polr(self._poll))
             self._poll_at = None
-        verdict = self._detector.handle_timer(now, lag)
-        if verdict.overdue and self._parity is not None:
-            self._parity.overdue(verdict.overdue)
-        if verdict.ask:
-            if verdict.is_repeated:
+        step = self._detector.handle_timer(now, lag)
+        if step.overdue and self._parity is not None:
+            self._parity.overdue(step.overdue)
+        if step.ask:
+            if step.is_repeated:
                 self._writer.repeat()
-            self._send_naks(verdict.ask, now)
-        for sequence in verdict.lost:
+            self._send_naks(step.ask, now)
+        for sequence in step.lost:
             self.window.accept(sequence, None)
-        if verdict.lost:
+        if step.lost:
             self._process_changes(now)
 
     def _send_naks(self, sequences: list[int], now: float) -> None:

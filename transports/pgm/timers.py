@@ -64,7 +64,7 @@ class Timers(Generic[_Key]):
 class SpmSchedule:
     """When a source sends its next SPM (RFC 3208 section 5.1.4).
 
-    Heartbeat SPMs follow data at doubling intervals; ambient SPMs are also sent while data is sent.
+    Heartbeat SPMs follow data at doubling intervals; ambient SPMs are sent while data is flowing.
     """
 
     def __init__(self, minimum: float, maximum: float, ambient: float, now: float) -> None:
@@ -230,7 +230,7 @@ class RateMeter:
 
 
 _BURST: Final = 0.002
-"""Size of a bucket, in seconds at its rate."""
+"""Bucket size, expressed in seconds' worth of tokens."""
 
 
 class TokenBucket:
@@ -252,7 +252,7 @@ class TokenBucket:
         return self._tokens > 0
 
     def spend(self, byte_count: int) -> None:
-        """Remove tokens for `byte_count`."""
+        """Take `byte_count` tokens from the bucket."""
         if self._rate is not None:
             self._tokens -= byte_count
 

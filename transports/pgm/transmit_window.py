@@ -43,7 +43,7 @@ class TransmitWindow:
         self._limit = byte_count
         self._seconds = seconds
         self.byte_count = 0
-        """Bytes stored now."""
+        """Bytes currently stored."""
         self._runs: deque[Run] = deque()
         self._firsts: deque[int] = deque()
         self.trail = first
@@ -64,7 +64,7 @@ class TransmitWindow:
             self._drop()
 
     def expire(self, now: float) -> None:
-        """Drop runs that are older than the limit in seconds."""
+        """Drop runs that are older than the time limit."""
         while self._runs and self._runs[0].sent_at + self._seconds < now:
             self._drop()
 
@@ -92,7 +92,7 @@ _SWAP: Final = 256
 
 
 @lru_cache(maxsize=256)
-def _cut(capacity: int, count: int) -> struct.Struct:
+def _splitter(capacity: int, count: int) -> struct.Struct:
     return struct.Struct(f"{capacity}s" * count)
 
 
@@ -104,7 +104,7 @@ class DataBuilder:
         self._prefix = _PORTS.pack(source_port, destination_port, c.ODATA, 0)
         self._fixed_sum = word_sum(self._prefix + gsi)
         self.capacity = tsdu - c.FRAMING_HEAD_SIZE
-        """Stream bytes of a full packet."""
+        """Number of stream bytes in a full packet."""
 
     def build(self, stretch: Stretch, first: int, trail: int, now: float) -> Run:
         """Return a run of packets with `stretch`, numbered from `first`."""
@@ -136,7 +136,7 @@ class DataBuilder:
         ]
         prefix, gsi, sizes, edges = repeat(self._prefix), repeat(self._gsi), repeat(size), repeat(edge)
         heads = map(_PACKET.pack, prefix, checksums, gsi, sizes, wires, edges, offsets)
-        return chain.from_iterable(zip(heads, _cut(capacity, count).unpack_from(data), strict=True))
+        return chain.from_iterable(zip(heads, _splitter(capacity, count).unpack_from(data), strict=True))
 
     def _build_short(self, payload: Buffer, offset: int, sequence: int, edge: bytes) -> tuple[bytes, Buffer]:
         size, wire = len(payload) + c.FRAMING_HEAD_SIZE, sequence & c.SEQUENCE_MASK
@@ -147,7 +147,7 @@ class DataBuilder:
 
 
 def as_repair(packet: bytes, trail: int) -> bytes:
-    """Return the RDATA packet for an ODATA packet: another type, trail and checksum (RFC 1624)."""
+    """Return the RDATA packet for an ODATA packet, with its type, trail and checksum (RFC 1624) updated."""
     repair = bytearray(packet)
     edge = _EDGE.pack(trail & c.SEQUENCE_MASK)
     old = _CHECKSUM.unpack_from(packet, c.CHECKSUM_OFFSET)[0]

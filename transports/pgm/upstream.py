@@ -64,9 +64,10 @@ class UpstreamWriter:
         return PacketHeader(self._port, self._source.port, kind, self._source.gsi, flags)
 
     def naks(self, sequences: Sequence[int], seen: Sequence[int] = (), tag: int = 0) -> list[Upstream]:
-        """Return NAKs for all `sequences`, as few as possible.
+        """Return as few NAKs as possible that cover all `sequences`.
 
-        With `seen`, the number of parity packets of each group (see `ParitySeen`), they are parity NAKs with our `tag`.
+        If `seen` gives the parity packet count for each group (see `ParitySeen`), they are parity NAKs that
+        carry our `tag`.
         """
         self._is_confirmed = self._is_confirmed and not sequences
         result: list[Upstream] = []
@@ -94,7 +95,7 @@ class UpstreamWriter:
         return Upstream(packet, self._destination if same else unpack_address(poll.nla))
 
     def report_is_due(self, window: ReceiveWindow) -> bool:
-        """Whether there was enough progress for a report."""
+        """Whether we have made enough progress to send another report."""
         if not self.wants_reports:
             return False
         step = max(self._flow_packets // 4, 1)

@@ -15,7 +15,7 @@ JUMP_TOLERANCE: Final = 4096
 
 
 class JumpGuard:
-    """Stores the last jump of one source's sequence numbers."""
+    """Remembers the last jump in one source's sequence numbers."""
 
     def __init__(self) -> None:
         self._last: int | None = None
@@ -40,7 +40,7 @@ _MAX_REORDER_TIME: Final = 0.1
 
 
 class WindowValidator:
-    """The window claims of one source."""
+    """Decides which of one source's claims about its window to believe."""
 
     def __init__(self) -> None:
         self._jump = JumpGuard()

@@ -28,10 +28,10 @@ from covey.values import Value
 
 SCHEME = "tipc://"
 RESERVED_TYPES = 64
-"""Service types below this one are the kernel's own (linux/tipc.h)."""
+"""Service types below this one are reserved for the kernel (linux/tipc.h)."""
 UINT32_MAX = 0xFFFFFFFF
 
-# The values of linux/tipc.h, which Python has only on Linux.
+# Constants from linux/tipc.h, which Python defines only on Linux.
 ADDR_RANGE = 1
 ADDR_SERVICE = 2
 ADDR_SOCKET = 3
@@ -98,7 +98,7 @@ class ServiceAddress(Value):
 
 
 class SocketAddress(Value):
-    """One socket of one node."""
+    """A specific socket on a specific node."""
 
     node: int
     """The node's 32-bit address; 0 if it is not in a cluster."""

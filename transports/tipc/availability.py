@@ -7,7 +7,7 @@ The topology service reports only their numbers; two requests return the names::
     4  number of our bearer               4  node's identity, 16 bytes, output
     8  the link's name, 68 bytes, output
 
-All integers are in the machine's byte order. Source: linux/tipc.h.
+All integers are in host byte order. Source: linux/tipc.h.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def _ioctl(request: int, argument: bytes) -> bytes:
         return b""
 
 
-# Commands and attributes of linux/tipc_netlink.h.
+# Commands and attributes from linux/tipc_netlink.h.
 BEARER_GET = 4
 LINK_GET = 8
 NET_GET = 14
@@ -87,7 +87,7 @@ class TipcLink(Value):
     """The names of both ends, `NODE:DEVICE-NODE:DEVICE`, ours first."""
     is_up: bool
     tolerance_ms: int
-    """Milliseconds of silence after which it counts as broken."""
+    """Milliseconds of silence after which the link is considered down."""
 
 
 class Availability(Value):

@@ -1,7 +1,7 @@
-"""Multicast to many sockets of the cluster: to a communication group, or to a service range.
+"""TIPC multicast: to a communication group, or to a service range.
 
 A *communication group* (`tipc://{type,instance}`) loses nothing: each member grants its senders a window, so
-that the slowest member sets the pace, and messages of one sender arrive in order. The kernel reports that a
+that the slowest member sets the pace, and messages from one sender arrive in order. The kernel reports that a
 member joined before its first message, and that it left after its last. All members must read, even senders,
 which discard what they read.
 
@@ -54,12 +54,12 @@ from .address import (
 from .sockets import TipcSocket, open_socket
 
 MAX_DATAGRAM = 66000
-"""TIPC_MAX_USER_MSG_SIZE of linux/tipc.h."""
+"""TIPC_MAX_USER_MSG_SIZE from linux/tipc.h."""
 MAX_GROUP = 255
 
 
 def encode(group: bytes, body: bytes) -> bytes:
-    """Return the datagram. Raises OptionError if the name has more than 255 bytes, or the datagram more than 66000."""
+    """Encode a datagram. Raises OptionError if the name exceeds 255 bytes, or the datagram exceeds 66000."""
     if len(group) > MAX_GROUP:
         raise OptionError("group", f"must have at most {MAX_GROUP} bytes; got {len(group)}")
     if 1 + len(group) + len(body) > MAX_DATAGRAM:
@@ -103,8 +103,8 @@ def parse_multicast(endpoint: str) -> ServiceAddress | ServiceRange:
 class TipcGroupLink(BaseGroupLink):
     """One socket that sends to a group or a range, and with `receives` also receives from it.
 
-    A `ServiceAddress` joins the communication group of that type as that instance (members may share one), a
-    `ServiceRange` sends to or binds the range.
+    A `ServiceAddress` joins the communication group of that type as that instance (members may share an
+    instance). A `ServiceRange` sends to or binds the range.
     """
 
     def __init__(

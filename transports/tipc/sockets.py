@@ -1,8 +1,8 @@
-"""Opens, binds and connects sockets of the TIPC family without blocking the loop.
+"""Opens, binds and connects TIPC sockets without blocking the loop.
 
 Connecting succeeds only when the peer *accepts*: a slow listener delays its clients. The kernel reports the end of a
 connection: immediately if the peer's process or socket is gone, within the link tolerance (by default 1.5 s) if its
-node is. After all data was read, reading fails with a reset instead of an end of file.
+node is. After all data has been read, reading fails with a reset instead of an end of file.
 """
 
 from __future__ import annotations
@@ -61,16 +61,16 @@ _SERVICE_SOCKADDR = Struct("=HBbIII")
 class TipcSocket(socket.socket):
     """A socket whose `close` never blocks.
 
-    The kernel blocks `close` of a congested connection until its peer has read, for up to eight seconds.
+    Closing a congested connection blocks in the kernel for up to eight seconds, until the peer reads.
     """
 
     def accept(self) -> tuple[TipcSocket, Any]:
-        """Return a connection of this class, blocking, and the peer's address."""
+        """Return the new connection, as a blocking `TipcSocket`, and the peer's address."""
         plain, address = super().accept()
         return TipcSocket(self.family, self.type, self.proto, fileno=plain.detach()), address
 
     def close(self) -> None:
-        """Close; in a thread if this may block."""
+        """Close the socket, in a background thread if closing might block."""
         if self._is_congested():
             threading.Thread(target=os.close, args=(self.detach(),), name="close tipc", daemon=True).start()
         else:

@@ -94,12 +94,12 @@ TopologyEvent = ServicePublished | ServiceWithdrawn | NodeUp | NodeDown | LinkUp
 
 
 def encode_subscription(service_type: int) -> bytes:
-    """Return the subscription to events of all instances of a service."""
+    """Encode a subscription to all instances of a service type."""
     return _SUBSCRIPTION.pack(service_type, 0, UINT32_MAX, FOREVER_MS, EVERY_MATCH)
 
 
 def decode_event(packet: bytes) -> TopologyEvent:
-    """Return the event in a packet of the service. Raises ProtocolError if it is not an event."""
+    """Decode a packet from the topology service. Raises ProtocolError if it is not an event."""
     if len(packet) != EVENT_SIZE:
         raise ProtocolError(f"a topology event has {len(packet)} bytes instead of {EVENT_SIZE}")
     kind, lower, upper, port, node, service = _EVENT.unpack(packet)

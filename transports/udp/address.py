@@ -1,7 +1,7 @@
 """`udp://` endpoints as in libzmq: `udp://[interface;]host:port`.
 
-The interface is an address or a name, and only for multicast. The host is an address (IPv6 in brackets) or a multicast
-group; for bind, also `*` or the name of an interface. Host names are not looked up.
+The interface is an address or a name, and is only allowed for multicast. The host is an address (IPv6 in
+brackets) or a multicast group; for bind, also `*` or the name of an interface. Host names are not looked up.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ from .sockets import open_receiver, open_sender, open_unicast_sender, socket_add
 
 
 class UdpStatistics(Value):
-    """Counts of one link's datagrams."""
+    """Datagram counters for one link."""
 
     sent: int = 0
     refused: int = 0
@@ -139,7 +139,7 @@ def read_address(raw: bytes) -> tuple[str, int]:
     """Return host and port of `1.2.3.4:5` or `[::1]:5`, with or without the NUL that libzmq appends.
 
     Raises:
-        UsageError: it has another form.
+        UsageError: the address is in any other form.
     """
     host, _, port_text = raw.rstrip(b"\0").decode("latin-1").rpartition(":")
     bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host

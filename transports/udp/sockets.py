@@ -1,4 +1,4 @@
-"""Opens the senders and receivers of `udp://`, which follow the machine's interfaces and addresses."""
+"""Opens `udp://` senders and receivers, which track changes to the machine's interfaces and addresses."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def open_receiver(
     *,
     sends: bool = False,
 ) -> DatagramReceiver:
-    """Return a receiver with one bound socket; raises as `open_sender`.
+    """Return a receiver with one bound socket; raises like `open_sender`.
 
     With `sends`, the socket is also set up for sending, including to groups.
     """
@@ -92,13 +92,13 @@ def open_unicast_sender(address: UdpAddress, options: StreamOptions) -> Datagram
 
 
 class _UnicastSender(DatagramSender):
-    """Connects again when the machine's addresses change, because connecting fixes a socket's source address."""
+    """Reconnects when the machine's addresses change, because connecting fixes a socket's source address."""
 
     def __init__(self, connect: Callable[[], socket.socket], on_drained: Callable[[], None]) -> None:
         super().__init__(connect(), on_drained)
         self._connect = connect
         self._watch = InterfaceWatch(self._reconnect)
-        with suppress(OSError):  # The sender works without it as long as the addresses stay.
+        with suppress(OSError):  # The sender works without it as long as the addresses do not change.
             self._watch.start()
 
     def close(self) -> None:
@@ -109,7 +109,7 @@ class _UnicastSender(DatagramSender):
         try:
             sock = self._connect()
         except ResourceError:
-            self._watch.repeat()  # The route may come later than the address.
+            self._watch.repeat()  # The route may appear later than the address.
             return
         if _source(sock) == _source(self._sock):
             sock.close()

@@ -37,8 +37,11 @@ class UdpTransport:
         *,
         for_bind: bool,
     ) -> GroupLink:
-        """Return a started link. Raises EndpointError if no interface matches, and ResourceError if a system call
-        fails.
+        """Return a started link.
+
+        Raises:
+            EndpointError: no interface matches.
+            ResourceError: a system call fails.
         """
         address = parse_udp(endpoint, for_bind=for_bind)
         link: UdpRadioLink | UdpDgramLink | UdpDishLink

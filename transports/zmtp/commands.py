@@ -8,7 +8,7 @@ from .constants import CANCEL, JOIN, LEAVE, MISSED, PING, PONG, SUBSCRIBE
 
 _TTL = Struct(">H")
 _COUNT = Struct(">Q")
-_MAX_TTL = 655  # tenths of a second: libzmq multiplies by 100 into 16 bits, so more would wrap there
+_MAX_TTL = 655  # in tenths of a second; libzmq multiplies it by 100 in 16 bits, so larger values overflow
 _MAX_CONTEXT = 16
 
 
@@ -42,7 +42,7 @@ def decode_missed(body: bytes) -> int:
 
 
 def subscription_message(body: bytes) -> bytes | None:
-    """Return SUBSCRIBE or CANCEL as the message of older versions (01 or 00, then the topic), else None."""
+    """Convert SUBSCRIBE or CANCEL to the pre-3.1 message form (01 or 00, then the topic); else return None."""
     if body.startswith(SUBSCRIBE):
         return b"\x01" + body[len(SUBSCRIBE) :]
     if body.startswith(CANCEL):
@@ -51,7 +51,7 @@ def subscription_message(body: bytes) -> bytes | None:
 
 
 def group_message(body: bytes) -> bytes | None:
-    """Return JOIN or LEAVE in the form of a subscription (01 or 00, then the group), else None."""
+    """Convert JOIN or LEAVE to a subscription message (01 or 00, then the group); else return None."""
     if body.startswith(JOIN):
         return b"\x01" + body[len(JOIN) :]
     if body.startswith(LEAVE):

@@ -6,8 +6,8 @@ States::
         └────────────┴───────────┴────► CLOSED
 
 The owner passes received data to `receive_data`, then processes `next_event` until it returns None and sends
-`data_to_send`. It calls `handle_timeout` at the time `next_timeout`. After any exception, it must send what
-`data_to_send` still returns, then close.
+`data_to_send`. It calls `handle_timeout` at the time that `next_timeout` returns. After any exception, it
+must send what `data_to_send` still returns, then close.
 
 Spec: RFC 37; where libzmq deviates, covey follows libzmq.
 """
@@ -393,7 +393,7 @@ class Connection:
         return seal_messages(self._mechanism, messages)
 
     def encode_subscription(self, topic: bytes, *, subscribe: bool) -> Buffers:
-        """Return buffers with SUBSCRIBE or CANCEL in the form of the peer's version, or with JOIN or LEAVE."""
+        """Return buffers with SUBSCRIBE or CANCEL in the format for the peer's version, or with JOIN or LEAVE."""
         if self._config.by_group:
             return self._seal_command((JOIN if subscribe else LEAVE) + topic)
         if self._peer_minor == 0:

@@ -12,14 +12,14 @@ SHORT_FRAME_MAX: Final = 255
 # RFC 37 allows 2**63 - 1, but no machine can address a larger body than this, and libzmq fails to allocate it.
 MAX_FRAME_SIZE: Final = 2**47 - 1
 
-# covey's own limit: RFC 37 has none, and a peer could fill the memory with empty frames.
+# covey's own limit: RFC 37 has none, and a peer could exhaust memory with empty frames.
 MAX_FRAMES_PER_MESSAGE: Final = 100_000
 
 # Greeting sizes in bytes, RFC 37 section "Version Negotiation".
 SIGNATURE_SIZE: Final = 10
 GREETING_SIZE: Final = 64
 
-# The numbers of socket types in ZMTP 2.0 and libzmq, RFC 15.
+# Socket type codes in ZMTP 2.0 and libzmq, RFC 15.
 SOCKET_TYPE_NUMBERS: Final = {
     "PAIR": 0,
     "PUB": 1,

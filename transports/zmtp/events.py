@@ -1,4 +1,4 @@
-"""The events of a ZMTP connection, besides messages."""
+"""The events that a ZMTP connection reports, other than messages."""
 
 from __future__ import annotations
 

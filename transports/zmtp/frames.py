@@ -176,7 +176,7 @@ def split_frame(data: bytes, max_size: int) -> tuple[bytes, bytes] | None:
 
 
 class FrameDecoder:
-    """Decodes bytes to complete messages; calls a function for commands, in the order of the stream.
+    """Decodes bytes into complete messages, and passes commands to a callback in stream order.
 
     Args:
         on_command: called with (body, messages so far); may append a message for the command.
@@ -220,7 +220,7 @@ class FrameDecoder:
         self._body = BytesIO()  # the start of a large frame that is not complete
         self._missing = 0  # bytes that this frame still needs
         self._more = 0  # that frame's flags
-        self.at_limit = False  # whether the last feed stopped at the limit of messages
+        self.at_limit = False  # whether the last feed stopped at the message limit
 
     @property
     def is_between_messages(self) -> bool:

@@ -42,7 +42,7 @@ class Greeting(Value):
         """Decode 64 bytes.
 
         Raises:
-            HandshakeFailed: not a greeting of ZMTP 3.
+            HandshakeFailed: the data is not a ZMTP 3 greeting.
         """
         check_signature(data)
         name = data[SIGNATURE_SIZE + 2 : MECHANISM_END].rstrip(b"\0")

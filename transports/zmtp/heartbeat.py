@@ -9,7 +9,7 @@ import math
 
 
 class Heartbeat:
-    """The timers of one connection's heartbeats; the caller supplies the time.
+    """The heartbeat timers of one connection; the caller supplies the time.
 
     Args:
         interval: seconds between PINGs, 0 for none.

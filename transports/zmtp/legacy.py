@@ -1,4 +1,4 @@
-"""Frames of ZMTP 1.0, as in libzmq 2.
+"""ZMTP 1.0 framing, as used by libzmq 2.
 
 ::
 
@@ -70,7 +70,7 @@ def split_v1(data: bytes | bytearray, at: int, max_size: int) -> tuple[int, byte
 
 
 class V1Decoder:
-    """Decodes bytes to complete messages; the counterpart of `FrameDecoder` for ZMTP 1.0."""
+    """Decodes bytes into complete messages; the counterpart of `FrameDecoder` for ZMTP 1.0."""
 
     __slots__ = ("_data", "_parts", "at_limit", "max_size")
 

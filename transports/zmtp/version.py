@@ -8,8 +8,8 @@ our identity. So they are sent first; the rest depends on the peer's bytes::
     byte 10 (revision) is 0 or 1    1.0 or 2.0   03, socket type, identity frame
     byte 10 is 2 or more            3.x          03, the rest of the greeting
 
-Older versions are accepted only without protection: 1.0 and 2.0 have no mechanisms, so an attacker who could
-force them would disable every protection.
+Older versions are accepted only on unsecured connections: 1.0 and 2.0 have no mechanisms, so an attacker who could
+force them could bypass all security.
 
 Spec: RFC 37 section "Backwards Interoperability", RFC 15, RFC 13.
 """
@@ -37,7 +37,7 @@ class PeerVersion(Value):
     consumed: int
     """Size of its greeting in bytes."""
     greeting: Greeting | None = None
-    """The greeting of a peer with ZMTP 3."""
+    """The peer's greeting, if it speaks ZMTP 3."""
     socket_type: str = ""
     """The socket type of a legacy peer, from its number; empty if unknown."""
 
@@ -49,7 +49,7 @@ class VersionExchange:
         greeting: our greeting.
         choice: mechanisms from which the peer's greeting selects one. If there are any, we send our greeting only up to
             the mechanism until we have the peer's. A peer that names another mechanism does not get the rest, so that
-            libzmq retries, as it may be accepted later.
+            libzmq retries; a later attempt may be accepted.
         socket_type: our socket type, for legacy peers.
         identity: our identity, for legacy peers.
         may_downgrade: whether legacy peers are accepted.
