@@ -300,7 +300,7 @@ async def test_a_restarted_broker_gets_the_kept_values_and_losses_are_counted(
     ("setting", "report"),
     [
         ("max_packet_size 10000", "'robot/map': the broker accepts at most 10000 bytes"),
-        ("retain_available false", "has no retained messages"),
+        ("retain_available false", "does not support retained messages"),
         ("max_qos 0", ""),
         ("max_inflight_messages 2", ""),
     ],

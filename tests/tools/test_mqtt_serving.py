@@ -106,7 +106,7 @@ def test_an_option_that_would_be_ignored_or_unsafe_is_refused(command, line, mes
         (mqtt, "--broker 127.0.0.1 --certificate own.pem", "--certificate has no effect"),
         (mqtt, "--broker 127.0.0.1 --plain", "no password to send"),
         (mqtt, "--broker mqtts://127.0.0.1 --plain", "no effect with mqtts://"),
-        (mqtt, "--broker mqtt://127.0.0.1/path", "follows the host and port"),
+        (mqtt, "--broker mqtt://127.0.0.1/path", "after the host and port"),
         (mqtt, "--broker mqtt://:pw@127.0.0.1", "the password is not used"),
         (mqtt, "--broker 127.0.0.1 --in a/# --in $SYS/#", "do not enter the mesh"),
         (mqtt, "--broker 127.0.0.1 --in a/**", "only a literal *"),

@@ -19,12 +19,12 @@ from covey.values import Value
 from .filters import ANSWER, ERROR, INTERNAL, RESERVED, SERVE, STATUS
 
 PASSWORD_SIZE = 24
-"""Length of a password, in characters. Clients for small devices limit CONNECT to 128 bytes."""
+"""Length of a password, in characters. Client libraries for small devices limit CONNECT to 128 bytes."""
 _PASSWORD_BYTES = PASSWORD_SIZE * 5 // 8
 _PURPOSE = "mqtt password"
 _PLAIN_NAME = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
 OLD_PASSWORD_GRACE = 30 * 86400
-"""Seconds for which passwords of a replaced secret are still accepted."""
+"""Seconds for which passwords derived from a replaced secret are still accepted."""
 
 
 class Guest(Value):
@@ -67,7 +67,7 @@ class Access(Protocol):
     """A broker's authentication policy."""
 
     def admit(self, name: str, password: bytes) -> Guest | str:
-        """Return the client with a name and password, or the reason to refuse it."""
+        """Check a name and password; return the authenticated client, or the reason to refuse it."""
         ...
 
     def still_admits(self, guest: Guest) -> bool:
@@ -84,7 +84,7 @@ class OpenAccess:
         return Guest("")
 
     def still_admits(self, guest: Guest) -> bool:
-        """Return True."""
+        """Return True: an open mesh never revokes access."""
         return guest is not None
 
 
@@ -99,10 +99,10 @@ class SecretPasswords:
     """Admits clients whose password is derived from the mesh's secret, so that every member can compute it.
 
     Args:
-        secret: the node's own, which follows rotations.
+        secret: the node's secret, which tracks rotations.
         mesh: the mesh's name.
-        note_former: called with the name of a client that uses a password of the replaced secret.
-        grace: seconds for which such passwords stay valid after the replaced secret has ended.
+        note_former: called with the name of a client that uses a password derived from the replaced secret.
+        grace: seconds for which such passwords stay valid after the replaced secret has expired.
     """
 
     def __init__(
@@ -116,7 +116,7 @@ class SecretPasswords:
         self._accepted: dict[bytes, Secret] = {}
 
     def admit(self, name: str, password: bytes) -> Guest | str:
-        """Return the client with a name and password, or the reason to refuse it."""
+        """Check a name and password; return the authenticated client, or the reason to refuse it."""
         for secret_id, secret in self._accepted_secrets().items():
             if hmac.compare_digest(password_of(secret, self._mesh, name).encode(), password):
                 if secret is self._secret and secret is not self._secret.in_use[0]:
@@ -129,7 +129,7 @@ class SecretPasswords:
         return f"its password is wrong; `covey mqtt password {shown}` prints the right one"
 
     def still_admits(self, guest: Guest) -> bool:
-        """Whether the secret of the client's password is still accepted."""
+        """Whether the secret behind the client's password is still accepted."""
         return not isinstance(guest, _PasswordHolder) or guest.secret_id in self._accepted_secrets()
 
     def _accepted_secrets(self) -> dict[bytes, Secret]:
@@ -143,17 +143,18 @@ class SecretPasswords:
 
 
 class CertifiedGuests:
-    """Admits clients whose password derives the key of a certified guest.
+    """Admits a client if the key derived from its password belongs to a certified guest.
 
     Args:
-        permissions_of: returns the permissions of a guest by its public key, 32 bytes; None if there is no such guest.
+        permissions_of: looks up a guest's permissions by its 32-byte public key; returns None if there is no
+            such guest.
     """
 
     def __init__(self, permissions_of: Callable[[bytes], Permissions | None]) -> None:
         self._permissions_of = permissions_of
 
     def admit(self, name: str, password: bytes) -> Guest | str:
-        """Return the client with a name and password, or the reason to refuse it."""
+        """Check a name and password; return the authenticated client, or the reason to refuse it."""
         key = public_key_of(key_of(password))
         permissions = self._permissions_of(key)
         return "no guest has its password" if permissions is None else Guest(name, permissions, key)
@@ -170,7 +171,7 @@ def password_of(secret: Secret, mesh: str, name: str) -> str:
 
 
 def new_password() -> str:
-    """Return a random password for a guest of an authority, or one that is pinned."""
+    """Return a random password for a guest that is certified by an authority or pinned."""
     return base64.b32encode(os.urandom(_PASSWORD_BYTES)).decode().lower()
 
 

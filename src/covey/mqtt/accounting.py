@@ -14,7 +14,7 @@ MAX_STATE_BYTES = 768 << 20
 MAX_QUEUE_BYTES = 512 << 20
 """Memory limit for all queued messages. A message that is queued for several clients counts once."""
 _WARNING_INTERVAL = 60.0
-"""Seconds between two warnings about losses with the same cause."""
+"""Minimum interval in seconds between warnings about losses with the same cause."""
 
 
 class Accounts:
@@ -26,8 +26,8 @@ class Accounts:
         dropped: messages that were refused, or did not reach a subscriber.
         bytes_received: total size of all received packets.
         bytes_sent: total size of all sent packets.
-        state_bytes: memory of sessions, subscriptions and wills.
-        queue_bytes: memory of the messages that wait for clients.
+        state_bytes: memory used by sessions, subscriptions and wills.
+        queue_bytes: memory used by the messages queued for clients.
     """
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ class Accounts:
         self._warned_at: dict[str, float] = {}
 
     def reserve(self, size: int) -> None:
-        """Count memory for a session, subscription or will.
+        """Reserve memory for a session, subscription or will.
 
         Raises:
             PacketRefused: there is no room.
@@ -46,7 +46,7 @@ class Accounts:
         self.state_bytes += size
 
     def drop(self, count: int, cause: str, detail: str = "") -> None:
-        """Count lost messages, and warn at a limited rate. `cause` must be a constant string; `detail` may vary."""
+        """Count lost messages, and log a rate-limited warning. `cause` must be a constant string; `detail` may vary."""
         self.dropped += count
         if count and self._may_warn(cause):
             _log.warning(

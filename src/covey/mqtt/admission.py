@@ -1,4 +1,4 @@
-"""Limits for clients that have not authenticated yet, and reports of refusals, as on the node's own ports."""
+"""Limits unauthenticated clients and reports refusals, as the node does on its own ports."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .packets import BAD_PASSWORD, QUOTA, PacketRefused
 
 _log = logging.getLogger(__name__)
 _MAX_HALF_OPEN_UNPROTECTED = 8 * MAX_HALF_OPEN
-"""Anybody may connect to an open mesh, so a low limit would only hurt devices that reconnect together."""
+"""Anybody may connect to an open mesh, so a low limit would only hurt devices that all reconnect at the same time."""
 _FREE_BYTES = 4096
 """Maximum bytes that a connection may send before it has authenticated: enough for TLS and an ordinary CONNECT."""
 _SHARED_BYTES = 8 << 20
@@ -45,7 +45,8 @@ class ClientAdmission:
 
     Args:
         access: decides who may connect.
-        report: the audit of the node in a protected mesh, which counts refusals and emits events; None in an open mesh.
+        report: in a protected mesh, the node's audit hook, which counts refusals and emits events; None in an
+            open mesh.
     """
 
     def __init__(self, access: Access, report: Report | None = None) -> None:
@@ -67,7 +68,7 @@ class ClientAdmission:
         return False
 
     def authenticate(self, name: str, password: bytes, address: str) -> Guest:
-        """Return the client with a name and password.
+        """Check a name and password, and return the authenticated client.
 
         Raises:
             PacketRefused: the password is wrong (BAD_PASSWORD), or the address has failed too often (QUOTA). This has
@@ -124,11 +125,11 @@ class ClientAdmission:
             )
 
     def denied(self, guest: Guest, reason: str) -> None:
-        """Report an action that a client has no permission for."""
+        """Report an action that a client is not permitted to take."""
         self._report(Offence.PERMISSION, _source(guest.address), guest.name[:80], reason[:_MAX_REASON])
 
     def warn(self, address: str, text: str) -> None:
-        """Log what went wrong with a client, at a limited rate."""
+        """Log what went wrong with a client, with rate limiting."""
         self._log_only(Offence.HANDSHAKE, _source(address), "", text[:_MAX_REASON])
 
     def _log_only(self, offence: Offence, source: str, who: str, reason: str) -> None:
@@ -136,7 +137,7 @@ class ClientAdmission:
 
 
 def _source(address: str) -> str:
-    """Return an address in a form in which the end of an IPv6 address is not mistaken for a port."""
+    """Put an IPv6 address in brackets, so that its last group is not mistaken for a port."""
     return f"[{address}]" if ":" in address else address
 
 

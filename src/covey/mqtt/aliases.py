@@ -1,4 +1,4 @@
-"""Topic aliases for MQTT 5 clients that accept them to save bytes (3.3.2.3.4). No I/O."""
+"""Topic aliases, which save bandwidth for MQTT 5 clients that accept them (3.3.2.3.4). No I/O."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from .packets import ALIAS, encode_property
 
 MAX_ALIASES = 1000
 _MAX_TOPIC = 256
-"""Maximum length of a topic that gets an alias. This bounds the memory of a connection."""
+"""Maximum length of a topic that gets an alias. This bounds the memory used per connection."""
 
 
 class TopicAliases:
     """Assigns aliases to the first topics that are sent on a connection.
 
     Args:
-        limit: how many the client accepts.
+        limit: the number of aliases that the client accepts.
     """
 
     def __init__(self, limit: int) -> None:

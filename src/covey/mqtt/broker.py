@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from covey.mesh.node import Node
 
 _CHECK_INTERVAL = 0.5
-"""Seconds between two checks for silent clients and revoked guests."""
+"""Seconds between checks for silent clients and revoked guests."""
 _STALL = 2.0
 """A check this many seconds late means that the broker stalled. Clients then get an equally long grace period."""
 _LAPSED = Permissions(NOTHING, NOTHING, NOTHING, NOTHING, NOTHING, NOTHING)
@@ -61,7 +61,7 @@ class Connection(Buffered, Protocol):
     """The broker's view of a `ClientConnection`."""
 
     def write_now(self) -> None:
-        """Write the packets that were sent."""
+        """Write the buffered packets to the transport."""
 
     def mesh_drained(self) -> None:
         """Resume reading, because the mesh has caught up."""
@@ -77,7 +77,7 @@ class Connection(Buffered, Protocol):
 
 
 class Broker:
-    """Serves MQTT and HTTP clients. Everything that they send passes `gate`.
+    """Serves MQTT and HTTP clients. Everything that they send passes through `gate`.
 
     Args:
         node: a running member of the mesh.
@@ -86,7 +86,7 @@ class Broker:
         report: counts and reports refusals in a protected mesh.
 
     Attributes:
-        connections: all open ones.
+        connections: all open connections.
         throttled: the connections that are not read until the mesh has caught up.
     """
 
@@ -113,7 +113,7 @@ class Broker:
         """The HTTP requests that are being handled."""
         self._unwritten: list[Connection] = []
         self._has_written = False
-        """Whether connections were written in this iteration of the event loop."""
+        """Whether output has been written in this iteration of the event loop."""
         self._is_shedding = False
         self.exchange.mesh.drained = self._mesh_drained
         self._update_own_permissions()
@@ -127,7 +127,7 @@ class Broker:
     def write(self) -> None:
         """Write the first output of an event loop iteration at once, and the rest together at its end.
 
-        So single messages are not delayed, and busy connections need fewer system calls.
+        This way a lone message is not delayed, and busy connections need fewer system calls.
         """
         if self._unwritten and not self._has_written:
             self._has_written = True
@@ -160,7 +160,7 @@ class Broker:
     # -- MQTT
 
     def publish(self, session: ClientSession, batch: Batch) -> int:
-        """Handle messages, calls or answers of a client; return the reason code for their acknowledgement.
+        """Handle messages, calls or answers from a client; return the reason code for their acknowledgement.
 
         MQTT 3.1.1 and QoS 0 cannot express a refusal, so every refused message is counted as dropped.
         """
@@ -177,7 +177,7 @@ class Broker:
             return error.reason
 
     def replay(self, subscription: Subscription) -> None:
-        """Give a new subscription the retained messages that match it."""
+        """Send the matching retained messages to a new subscription."""
         if subscription.filter.startswith(STATUS):
             self.status.replay(subscription)
         else:

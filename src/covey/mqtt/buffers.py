@@ -1,8 +1,8 @@
-"""Bounds the memory that the read and write buffers of all connections take together.
+"""Bounds the total memory used by the read and write buffers of all connections.
 
 Buffers drain without notification, so they are remeasured whenever enough traffic has passed to fill them. While
 they are full, messages wait in the sessions, where one copy serves all subscribers. Clients are disconnected only if
-they hold others up by not reading, or if the buffers grow nevertheless.
+they hold others up by not reading, or if the buffers keep growing anyway.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ MAX_BUFFER_BYTES_HARD = 256 << 20
 _SMALL = 64 << 10
 """Size in bytes below which a write buffer counts as idle, and a message as small."""
 _MEASUREMENTS = 16
-"""Full buffers are measured again after this fraction of the limit, which bounds the cost of measuring."""
+"""Full buffers are remeasured this many times per `MAX_BUFFER_BYTES` of traffic, which bounds the cost."""
 _STALL = 10.0
 """Seconds for which a buffer may stay unchanged while messages wait for room."""
 
 
 class Buffered(Protocol):
-    """A connection."""
+    """A connection, as seen by `BufferBudget`."""
 
     def buffered(self) -> int:
         """Return the number of buffered bytes."""
@@ -45,7 +45,7 @@ class BufferBudget:
     """The buffers of all connections of a broker.
 
     Args:
-        connections: the open ones, kept up to date by the caller.
+        connections: the open connections, kept up to date by the caller.
         max_packet: the maximum packet size in bytes; several such packets must fit.
 
     Attributes:
@@ -58,7 +58,7 @@ class BufferBudget:
         self.is_full = False
         self._unwritten = 0
         self._waiting: dict[Buffered, None] = {}
-        """The connections that have left messages in their session, the oldest first."""
+        """The connections that have left messages in their session, oldest first."""
         self._connections = connections
         self._hard_limit = max(MAX_BUFFER_BYTES_HARD, MAX_BUFFER_BYTES + 4 * max_packet)
         self._is_shedding = False
@@ -86,14 +86,14 @@ class BufferBudget:
         self._is_shedding = False
         sizes = {connection: connection.buffered() for connection in self._connections}
         total = sum(sizes.values())
-        for size in sorted(sizes, key=sizes.__getitem__, reverse=True):
+        for connection in sorted(sizes, key=sizes.__getitem__, reverse=True):
             if total < 0.9 * self._hard_limit:
                 break
-            total -= sizes[size]
-            size.evict()
+            total -= sizes[connection]
+            connection.evict()
 
     def check(self) -> None:
-        """Make room for the messages that wait, and send them; call this regularly."""
+        """Make room for queued messages, and send them; call this regularly."""
         if self._waiting and self.is_full:
             self._evict_stalled()
         else:

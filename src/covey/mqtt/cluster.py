@@ -2,7 +2,8 @@
 
 Brokers find each other by a service that they offer. A new one asks each other broker for its whole state, and from
 then on receives its changes: what clients retain, their wills, who connects, and which shared subscriptions have
-members. If two statements conflict, the newer one wins, so brokers converge after a network partition.
+members. Each such change is called a statement. If two statements conflict, the newer one wins, so brokers
+converge after a network partition.
 
 This state includes the messages of all topics. In a mesh with an authority it is therefore exchanged only among
 members that may publish and subscribe to everything anyway. A broker with a narrower certificate works on its own.
@@ -54,7 +55,7 @@ _MAX_WILL_BYTES = 64 << 20
 _SCAN_INTERVAL = 0.2
 _RETRY_INTERVAL = 1.0
 _CLAIM_GRACE = 15.0
-"""Seconds for which a session stays when its client is connected elsewhere, as a claim may still be in flight."""
+"""Seconds for which a session is kept after its client connects elsewhere, as a claim may still be in flight."""
 _LAST_WORDS_DELAY = 0.2
 """Seconds within which subscribers get the last words of a broker that was lost."""
 
@@ -64,8 +65,8 @@ class OtherBroker:
 
     Attributes:
         peer: its node.
-        groups: the shared subscriptions for which it has clients, with what those may read.
-        wills: to retain if it dies, by topic.
+        groups: the shared subscriptions for which it has clients, with what those clients may read.
+        wills: the wills to retain if it dies, keyed by topic.
         shift: seconds to add to its clock. The estimate errs on the early side, so that a client's connection there
             never seems newer than a later one here.
         lock: held while its whole state is read, so that changes are applied afterwards.
@@ -140,7 +141,7 @@ class Cluster:
         self._sessions = sessions
         self._lost: BoundedTable[UUID, bool] = BoundedTable(1000)
         self._locations: BoundedTable[str, tuple[UUID, float]] = BoundedTable(MAX_SESSIONS)
-        """By session tag: the broker to which a client connected last, and the Unix time."""
+        """For each session tag, the broker that the client last connected to, and the Unix time."""
         exchange.on_retained = self._retained
         exchange.on_will = self._will_changed
         exchange.on_groups_changed = self._groups_changed
@@ -171,10 +172,10 @@ class Cluster:
     # -- members
 
     def caller_of(self, call: Call) -> OtherBroker:
-        """Return the broker that makes a call.
+        """Return the broker that made a call.
 
         Raises:
-            ServiceError: the caller is not one.
+            ServiceError: the caller is not a trusted broker.
         """
         if call.peer.uuid not in self.others:
             self._scan()
@@ -196,12 +197,12 @@ class Cluster:
             if wire.TELL in peer.services and self._trusts(peer)
         }
         for uuid in self.others.keys() - present.keys():
-            self._lose(uuid)
+            self._remove_broker(uuid)
         for peer in present.values():
             if peer.uuid in self.others:
                 self.others[peer.uuid].peer = peer
             else:
-                self._meet(peer)
+                self._add_broker(peer)
         # Brokers without UPDATE would pass the properties for brokers on to their clients.
         self._exchange.mesh.has_other_brokers = any(wire.UPDATE in peer.services for peer in present.values())
 
@@ -216,9 +217,9 @@ class Cluster:
             if isinstance(event, Offered) and event.service == wire.TELL:
                 self._scan()
             elif isinstance(event, Exited):
-                self._lose(event.peer.uuid)
+                self._remove_broker(event.peer.uuid)
 
-    def _meet(self, peer: Peer) -> None:
+    def _add_broker(self, peer: Peer) -> None:
         other = self.others[peer.uuid] = OtherBroker(peer)
         other.needs_catch_up.set()
         # A broker that returns may never have lost sight of this one, and would not ask for what it has missed.
@@ -229,7 +230,7 @@ class Cluster:
             for work in (lambda: self._send_changes(other), lambda: self._catch_up(other))
         ]
 
-    def _lose(self, uuid: UUID) -> None:
+    def _remove_broker(self, uuid: UUID) -> None:
         """Take over the wills and retained messages of a broker that is gone."""
         other = self.others.pop(uuid, None)
         if other is None:
@@ -308,7 +309,7 @@ class Cluster:
                 elif statements:
                     await self._node.publish(wire.TOPIC, encode(statements))
             except (CoveyError, msgspec.DecodeError, TypeError) as error:
-                _log.info("the broker %s did not take an update: %s", other.peer.name, error)
+                _log.info("the broker %s did not accept an update: %s", other.peer.name, error)
                 other.has_gap = True
                 other.enqueue()
                 await asyncio.sleep(_RETRY_INTERVAL)
@@ -412,7 +413,7 @@ class Cluster:
             if not number % _STATEMENTS_PER_STEP:
                 self._exchange.write()
                 await asyncio.sleep(0)
-            with contained("a statement of another MQTT broker"):
+            with contained("a statement from another MQTT broker"):
                 if isinstance(statement, Retained):
                     self._apply_retained(other, statement, is_news=is_news)
                 elif isinstance(statement, ClientConnected):
@@ -458,8 +459,8 @@ class Cluster:
     def _serves(self, group: str, name: str, batch: Batch) -> bool:
         """Whether this broker gives a message to its members of a shared subscription.
 
-        A client's message is served by its own broker if that has members that may read it. Otherwise the publisher and
-        the time of publication decide, which all brokers know.
+        A client's message is served by its own broker if that broker has members that may read it. Otherwise
+        the choice is derived from the publisher and the publication time, which all brokers know.
         """
         if batch.origin is None:
             return True

@@ -80,7 +80,7 @@ _MAX_UNREAD_REPLIES = 1 << 20
 _CHUNK = 256 << 10
 """Maximum bytes that are parsed, or collected for writing, in one step."""
 _MAX_TURN = 0.05
-"""Seconds for which one client's packets are handled before the others get their turn."""
+"""Seconds for which one client's packets are handled before other clients get their turn."""
 _LINGER = 1.0
 """Seconds for which a closed connection is still read. Closing at once would reset it, and the client would never see
 the reason."""
@@ -132,7 +132,7 @@ class ClientConnection(asyncio.Protocol):
         self._input: deque[bytes] = deque()
         self._packets: Iterator[Published | Acknowledged | OtherPacket] = iter(())
         self._task: asyncio.Task[None] | None = None
-        """Fetches the session from other brokers, or awaits the next turn; the client's packets wait meanwhile."""
+        """Fetches the session from other brokers, or yields to other clients; the client's packets wait meanwhile."""
         self._replays: deque[Subscription] = deque()
         """New subscriptions that have not received their retained messages yet."""
         self._output: list[bytes] = []
@@ -216,12 +216,12 @@ class ClientConnection(asyncio.Protocol):
     # -- buffers
 
     def buffered(self) -> int:
-        """Return the bytes that the connection holds."""
+        """Return the number of bytes that the connection has buffered."""
         size = self.unwritten() + self._reader.memory + sum(map(len, self._input))
         return size + (self.session.identifier_memory if self.session else 0)
 
     def unwritten(self) -> int:
-        """Return the bytes that wait until the client reads."""
+        """Return the number of bytes that are waiting for the client to read them."""
         size: int = self._transport.get_write_buffer_size()
         return size + self._output_size
 
@@ -232,7 +232,7 @@ class ClientConnection(asyncio.Protocol):
         return not self.is_congested
 
     def evict(self) -> None:
-        """End the connection, because its buffers take the room that others need."""
+        """End the connection, because its buffers use memory that others need."""
         client = self.session.client[:80] if self.session else ""
         self._broker.admission.warn(
             self.address, f"the MQTT client {client!r} was disconnected: the buffers of all clients are full"
@@ -263,7 +263,7 @@ class ClientConnection(asyncio.Protocol):
             self._update_reading()
 
     def write_now(self) -> None:
-        """Write the packets that were sent."""
+        """Write the buffered packets to the transport."""
         output, self._output, self._output_size = self._output, [], 0
         if not output or self._transport.is_closing():
             return
@@ -380,7 +380,7 @@ class ClientConnection(asyncio.Protocol):
         except PacketRefused as error:
             self._refuse(error)
         except Exception as error:
-            note("a packet of an MQTT client", error)
+            note("a packet from an MQTT client", error)
             self.close(MALFORMED)
         if self._input_ended and self._task is None:
             self.close()
@@ -426,9 +426,9 @@ class ClientConnection(asyncio.Protocol):
             raise PacketRefused(PROTOCOL_ERROR, f"a packet of type {kind}, which this broker does not expect")
         version = session.version
         if version == 3 and kind in _REQUIRED_FLAGS:
-            flags &= ~DUPLICATE  # MQTT 3.1 marks these packets when it repeats them.
+            flags &= ~DUPLICATE  # MQTT 3.1 sets DUP on these packets when it retransmits them.
         if flags != _REQUIRED_FLAGS.get(kind, 0) or (kind == PINGREQ and content):
-            raise PacketRefused(MALFORMED, "a packet has wrong flags or a wrong length")
+            raise PacketRefused(MALFORMED, "a packet has invalid flags or an invalid length")
         if kind == PINGREQ:
             self._reply(bytes((PINGRESP << 4, 0)))
         elif kind == SUBSCRIBE:
@@ -458,7 +458,7 @@ class ClientConnection(asyncio.Protocol):
         self._version = read_version(content)  # From now on, a refusal is answered.
         request = read_connect(content, broker.limits.expiry)
         if request.method:
-            raise PacketRefused(BAD_METHOD, f"it wants authentication by {request.method[:40]!r}")
+            raise PacketRefused(BAD_METHOD, f"it requests the authentication method {request.method[:40]!r}")
         broker.admission.end(self)  # `authenticate` counts a failure itself.
         guest = broker.admission.authenticate(request.name, request.password, self.address)
         self.is_authenticated = True
@@ -483,7 +483,7 @@ class ClientConnection(asyncio.Protocol):
         except PacketRefused as error:
             self._refuse(error)
         except Exception as error:
-            note("an MQTT client that connects", error)
+            note("a connecting MQTT client", error)
             self._refuse(PacketRefused(UNAVAILABLE, "an unexpected error"))
         self._continue()
 
@@ -520,7 +520,7 @@ class ClientConnection(asyncio.Protocol):
         if expiry is not None:
             if expiry and not session.is_persistent:
                 raise PacketRefused(
-                    PROTOCOL_ERROR, "it wants a session to last that was to end with its connection"
+                    PROTOCOL_ERROR, "it sets a session expiry in DISCONNECT, but had none in CONNECT"
                 )
             session.expiry = expiry
         if reason != _DISCONNECT_WITH_WILL:
@@ -564,7 +564,7 @@ class ClientConnection(asyncio.Protocol):
             if isinstance(request, int):
                 codes.append(request)
                 continue
-            if self._is_bridge:  # mosquitto's `try_private` implies these two options of MQTT 5.
+            if self._is_bridge:  # mosquitto's `try_private` implies these two MQTT 5 options.
                 options = replace(request.options, no_local=not request.options.group, as_published=True)
                 request = request._replace(options=options)
             try:

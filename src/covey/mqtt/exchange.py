@@ -30,14 +30,14 @@ _log = logging.getLogger(__name__)
 
 
 class Exchange:
-    """Connects the router and the retained messages of a broker with the mesh.
+    """Connects a broker's router and retained messages to the mesh.
 
     Args:
         node: a running member of the mesh.
         gate: checks subscriptions.
         accounts: the broker's counters.
         retain_for: seconds after which retained messages are deleted.
-        write: sends the packets that were produced.
+        write: flushes the pending packets.
 
     Attributes:
         on_retained: called when a client retains a message or clears a topic, with the time of the change.
@@ -66,7 +66,7 @@ class Exchange:
     # -- subscriptions
 
     def subscribe(self, session: ClientSession, request: FilterRequest) -> Subscription | None:
-        """Add a subscription; return it if the client is to get retained messages now (`replay`).
+        """Add a subscription; return it if the client should get retained messages now (`replay`).
 
         Raises:
             PacketRefused: it is not permitted, or there is no room.
@@ -87,14 +87,14 @@ class Exchange:
         return subscription if wants_retained else None
 
     def replay(self, subscription: Subscription) -> None:
-        """Give a new subscription the retained messages that match it."""
+        """Send the matching retained messages to a new subscription."""
         route = Route.of([subscription])
         for message in self.retained.within(subscription.filter):
             subscription.session.deliver(message.batch, route, is_replay=True)
             message.batch.clear_cache()
 
     def unsubscribe(self, session: ClientSession, name: str) -> bool:
-        """Remove a subscription; return whether it was there."""
+        """Remove a subscription; return whether it existed."""
         subscription = session.subscriptions.get(name)
         if subscription is None:
             return False
@@ -110,7 +110,7 @@ class Exchange:
     # -- messages that have passed the gate
 
     def publish(self, batch: Batch) -> bool:
-        """Give messages to clients and to the mesh; return False if it is certain that nobody gets them.
+        """Deliver messages to clients and to the mesh; return False if it is certain that nobody gets them.
 
         Raises:
             PacketRefused: there is no room to retain them.
@@ -162,7 +162,7 @@ class Exchange:
             self._leave_will(will.topic)
 
     def retained_wills(self) -> list[Batch]:
-        """Return the wills that other brokers are to retain if this one dies."""
+        """Return the wills that other brokers should retain if this one dies."""
         newest = (next(reversed(wills)) for wills in self._wills.values())
         return [will for will in newest if will.retain]
 
@@ -178,7 +178,7 @@ class Exchange:
     # -- retained messages from elsewhere
 
     def restore(self, stored: Iterable[tuple[Batch, float]]) -> None:
-        """Retain the messages of a file, each with the time of its change. The limits apply only to later ones."""
+        """Retain the messages loaded from a file, each with its timestamp. The limits apply only to later ones."""
         for batch, at in stored:
             if not is_well_formed(batch):
                 _log.warning(
@@ -196,7 +196,7 @@ class Exchange:
         Args:
             batch: one message; without a payload, the topic was cleared.
             at: the time of the change, from `RetainedMessages.now`.
-            broker: the one that keeps it in the mesh.
+            broker: the broker that keeps it in the mesh.
             published: subscriptions older than this, by `time.perf_counter`, get it through the feed.
         """
         topic = batch.topic
@@ -231,7 +231,8 @@ class Exchange:
     def presume_will(self, will: Batch, broker: UUID) -> None:
         """Retain the will of a client whose broker is gone. Subscribers get it from the mesh, as last words.
 
-        It counts as slightly older than the message it replaces, which thus returns if the broker was only cut off.
+        It counts as slightly older than the message it replaces, so that message comes back if the broker was
+        only cut off.
         """
         known_at = self.retained.known_at(will.topic)
         at = known_at - HALF_TICK if known_at else time.time()

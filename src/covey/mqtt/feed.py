@@ -1,10 +1,10 @@
-"""The one stream of messages from the mesh to a broker's clients.
+"""The single stream of messages from the mesh to a broker's clients.
 
-Any number of client filters share a few subscriptions of the node, called *covers*. A filter joins a cover that
+Any number of client filters share a few node subscriptions, called *covers*. A filter joins a cover that
 includes it, or becomes a cover itself; when there are too many, the two most similar ones are replaced by a wider
 one. The router discards what no client asked for.
 
-All messages of a publisher arrive by one connection. The feed empties all covers in one step and merges their
+All messages from a publisher arrive on one connection. The feed drains all covers in one step and merges their
 messages by publication time, so their order holds across topics. Where covers overlap, the oldest one is responsible
 for a topic. A replaced cover therefore stays open until its successor is established, and nothing is lost or
 repeated.
@@ -51,11 +51,11 @@ _FEW_FILTERS = 4
 _MAX_BATCH, _MAX_BATCH_BYTES = 1000, 1 << 20
 _MAX_CACHED_OWNERS, _MAX_CACHED_TOPIC = 10_000, 256
 _MAX_LOOKUPS = 200
-"""With more new filters at a time, their covers are looked up instead."""
+"""If more filters than this are added at once, their covers are looked up instead."""
 _LOOKUP_TIMEOUT = 2.0
 """Seconds to wait for the kept values of other members."""
 _LOOKUP_PAUSE = 0.02
-"""Seconds between two lookups, so that clients that subscribe at about the same time share one."""
+"""Seconds between lookups, so that clients that subscribe at about the same time share one."""
 _SYNC_TIMEOUT = 0.8
 """Seconds for which a migrating session waits for a publisher that may be dead."""
 _NO_TOPIC = f"{INTERNAL}mqtt/none"
@@ -64,7 +64,7 @@ _Message = TopicMessage[Any]
 
 
 class _Cover:
-    """A subscription of the node, and the filters that rely on it.
+    """A node subscription, and the filters that rely on it.
 
     Attributes:
         subscription: None if the node's certificate permits no such topic.
@@ -84,9 +84,9 @@ class Feed:
 
     Args:
         node: a running member of the mesh.
-        router: gets the messages.
-        retained: take precedence over older kept values.
-        accounts: count lost messages.
+        router: receives the messages.
+        retained: the retained messages, which take precedence over older kept values.
+        accounts: the broker's counters, for lost messages.
         write: sends the packets that routing has produced.
 
     Attributes:
@@ -110,7 +110,7 @@ class Feed:
         self._accounts = accounts
         self._write = write
         self._open: list[_Cover] = []
-        """All covers, including replaced ones, the oldest first."""
+        """All covers, including replaced ones, oldest first."""
         self._active: list[_Cover] = []
         self._cover_of: dict[str, _Cover] = {}
         self._owners: dict[str, _Cover | None] = {}
@@ -203,7 +203,7 @@ class Feed:
         if cover not in self._open:
             return
         if len(self._open) > 1:
-            self._drain()  # The responsibility for its topics passes on at a definite point of the stream.
+            self._drain()  # Another cover takes over its topics at a well-defined point in the stream.
         self._open.remove(cover)
         self._owners.clear()
         if cover.task is not None and cover.subscription is not None:
@@ -244,10 +244,10 @@ class Feed:
                     continue
                 lost = subscription.missed + subscription.dropped
                 if lost > cover.lost:
-                    self._accounts.drop(lost - cover.lost, "they were lost on the way from another member")
+                    self._accounts.drop(lost - cover.lost, "they were lost in transit from another member")
                     cover.lost = lost
                 kept += [message for message in messages if message.kept]
-                # A new node also gets messages from shortly before it subscribed, which MQTT clients must not.
+                # A new node also gets messages from shortly before it subscribed, which MQTT clients must not see.
                 began = subscription.began
                 messages = [message for message in messages if not message.kept and message.sent >= began]
                 if len(self._open) > 1:  # A pattern also brings topics that its cover does not include.
@@ -284,11 +284,11 @@ class Feed:
         return owner
 
     def _route(self, messages: list[_Message]) -> None:
-        """Route messages, consecutive ones that differ only in their payload as one batch."""
+        """Route messages, batching consecutive ones that differ only in their payload."""
         start = 0
         while start < len(messages):
             head, end = messages[start], start + 1
-            # The brokers decide for each single message which of them serves a shared subscription.
+            # The brokers decide for each individual message which of them serves a shared subscription.
             if not (head.keep or self._router.is_shared(head.topic)):
                 end = _end_of_run(messages, start)
             try:
@@ -313,7 +313,7 @@ class Feed:
 
     def look_up(self, name: str) -> None:
         """Fetch what other members keep for a filter that has a new subscriber."""
-        if self._node.peers():  # The kept values of members that come later arrive through the covers.
+        if self._node.peers():  # The kept values of members that join later arrive through the covers.
             self._to_look_up.add(name)
             self._wake.set()
 
@@ -382,7 +382,7 @@ def _is_for_clients(topic: str) -> bool:
 
 
 def _end_of_run(messages: list[_Message], start: int) -> int:
-    """Return the end of the messages from `start` on that can form one batch."""
+    """Return the end index of the run of messages from `start` that can form one batch."""
     head = messages[start]
     topic, properties = head.topic, all_properties(head)
     overhead = len(topic) + sum(len(name) + len(value) for name, value in properties.items())
@@ -401,7 +401,7 @@ def _end_of_run(messages: list[_Message], start: int) -> int:
 
 
 def _merge(streams: list[list[_Message]]) -> list[_Message]:
-    """Return the messages of several covers, those of each publisher in the order of publication."""
+    """Merge the messages of several covers, keeping each publisher's messages in publication order."""
     by_publisher: dict[UUID, dict[int, list[_Message]]] = {}
     for number, stream in enumerate(streams):
         for message in stream:

@@ -1,4 +1,4 @@
-"""Topics and topic filters of MQTT, and their counterparts in covey."""
+"""MQTT topics and topic filters, and their counterparts in covey."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ERROR: Final = "$error/"
 SERVE: Final = "$serve/"
 STATUS: Final = "$SYS/"
 BRIDGE_STATE: Final = "$SYS/broker/connection/"
-"""Bridges of mosquitto announce their state here by default, also by a will. This broker does not pass that on."""
+"""mosquitto bridges publish their state here by default, including as a will. This broker does not forward it."""
 INTERNAL: Final = "$covey/"
 """The prefix of the topics and services that members use among themselves. They are not for clients."""
 _SHARE: Final = "$share/"
@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 
 def check_name(name: str) -> None:
-    """Raise PacketRefused unless a client may use a name as a topic of the mesh, where + and # are not special."""
+    """Raise PacketRefused unless a client may use a name as a mesh topic, where + and # are not special."""
     if not name or name.count("/") >= MAX_LEVELS:
         raise PacketRefused(
             BAD_TOPIC, f"the topic {name[:80]!r} is empty, or has more than {MAX_LEVELS} levels"
@@ -62,7 +62,7 @@ def check_filter(name: str) -> None:
 
 
 def split_share(name: str) -> tuple[str, str]:
-    """Return the group of a shared subscription, empty for others, and its filter."""
+    """Return a subscription's share group (empty if it is not shared) and its filter."""
     if not name.startswith(_SHARE):
         return "", name
     group, _, inner = name[len(_SHARE) :].partition("/")
@@ -91,13 +91,13 @@ def pattern_of(name: str) -> str:
         "**" if level == "#" else "*" if level == "+" or "*" in level else level for level in name.split("/")
     ]
     if "*" not in "".join(levels):
-        levels.append("**")  # fits the topic itself, too
+        levels.append("**")  # matches the topic itself, too
     pattern = "/".join(levels)
     return pattern if len(pattern.encode()) <= _MAX_PATTERN else name.partition("+")[0].partition("#")[0]
 
 
 def includes(wide: Levels, narrow: Levels) -> bool:
-    """Whether a filter matches a topic, or all that another filter matches. A leading `$` is not special here."""
+    """Whether a filter matches a topic, or everything that another filter matches. A leading `$` is not special."""
     for level, other in zip(wide, narrow, strict=False):
         if level == "#":
             return True
@@ -140,7 +140,7 @@ class LevelTree(Generic[T]):
         return level.get(None)
 
     def growth(self, name: str) -> int:
-        """Return the bytes of memory for the levels that adding a name would create."""
+        """Return the memory, in bytes, needed for the new levels that adding a name would create."""
         level, parts = self._root, name.split("/")
         for depth, part in enumerate(parts):
             if part not in level:
@@ -156,7 +156,7 @@ class LevelTree(Generic[T]):
         level[None] = value
 
     def remove(self, name: str) -> int:
-        """Remove a name that is in the tree; return the bytes of memory of the levels that this frees."""
+        """Remove a name that is in the tree; return the number of bytes that this frees."""
         path, level, freed = [], self._root, 0
         for part in name.split("/"):
             path.append((level, part))

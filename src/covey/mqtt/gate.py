@@ -1,4 +1,4 @@
-"""The checks that everything from a client passes, whether it arrives by MQTT, WebSocket or HTTP, or is a will.
+"""The checks applied to everything that a client sends, over MQTT, WebSocket or HTTP, or as a will.
 
 The gate in the other direction is `Guest.may_read`, which `ClientSession` and the HTTP API call for every message.
 """
@@ -39,7 +39,7 @@ class Gate:
         self._report = report
 
     def check_message(self, guest: Guest, batch: Batch) -> None:
-        """Check messages, calls (`$call/NAME/LABEL`) or answers (`$answer/LABEL`, `$error/LABEL`) of a client."""
+        """Check messages, calls (`$call/NAME/LABEL`) or answers (`$answer/LABEL`, `$error/LABEL`) from a client."""
         topic = batch.topic
         check_name(topic)
         if batch.payload_size > self._max_size and max(map(len, batch.payloads)) > self._max_size:
@@ -91,5 +91,5 @@ class Gate:
 
 
 def called_service(topic: str) -> str:
-    """Return NAME of `$call/NAME/LABEL`."""
+    """Return the NAME in `$call/NAME/LABEL`."""
     return topic.removeprefix(CALL).rpartition("/")[0]

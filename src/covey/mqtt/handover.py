@@ -1,7 +1,7 @@
 """Moves a session to the broker that its client has connected to, without a gap in its subscriptions.
 
 1. HOLD: the old broker ends the client's connection, returns its subscriptions, and keeps queueing messages.
-2. The new broker subscribes, queues messages too, and waits until all publishers know of its subscriptions.
+2. The new broker subscribes, queues messages too, and waits until all publishers know about its subscriptions.
 3. CLAIM: the old broker waits for the messages in flight, returns all messages, and deletes the session.
 
 Messages that are published during step 2 are in both queues. Those with QoS 2 are recognized by their uid; those with
@@ -56,7 +56,7 @@ _MAX_STALL = 120.0
 
 
 class _MovedSession(ClientSession):
-    """Stands in for a session that has moved, and counts the messages of stalled publishers that come too late."""
+    """A placeholder for a session that has moved; it counts late messages from stalled publishers."""
 
     def __init__(self, session: ClientSession, accounts: Accounts, stalled: frozenset[UUID]) -> None:
         super().__init__(session.client, session.guest, accounts)
@@ -70,7 +70,7 @@ class _MovedSession(ClientSession):
 
 
 class Handover:
-    """Fetches sessions from other brokers, and hands this broker's over.
+    """Fetches sessions from other brokers, and hands this broker's sessions over to them.
 
     Args:
         node: a running member of the mesh.
@@ -102,7 +102,7 @@ class Handover:
     async def fetch(self, client: str, guest: Guest, *, is_clean: bool) -> ClientSession | None:
         """End a client's connections to other brokers, and return its session from there for `Sessions.open`."""
         key = session_key(guest, client)
-        while key in self._fetching:  # Concurrent connections of one client are handled in order.
+        while key in self._fetching:  # Concurrent connections from one client are handled in order.
             await self._fetching[key].wait()
         done = self._fetching[key] = asyncio.Event()
         try:

@@ -1,7 +1,7 @@
 """Serves HTTP and HTTPS on one port, and limits the resources of unauthenticated connections.
 
-Such a connection gets a deadline, a limit for its headers, and one request. A handler lifts the deadline and allows
-further requests with `HttpConnection.admit`; the limit for headers applies to every request.
+Such a connection gets a deadline, a header size limit, and one request. A handler lifts the deadline and allows
+further requests with `HttpConnection.admit`; the header size limit applies to every request.
 """
 
 from __future__ import annotations
@@ -124,7 +124,7 @@ class HttpConnection(asyncio.Protocol):
         self._end_half_open()
 
     def expect_request(self) -> None:
-        """Apply the limit for headers again, because the previous request has been read completely."""
+        """Apply the header size limit again, because the previous request has been read completely."""
         self._head = b""
 
     def abort(self) -> None:

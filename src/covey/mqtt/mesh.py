@@ -27,7 +27,7 @@ class MeshLink:
 
     Args:
         node: a running member of the mesh.
-        accounts: count what the mesh refuses.
+        accounts: the broker's counters, for messages that the mesh refuses.
 
     Attributes:
         has_other_brokers: whether messages need the properties that only brokers read.
@@ -68,7 +68,7 @@ class MeshLink:
     async def _publish(self, batch: Batch, *, wait: bool = False, encoding: EncodingName = "any") -> int:
         topic, payloads = batch.topic, batch.payloads
         properties = for_brokers(batch) if self.has_other_brokers else to_mesh(batch)
-        if len(payloads) > 1:  # Retained messages always come singly.
+        if len(payloads) > 1:  # Retained messages are never batched.
             return await self._node.publish_many(
                 topic, payloads, wait=wait, encoding=encoding, properties=properties
             )

@@ -12,7 +12,7 @@ IDENTIFIERS: Final = [U16.pack(number) for number in range(65536)]
 """Encoded packet identifiers."""
 RETAIN: Final = 1
 DUPLICATE: Final = 8
-"""Flags of PUBLISH (3.3.1)."""
+"""PUBLISH flags (3.3.1)."""
 SERVICE: Final = "\0"
 """The `Batch.sender` of an answer to a call. No session has this key."""
 _BATCH_OVERHEAD, _MESSAGE_OVERHEAD = 600, 200
@@ -20,7 +20,7 @@ _BATCH_OVERHEAD, _MESSAGE_OVERHEAD = 600, 200
 
 
 class Batch:
-    """Messages of one topic that were published together, with what they have in common.
+    """Messages on one topic that were published together, and their shared attributes.
 
     Packets are encoded once for all subscribers with the same version and options.
 
@@ -37,7 +37,7 @@ class Batch:
         will_of: for a will, the tag of its client's session.
 
     Attributes:
-        payload_size: bytes of all payloads.
+        payload_size: total size of the payloads in bytes.
         holders: number of queues that refer to the batch.
     """
 
@@ -93,7 +93,7 @@ class Batch:
 
     @property
     def memory(self) -> int:
-        """Approximate bytes of memory that the batch takes."""
+        """Approximate memory usage of the batch, in bytes."""
         overhead = _BATCH_OVERHEAD + _MESSAGE_OVERHEAD * len(self.payloads)
         return overhead + text_size(self.topic) + len(self.properties) + self.payload_size
 
@@ -107,7 +107,7 @@ class Batch:
         return bool(self.expires) and self.expires <= time.monotonic()
 
     def with_payloads(self, payloads: list[bytes]) -> Batch:
-        """Return a copy with other payloads."""
+        """Return a copy with different payloads."""
         return Batch(
             self.topic,
             payloads,
@@ -190,5 +190,5 @@ def deadline(seconds: float) -> float:
 
 
 def text_size(text: str) -> int:
-    """Return an upper bound for the bytes that the characters of a string take."""
+    """Return an upper bound on the memory used by a string's characters, in bytes."""
     return len(text) if text.isascii() else 4 * len(text)

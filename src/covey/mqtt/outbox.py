@@ -1,4 +1,4 @@
-"""Hands the messages of clients to the mesh in order, and synchronously whenever nothing has to wait."""
+"""Passes clients' messages to the mesh in order, and synchronously whenever nothing has to wait."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _WAIT_COOLDOWN = 10.0
 """Seconds after a timeout during which full subscribers are not waited for."""
 _MAX_WAITING = 10_000
 _MAX_WAITING_BYTES = 16 << 20
-"""Maximum number and memory of queued operations; beyond that, reading from publishers pauses."""
+"""Limits on the number and total size of queued operations; beyond that, reading from publishers pauses."""
 Work = Coroutine[Any, Any, object]
 
 
@@ -62,10 +62,10 @@ class Outbox:
         """Run an operation after all earlier ones; return its result if it has finished at once, else None.
 
         Args:
-            work: usually finishes without waiting.
+            work: the operation, which usually finishes without waiting.
             fallback: returns the operation that replaces it after a timeout.
             memory: bytes that it occupies until it has finished.
-            messages: how many are lost if it fails.
+            messages: the number of messages lost if it fails.
         """
         if not self._waiting:
             try:
@@ -117,7 +117,7 @@ class Outbox:
 
     def _fail(self, messages: int, error: Exception) -> None:
         if not isinstance(error, CoveyError):
-            note("a message of an MQTT client", error)
+            note("a message from an MQTT client", error)
         self._failed(messages, error)
 
 

@@ -1,6 +1,6 @@
 """MQTT 3.1, 3.1.1 and 5 packets, encoded and decoded without I/O.
 
-Spec: OASIS MQTT 3.1.1 and 5.0; sections are those of 5.0.
+Spec: OASIS MQTT 3.1.1 and 5.0; section numbers refer to 5.0.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ PINGREQ: Final = 12
 PINGRESP: Final = 13
 DISCONNECT: Final = 14
 AUTH: Final = 15
-"""Types of packets (2.1.2)."""
+"""Packet types (2.1.2)."""
 
 FORMAT: Final = 0x01
 EXPIRY: Final = 0x02
@@ -113,7 +113,7 @@ _ACK_CODES: Final = {
 DISCONNECT_CODES: Final = frozenset(
     (0, 4, 0x80, 0x81, 0x82, 0x83, 0x90, 0x93, 0x94, 0x95, 0x96, 0x97, 0x98, 0x99)
 )
-"""The reasons that a client may give."""
+"""The reason codes that a client may send in DISCONNECT."""
 _ENDS_OF_PLANES = "".join(f"{chr(end - 1)}-{chr(end)}" for end in range(0xFFFF, 0x110000, 0x10000))
 """Unicode's noncharacters, on which mosquitto and its clients disconnect."""
 FORBIDDEN_CHARACTERS: Final = re.compile(f"[\0-\x1f\x7f-\x9f\ud800-\udfff\ufdd0-\ufdef{_ENDS_OF_PLANES}]")
@@ -123,14 +123,14 @@ _MAX_PROPERTIES: Final = 256 << 10
 U16: Final = Struct("!H")
 _U32: Final = Struct("!I")
 NEVER: Final = 0xFFFFFFFF
-"""The expiry of a session that does not end."""
+"""The session expiry interval that means "never"."""
 
 
 class PacketRefused(Exception):
-    """The other side broke the protocol or may not do something, so the connection ends.
+    """The other side violated the protocol or is not permitted to do something, so the connection ends.
 
     Attributes:
-        reason: the reason code of MQTT 5.
+        reason: the MQTT 5 reason code.
     """
 
     def __init__(self, reason: int, text: str) -> None:
@@ -198,13 +198,13 @@ def field(value: str | bytes) -> bytes:
 def read_properties(
     data: bytes, at: int, allowed: frozenset[int], wrong: int = PROTOCOL_ERROR
 ) -> tuple[dict[int, Any], bytes, int]:
-    """Return the properties, those for subscribers in encoded form, and the position after them.
+    """Return the decoded properties, the encoded subset to forward to subscribers, and the end position.
 
     Args:
         data: a packet.
         at: position of their length.
         allowed: the properties that this packet may have.
-        wrong: the reason to refuse others.
+        wrong: the reason code for refusing any other property.
     """
     length, at = read_varint(data, at)
     end = at + length
@@ -307,12 +307,12 @@ def encode_ack(kind: int, identifier: int, version: int, reason: int = 0) -> byt
 
 
 def read_ack(kind: int, content: bytes, version: int) -> tuple[int, int]:
-    """Return identifier and reason of PUBACK, PUBREC, PUBREL or PUBCOMP."""
+    """Return the packet identifier and reason code of a PUBACK, PUBREC, PUBREL or PUBCOMP."""
     if len(content) < 2 or (version < 5 and len(content) > 2):
-        raise PacketRefused(MALFORMED, "an acknowledgement has a wrong length")
+        raise PacketRefused(MALFORMED, "an acknowledgement has an invalid length")
     reason = content[2] if len(content) > 2 else 0
     if content[:2] == b"\0\0" or reason not in _ACK_CODES[kind]:
-        raise PacketRefused(PROTOCOL_ERROR, "an acknowledgement has a wrong identifier or reason")
+        raise PacketRefused(PROTOCOL_ERROR, "an acknowledgement has an invalid identifier or reason code")
     if len(content) > 3 and read_properties(content, 3, OF_ACK)[2] != len(content):
         raise PacketRefused(MALFORMED, "an acknowledgement has trailing bytes")
     return int.from_bytes(content[:2]), reason

@@ -100,7 +100,7 @@ def for_brokers(batch: Batch) -> dict[str, str]:
 
 
 def batch_from_mesh(message: TopicMessage[Any], payloads: list[bytes]) -> Batch:
-    """Return a batch with the topic and properties of a message of the mesh."""
+    """Return a batch with the topic and properties of a message from the mesh."""
     origin, texts = (message.sender.uuid, message.published), all_properties(message)
     if not texts:
         return Batch(message.topic, payloads, 1, retain=message.keep, origin=origin)
@@ -134,7 +134,7 @@ def is_well_formed(batch: Batch) -> bool:
 def from_mesh(texts: Mapping[str, str], sent: float) -> tuple[bytes, float]:
     """Return the encoded properties of a message, and its monotonic time of expiry; 0 for never.
 
-    Those that are not valid in MQTT are left out.
+    Properties that are not valid in MQTT are omitted.
 
     Args:
         texts: its properties in the mesh.
@@ -153,7 +153,7 @@ def from_mesh(texts: Mapping[str, str], sent: float) -> tuple[bytes, float]:
 
 
 def decode_properties(encoded: bytes) -> dict[int, Any]:
-    """Return the properties of a `Batch` by their numbers. Raises PacketRefused if they are invalid."""
+    """Return the properties of a `Batch` keyed by identifier. Raises PacketRefused if they are invalid."""
     return read_properties(varint(len(encoded)) + encoded, 0, _FORWARDED)[0]
 
 

@@ -1,7 +1,7 @@
 """Splits what a client sends into packets. No I/O.
 
 Busy clients send runs of PUBLISH packets on one topic. A run is read as one `Batch`, with little work for each packet:
-the next one of the same length begins with the same bytes. PUBACKs come in runs, too.
+consecutive packets of the same length begin with the same bytes. PUBACKs come in runs, too.
 """
 
 from __future__ import annotations
@@ -66,9 +66,9 @@ class PacketReader:
     """Reads the packets of one connection.
 
     Attributes:
-        version: the MQTT version; set it when CONNECT was accepted.
+        version: the MQTT version; set it once CONNECT has been accepted.
         max_packet: the maximum packet size.
-        max_aliases: topic aliases that were offered to the client.
+        max_aliases: the number of topic aliases that the client may use.
     """
 
     def __init__(self) -> None:
@@ -77,7 +77,7 @@ class PacketReader:
         self.max_aliases = 0
         self._aliases: dict[int, str] = {}
         self._partial: list[bytearray] = []
-        """The start of a packet that is incomplete. It is in pieces, as growing one buffer would fragment the heap."""
+        """The start of an incomplete packet. It is stored in pieces, as growing one buffer would fragment the heap."""
         self._missing = 0
 
     @property
@@ -89,7 +89,7 @@ class PacketReader:
         """Yield the packets that are complete now.
 
         Raises:
-            PacketRefused: the client broke the protocol.
+            PacketRefused: the client violated the protocol.
         """
         if self._partial:
             data = self._complete(data)
@@ -134,7 +134,7 @@ class PacketReader:
         """Read a run of PUBLISH packets on one topic; return them, and the offset of their end.
 
         Args:
-            data: all that arrived.
+            data: all received data.
             at: start of the packet.
             begin: start of its content.
             stop: its end.
@@ -145,7 +145,7 @@ class PacketReader:
         identifier_end = topic_end + (2 if qos else 0)
         body = identifier_end + (self.version == 5)
         if qos == 3 or body > stop or (first & DUPLICATE and not qos):
-            raise PacketRefused(MALFORMED, "a PUBLISH has wrong flags or lengths")
+            raise PacketRefused(MALFORMED, "a PUBLISH has invalid flags or lengths")
         if qos and data[topic_end:identifier_end] == b"\0\0":
             raise PacketRefused(PROTOCOL_ERROR, "a PUBLISH has the identifier 0")
         if self.version == 5 and (data[identifier_end] or topic_end == begin + 2):
@@ -164,12 +164,12 @@ class PacketReader:
         skip, named = body - at, topic_end - at
         payloads = [data[start + skip : start + size] for start in starts]
         identifiers = [data[start + named : start + named + 2] for start in starts] if qos else []
-        until = self._of_other_sizes(data, until, end, first, data[begin:topic_end], payloads, identifiers)
+        until = self._extend_run(data, until, end, first, data[begin:topic_end], payloads, identifiers)
         if b"\0\0" in identifiers:
             raise PacketRefused(PROTOCOL_ERROR, "a PUBLISH has the identifier 0")
         return Published(Batch(topic, payloads, qos), identifiers), until
 
-    def _of_other_sizes(
+    def _extend_run(
         self,
         data: bytes,
         at: int,
@@ -179,7 +179,7 @@ class PacketReader:
         payloads: list[bytes],
         identifiers: list[bytes],
     ) -> int:
-        """Add the following messages of the same topic and QoS that have other sizes; return where they end."""
+        """Append subsequent messages with the same topic and QoS but different sizes; return where they end."""
         min_length = len(topic) + (2 if identifiers else 0) + (self.version == 5)
         while at + 4 < end and data[at] == first:
             size, begin = data[at + 1], at + 2
@@ -199,7 +199,7 @@ class PacketReader:
         return at
 
     def _with_properties(self, data: bytes, first: int, begin: int, stop: int) -> Published:
-        """Read a PUBLISH of MQTT 5 with properties."""
+        """Read an MQTT 5 PUBLISH that has properties."""
         packet = data[begin:stop]
         qos, topic_end = first >> 1 & 3, 2 + int.from_bytes(packet[:2])
         body = topic_end + (2 if qos else 0)

@@ -46,14 +46,14 @@ MAX_SUBSCRIPTION_ID = 268_435_455
 NEVER_RETAINED = 2
 """The retain handling of a subscription that gets no retained messages."""
 _BRIDGE = 0x80
-"""Set in the version by bridges of mosquitto."""
+"""The bit that mosquitto bridges set in the protocol version."""
 _VERSIONS = {(b"MQTT", 5), (b"MQTT", 4), (b"MQIsdp", 3)}
 _CLEAN, _HAS_WILL, _WILL_QOS, _WILL_RETAIN, _HAS_PASSWORD, _HAS_NAME = 2, 4, 24, 32, 64, 128
-"""Flags of CONNECT (3.1.2.3)."""
+"""CONNECT flags (3.1.2.3)."""
 
 
 class Will(Value):
-    """The message that others get if a client is lost."""
+    """The message that is published if a client disconnects unexpectedly."""
 
     message: Batch
     """Its `expires` is in seconds from publication."""
@@ -83,12 +83,12 @@ class ConnectRequest(Value):
     password: bytes
     will: Will | None
     method: str
-    """The method of enhanced authentication; empty for none."""
+    """The enhanced authentication method; empty for none."""
     is_bridge: bool
 
 
 def read_version(content: bytes) -> int:
-    """Return the version of MQTT that a CONNECT begins with. Raises PacketRefused if it is unsupported."""
+    """Return the MQTT version from the start of a CONNECT. Raises PacketRefused if it is unsupported."""
     protocol, at = read_field(content, 0)
     if len(content) < at + 4 or protocol not in (b"MQTT", b"MQIsdp"):
         raise PacketRefused(MALFORMED, f"CONNECT is too short, or for the protocol {protocol[:20]!r}")
@@ -119,7 +119,7 @@ def read_connect(content: bytes, default_expiry: float) -> ConnectRequest:
         or flags & _WILL_QOS == _WILL_QOS
         or (has_will_flags and not flags & _HAS_WILL)
     ):
-        raise PacketRefused(MALFORMED, "CONNECT has wrong flags")
+        raise PacketRefused(MALFORMED, "CONNECT has invalid flags")
     found: dict[int, Any] = {}
     if version == 5:
         found, _, at = read_properties(content, at, OF_CONNECT)
@@ -222,7 +222,7 @@ def read_subscribe(content: bytes, version: int) -> tuple[bytes, list[FilterRequ
         name, options = read_text(raw), content[at]
         at += 1
         if options & 3 == 3 or options & (0xC0 if version == 5 else 0xFC) or options >> 4 & 3 == 3:
-            raise PacketRefused(MALFORMED, "SUBSCRIBE has wrong options")
+            raise PacketRefused(MALFORMED, "SUBSCRIBE has invalid options")
         group, inner = split_share(name)
         no_local = bool(options & 4)
         if group and no_local:
@@ -263,14 +263,14 @@ def read_unsubscribe(content: bytes, version: int) -> tuple[bytes, list[str]]:
 
 
 def read_disconnect(content: bytes, version: int) -> tuple[int, float | None]:
-    """Return the reason of a DISCONNECT, and the new expiry of the session if there is one.
+    """Return the reason code of a DISCONNECT, and the new session expiry interval if there is one.
 
     Raises:
         PacketRefused: it is not valid.
     """
     reason = content[0] if content else 0
     if (content and version < 5) or reason not in DISCONNECT_CODES:
-        raise PacketRefused(MALFORMED, "DISCONNECT has a wrong reason")
+        raise PacketRefused(MALFORMED, "DISCONNECT has an invalid reason code")
     if len(content) < 2:
         return reason, None
     found, _, end = read_properties(content, 1, OF_DISCONNECT)

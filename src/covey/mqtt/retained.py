@@ -1,4 +1,4 @@
-"""The retained messages of the clients of all brokers. No I/O."""
+"""The messages retained by clients, across all brokers. No I/O."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ _MESSAGE_OVERHEAD, _CLEARED_OVERHEAD = 1000, 200
 _TOPIC_COPIES, _CONTENT_COPIES = 6, 2
 """How many copies of the topic, and of the payload and properties, the broker and its node hold."""
 HALF_TICK = 5e-7
-"""Half of the shortest time between two changes of a topic, in seconds."""
+"""Half the minimum interval between two changes to a topic, in seconds."""
 TOMBSTONE_LIFETIME = 86400.0
-"""Seconds for which a cleared topic is remembered, so that a broker that was away does not bring its message back."""
+"""Seconds for which a cleared topic is remembered, so that a returning broker does not resurrect its message."""
 
 
 class RetainedMessage(NamedTuple):
@@ -37,7 +37,7 @@ class RetainedMessage(NamedTuple):
     ends: float
     """Monotonic time after which it is deleted; infinite for never."""
     is_presumed: bool = False
-    """Whether it is the will of a client whose broker is out of reach. The client may still be connected there."""
+    """Whether it is the will of a client whose broker is unreachable. The client may still be connected there."""
 
 
 class RetainedMessages:
@@ -47,7 +47,7 @@ class RetainedMessages:
         lifetime: seconds after which the messages of this broker's clients are deleted; infinite for never.
 
     Attributes:
-        cleared: topics that were cleared, with the time from `now`, the oldest first.
+        cleared: topics that were cleared, with the time from `now`, oldest first.
         changed: topics that changed since they were last stored; None without a store.
     """
 
@@ -56,7 +56,7 @@ class RetainedMessages:
         self.changed: set[str] | None = None
         self._lifetime = lifetime
         self._earliest_expiry = math.inf
-        """No message ends before this time."""
+        """No message expires before this time."""
         self._tree: LevelTree[RetainedMessage] = LevelTree()
         self._by_topic: dict[str, RetainedMessage] = {}
         self._memory = self._cleared_memory = 0
@@ -78,14 +78,14 @@ class RetainedMessages:
         return known.at if known is not None else self.cleared.get(topic, 0.0)
 
     def now(self, topic: str) -> float:
-        """Return the Unix time, but later than all known changes of a topic.
+        """Return the Unix time, advanced if necessary past all known changes to a topic.
 
-        So all brokers agree on the order of changes, even if their clocks differ.
+        This makes all brokers agree on the order of changes, even if their clocks differ.
         """
         return max(time.time(), self.known_at(topic) + 2 * HALF_TICK)
 
     def clear(self, topic: str, at: float) -> None:
-        """Delete the message of a topic, and remember that."""
+        """Delete the message of a topic, and leave a tombstone."""
         self._forget_cleared(topic)
         self.cleared[topic] = at
         self._cleared_memory += _CLEARED_OVERHEAD + text_size(topic)
@@ -120,7 +120,7 @@ class RetainedMessages:
             batch: messages of one topic.
             at: from `now` of the broker whose client published it.
             keeper: the broker that keeps it in the mesh.
-            is_own: whether that is this one.
+            is_own: whether the keeper is this broker.
             is_presumed: see `RetainedMessage`.
         """
         topic, ends = batch.topic, batch.expires or math.inf
@@ -156,7 +156,7 @@ class RetainedMessages:
         return [message for message in self._tree.within(name) if message.ends > now]
 
     def ended(self) -> list[RetainedMessage]:
-        """Return the messages that are to be deleted now."""
+        """Return the messages that have expired."""
         now = time.monotonic()
         if now < self._earliest_expiry:
             return []

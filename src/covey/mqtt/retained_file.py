@@ -16,9 +16,9 @@ from .retained import TOMBSTONE_LIFETIME, RetainedMessages
 
 _log = logging.getLogger(__name__)
 _APPLICATION = 0x636F766D
-"""Marks the files as those of covey's brokers (SQLite's application_id)."""
+"""Identifies the file as a covey broker's store (SQLite's application_id)."""
 _PAUSE = 0.3
-"""Seconds between two checks for changes."""
+"""Seconds between checks for changes."""
 _SCHEMA = """CREATE TABLE retained (
     topic TEXT PRIMARY KEY, payload BLOB NOT NULL, qos INTEGER NOT NULL, properties BLOB NOT NULL, at REAL NOT NULL,
     ends REAL)"""
@@ -38,7 +38,7 @@ class RetainedFile:
         self._path = path
         self._retained = retained
         self._database: sqlite3.Connection
-        self._fails = False
+        self._is_failing = False
 
     async def open(self) -> list[tuple[Batch, float]]:
         """Return the messages in the file, each with the time of its change. An empty payload clears a topic.
@@ -58,7 +58,7 @@ class RetainedFile:
 
     def _open(self) -> list[_Row]:
         try:
-            descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)  # what follows keeps this mode
+            descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)  # SQLite keeps this mode
             os.close(descriptor)
         except OSError as error:
             raise ResourceError.of(self._path, error) from error
@@ -92,7 +92,7 @@ class RetainedFile:
         return rows
 
     async def run(self) -> None:
-        """Write what changes, until cancelled."""
+        """Write changes periodically, until cancelled."""
         while True:
             await asyncio.sleep(_PAUSE)
             await self._write()
@@ -111,11 +111,11 @@ class RetainedFile:
             await asyncio.to_thread(self._store, [self._row(topic) for topic in changed])
         except sqlite3.Error as error:
             self._retained.changed |= changed
-            if not self._fails:
+            if not self._is_failing:
                 _log.warning("%s: retained messages cannot be stored: %s", self._path, error)
-            self._fails = True
+            self._is_failing = True
         else:
-            self._fails = False
+            self._is_failing = False
 
     def _row(self, topic: str) -> _Row:
         message = self._retained.get(topic)

@@ -1,4 +1,4 @@
-"""Finds the sessions that subscribe to a topic, and gives them its messages. No I/O."""
+"""Finds the sessions that subscribe to a topic, and delivers its messages to them. No I/O."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .packets import QUOTA, PacketRefused
 from .session import ClientSession, Route, Subscription
 
 MAX_SESSION_BYTES = 192 << 20
-"""Memory limit for the subscriptions of one client: more than 100,000 of the usual kind."""
+"""Memory limit for the subscriptions of one client: enough for more than 100,000 typical ones."""
 MAX_GROUP_BYTES = 16 << 20
 """Memory limit for the names of all shared subscriptions, which every other broker gets as one list."""
 _SUBSCRIPTION_OVERHEAD, _GROUP_OVERHEAD = 700, 200
@@ -30,28 +30,28 @@ _MAX_OFFERS = 200_000
 """Maximum number of topics whose last delivered retained value is tracked. Beyond that, a value may be sent twice."""
 
 _Subscribers = dict[tuple[ClientSession, str], Subscription]
-"""The subscriptions to one filter by session and share group, the oldest first."""
+"""The subscriptions to one filter, keyed by session and share group, oldest first."""
 
 
 class _Routes(NamedTuple):
     direct: list[Route]
     """Sessions that get every message."""
     shared: dict[tuple[str, str], list[Route]]
-    """By group and filter, the sessions of which one gets each message."""
+    """The member sessions for each group and filter; only one of them gets each message."""
 
 
 class _Offer(NamedTuple):
-    """The retained value of a topic that all subscriptions up to a time have received."""
+    """A topic's retained value, which all subscriptions made before `until` have received."""
 
     payload_hash: int
     sent: float
     """Unix time of its publication."""
     until: float
-    """By `time.perf_counter`."""
+    """A `time.perf_counter` value."""
 
 
 class _Group:
-    """A shared subscription, with the number of its members by the topics that they may read."""
+    """A shared subscription, with its members counted by the topics that they may read."""
 
     __slots__ = ("members", "turn")
 
@@ -64,8 +64,8 @@ class Router:
     """The subscriptions of all sessions.
 
     Attributes:
-        serves: given group and filter of a shared subscription, which may have members at other brokers too, returns
-            whether this broker delivers a message.
+        serves: given the group and filter of a shared subscription, which may have members at other brokers
+            too, returns whether this broker delivers a message.
     """
 
     def __init__(self, accounts: Accounts) -> None:
@@ -77,7 +77,7 @@ class Router:
         self._cache: dict[str, _Routes] = {}
         self._cache_bytes = 0
         self._offers: BoundedTable[int, _Offer] = BoundedTable(_MAX_OFFERS)
-        """By the hash of the topic, so that long names take no memory."""
+        """Keyed by the hash of the topic, so that long names take no memory."""
 
     # -- subscriptions
 
@@ -92,7 +92,7 @@ class Router:
         if former is not None:
             subscription.memory = former.memory
         else:
-            # Levels count for the subscription that adds them, until the tree has removed them.
+            # Tree levels are charged to the subscription that adds them, until they are removed.
             subscription.memory = _SUBSCRIPTION_OVERHEAD + 2 * text_size(name)
             levels = 0 if subscribers else self._tree.growth(subscription.filter)
             if session.memory + subscription.memory + levels > MAX_SESSION_BYTES:
@@ -155,7 +155,7 @@ class Router:
     # -- messages
 
     def route(self, batch: Batch) -> None:
-        """Give new messages to the subscribers of their topic."""
+        """Deliver new messages to the subscribers of their topic."""
         direct, shared = self._cache.get(batch.topic) or self._routes(batch.topic)
         for route in direct:
             if not (route.no_local and route.session.key == batch.sender):
@@ -167,7 +167,7 @@ class Router:
             batch.clear_cache()
 
     def route_to(self, session: ClientSession, batch: Batch) -> None:
-        """Give a message to one session alone, if that subscribes to its topic."""
+        """Deliver a message to a single session, if that session subscribes to its topic."""
         matching = [
             subscribers[session, ""]
             for subscribers in self._tree.matching(batch.topic)
@@ -197,7 +197,7 @@ class Router:
             for (session, group), subscription in subscribers.items():
                 if not group:
                     by_session.setdefault(session, []).append(subscription)
-                elif session.accepts(topic):  # A member that may not read the message must not get the turn.
+                elif session.accepts(topic):  # A member that may not read the message must not be picked.
                     found.shared.setdefault((group, subscription.filter), []).append(Route.of([subscription]))
         found.direct.extend(map(Route.of, by_session.values()))
         if len(topic) > _MAX_CACHED_TOPIC:
@@ -215,7 +215,7 @@ class Router:
     # -- retained values that arrive after the subscription
 
     def offer(self, batch: Batch, sent: float, made_after: float = -math.inf) -> None:
-        """Give a retained value from another member to the subscriptions that have not received it yet.
+        """Deliver a retained value from another member to the subscriptions that have not received it yet.
 
         The same value can arrive several times and by several paths.
 

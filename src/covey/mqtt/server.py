@@ -1,4 +1,4 @@
-"""Runs a broker on a node: its tasks, its file, and the ports at which clients connect."""
+"""Runs a broker on a node: its tasks, its file, and the ports that clients connect to."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _LINGER = 0.1
-"""Seconds that clients have to read why their connection ends."""
+"""Seconds that clients are given to read the reason for the disconnect."""
 _FLUSH_TIMEOUT = 1.0
-"""Seconds to pass the last changes on to other brokers."""
+"""Timeout in seconds for sending the last changes to other brokers."""
 _BACKLOG = 1024
 """The listen backlog. It is large because many devices reconnect together after a restart."""
 
@@ -41,7 +41,7 @@ class MqttServer:
         node: a running member of the mesh.
         access: decides who may connect.
         limits: the limits for clients.
-        store: file in which retained messages outlive this broker; empty for none.
+        store: the file that persists retained messages across restarts; empty for none.
 
     Attributes:
         broker: the broker, for connections that do not come through `listen`.
@@ -116,12 +116,12 @@ class MqttServer:
     async def listen(
         self, host: str | Sequence[str] | None, port: int, encryption: ssl.SSLContext | None = None
     ) -> int:
-        """Accept clients at a port; return its number.
+        """Accept clients on a port; return its number.
 
         Args:
             host: one or several addresses of this machine; None for all.
-            port: 0 for any free one.
-            encryption: settings of TLS; None for plain TCP.
+            port: 0 for any free port.
+            encryption: TLS settings; None for plain TCP.
 
         Raises:
             ResourceError: the port is in use, or not permitted.

@@ -46,8 +46,8 @@ class Services:
 
     Args:
         node: a running member of the mesh.
-        router: has the subscriptions of callers and providers.
-        write: sends the packets that were produced.
+        router: holds the subscriptions of callers and providers.
+        write: flushes the pending packets.
     """
 
     def __init__(self, node: Node, router: Router, write: Callable[[], None]) -> None:
@@ -55,27 +55,27 @@ class Services:
         self._router = router
         self._write = write
         self._calls: dict[asyncio.Task[None], tuple[ClientSession, int]] = {}
-        """Unfinished calls, with the caller and the memory of the request."""
+        """Pending calls, with the caller and the size of the request."""
         self._call_bytes = 0
         self._offers: dict[str, tuple[asyncio.Task[None], asyncio.Event]] = {}
         """For each offered service, its task and an event that is set when the last provider has gone."""
         self._asked: dict[ClientSession, dict[str, asyncio.Future[bytes]]] = {}
-        """The calls that each provider has to answer, by the last level of their topic."""
+        """The calls that each provider has to answer, keyed by the last level of their topic."""
 
-    # -- clients call
+    # -- clients as callers
 
     def handle_message(self, session: ClientSession, batch: Batch) -> None:
         """Handle messages on `$call`, `$answer` or `$error`.
 
         Raises:
-            PacketRefused: there are too many calls, or nobody waits for this answer.
+            PacketRefused: there are too many calls, or nobody is waiting for this answer.
         """
         if batch.topic.startswith(CALL):
             requests = [batch.with_payloads([payload]) for payload in batch.payloads[: MAX_CALLS + 1]]
             memory = sum(request.memory for request in requests)
             is_full = self._calls and self._call_bytes + memory > MAX_CALL_BYTES
             if is_full or len(self._calls) + len(requests) > MAX_CALLS:
-                raise PacketRefused(QUOTA, "too many calls are unfinished")
+                raise PacketRefused(QUOTA, "too many calls are pending")
             self._call_bytes += memory
             for request in requests:
                 task = asyncio.create_task(
@@ -86,7 +86,7 @@ class Services:
             return
         answer = self._asked.get(session, {}).get(batch.topic.partition("/")[2])
         if answer is None or answer.done():
-            raise PacketRefused(NOT_AUTHORIZED, f"no call waits for {batch.topic[:80]!r}")
+            raise PacketRefused(NOT_AUTHORIZED, f"no call is waiting for {batch.topic[:80]!r}")
         if batch.topic.startswith(ERROR):
             answer.set_exception(ServiceError(batch.payloads[0].decode(errors="replace")))
         else:
@@ -102,7 +102,7 @@ class Services:
         return await self._node.call(service, data)
 
     async def _call_and_answer(self, session: ClientSession, request: Batch) -> None:
-        with contained("a call of an MQTT client"):
+        with contained("a call from an MQTT client"):
             label, asked = request.topic.rpartition("/")[2], decode_properties(request.properties)
             properties = encode_property(CORRELATION, asked[CORRELATION]) if CORRELATION in asked else b""
             try:
@@ -117,12 +117,12 @@ class Services:
             self._write()
 
     def cancel_calls(self, session: ClientSession) -> None:
-        """Cancel the unfinished calls of a client."""
+        """Cancel a client's pending calls."""
         for task, (caller, _) in self._calls.items():
             if caller is session:
                 task.cancel()
 
-    # -- clients offer
+    # -- clients as providers
 
     def check_room(self, name: str) -> None:
         """Raise PacketRefused if a filter would offer one service too many."""

@@ -64,10 +64,10 @@ class Subscription:
     """A session's subscription to one filter.
 
     Attributes:
-        filter: without the prefix of a shared subscription.
+        filter: the topic filter, without the prefix of a shared subscription.
         wants_retained: whether the client gets retained messages for it.
         since: when it was made, by `time.perf_counter`.
-        memory: the bytes that were counted for it.
+        memory: the bytes charged for it.
     """
 
     __slots__ = ("filter", "memory", "options", "session", "since", "wants_retained")
@@ -108,7 +108,7 @@ class Pending(NamedTuple):
     """A message that a client has not acknowledged or not received yet, in a form that can move between brokers."""
 
     batch: Batch
-    """Has one payload."""
+    """A batch with a single payload."""
     first: int
     """The first byte of its packet."""
     ids: tuple[int, ...]
@@ -144,7 +144,7 @@ class _Delivery:
 
 
 class _Queue:
-    """Deliveries, with their number of messages and their memory."""
+    """Deliveries, with their total message count and memory usage."""
 
     __slots__ = ("count", "deliveries", "memory")
 
@@ -158,7 +158,7 @@ class ClientSession:
 
     Args:
         client: the client identifier.
-        guest: the owner. Another guest with the same client identifier has another session.
+        guest: the owner. Another guest with the same client identifier gets a separate session.
         accounts: the broker's counters.
 
     Attributes:
@@ -168,8 +168,8 @@ class ClientSession:
         connected_at: Unix time of the latest CONNECT.
         outlet: the connection; None while there is none.
         will: published if the connection ends without DISCONNECT.
-        subscriptions: by the filter as the client sent it.
-        memory: bytes that were counted for the session with its will and subscriptions.
+        subscriptions: keyed by the filter as the client sent it.
+        memory: bytes charged for the session, including its will and subscriptions.
         window: maximum QoS 1 and 2 messages in flight to the client.
         received: identifiers of QoS 2 messages that the client has not released yet.
     """
@@ -193,7 +193,7 @@ class ClientSession:
         self._queued_qos0 = 0
         """Number of queued deliveries with QoS 0, which later ones must not overtake."""
         self._sent: dict[int, tuple[_Delivery, int] | None] = {}
-        """Unacknowledged messages by packet identifier; None once PUBREL was sent."""
+        """Unacknowledged messages by packet identifier; None once PUBREL has been sent."""
         self._sent_memory = 0
         """Memory of the deliveries that have left their queue and await acknowledgements."""
         self._identifier = 0
@@ -222,7 +222,7 @@ class ClientSession:
 
     @property
     def identifier_memory(self) -> int:
-        """Bytes for the packet identifiers that are in use, which stay even if all messages are discarded."""
+        """Memory used by outstanding packet identifiers, which remain even if all messages are discarded."""
         return _IDENTIFIER_OVERHEAD * (len(self.received) + len(self._sent) + len(self._inherited))
 
     # -- the gate
@@ -239,7 +239,7 @@ class ClientSession:
             return
         qos, outlet = min(route.qos, batch.qos), self.outlet
         if not qos and outlet is None:
-            return  # Only QoS 1 and 2 wait for absent clients.
+            return  # Only QoS 1 and 2 are queued for offline clients.
         first = (
             PUBLISH << 4 | qos << 1 | (RETAIN if is_replay or (batch.retain and route.as_published) else 0)
         )
@@ -322,7 +322,7 @@ class ClientSession:
         self._accounts.drop(count, "a client reads too slowly, or is away", repr(self.client[:80]))
 
     def discard(self) -> int:
-        """Drop all queued messages, and the unacknowledged ones of an absent client; return their number."""
+        """Drop all queued messages, and the unacknowledged ones of an offline client; return how many."""
         count = self._replay.count + self._live.count
         for queue in (self._replay, self._live):
             while queue.count:
@@ -438,7 +438,7 @@ class ClientSession:
         """Handle consecutive PUBACKs. Unknown identifiers are ignored, as clients may repeat one.
 
         Raises:
-            PacketRefused: a message has another QoS.
+            PacketRefused: a message has a different QoS.
         """
         unacknowledged = self._sent
         for identifier in identifiers:
@@ -456,7 +456,7 @@ class ClientSession:
         """Handle PUBACK, PUBREC or PUBCOMP.
 
         Raises:
-            PacketRefused: the message has another QoS.
+            PacketRefused: the message has a different QoS.
         """
         is_known = identifier in self._sent
         if is_known:
@@ -482,7 +482,7 @@ class ClientSession:
                 yield delivery.pending(index)
 
     def inherit(self, unacknowledged: dict[int, Pending | None], queued: Iterable[Pending]) -> int:
-        """Put the messages that waited at another broker before those that have arrived here meanwhile.
+        """Queue the messages from another broker ahead of those that have arrived here in the meantime.
 
         Returns:
             How many of them the client may read.

@@ -30,7 +30,7 @@ class Sessions:
     """The sessions of one broker, by key. A session belongs to the identity that created it.
 
     Args:
-        exchange: has their subscriptions, and publishes their wills.
+        exchange: holds their subscriptions, and publishes their wills.
         access: decides whether guests may stay.
         gate: checks wills.
         admission: logs problems.
@@ -48,7 +48,7 @@ class Sessions:
         self._parked: dict[ClientSession, int] = {}
         """Memory for the packet identifiers of offline clients. Connected clients count it among their buffers."""
         self._takeovers: BoundedTable[int, tuple[float, int]] = BoundedTable(1000)
-        """The start time and count of takeovers, by the hash of the session key."""
+        """The start time and count of takeovers, keyed by the hash of the session key."""
 
     def __len__(self) -> int:
         return len(self._by_key)
@@ -115,7 +115,7 @@ class Sessions:
         self._by_key[session.key] = session
 
     def attach(self, session: ClientSession, outlet: Outlet) -> None:
-        """Give a session its connection, after CONNACK was sent."""
+        """Give a session its connection, after CONNACK has been sent."""
         session.outlet = outlet
         self._unpark(session)
         session.resume()
@@ -145,7 +145,7 @@ class Sessions:
             )
 
     def suspend(self, session: ClientSession) -> None:
-        """End the connection of a client that has connected to another broker. A persistent session stays for now."""
+        """End the connection of a client that has connected to another broker. A persistent session is kept."""
         self._take_over(session, publishes_will=False)
         self.detach(session)
 
@@ -238,7 +238,7 @@ class Sessions:
                 )
 
     def close(self) -> None:
-        """End all sessions, and publish the wills of clients that cannot say goodbye any more."""
+        """End all sessions, and publish the wills of clients that have not sent DISCONNECT."""
         for session in list(self):
             self._disconnect(session, SHUTTING_DOWN)
         for session in list(self):

@@ -1,4 +1,4 @@
-"""The topics below `$SYS` that describe a broker, with the names that mosquitto gave them and dashboards read."""
+"""The topics below `$SYS` that describe a broker, using mosquitto's names, which dashboards expect."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .sessions import Sessions
 
 _VERSION = f"covey version {version('covey')}"
 _PERIOD = 10.0
-"""Seconds between two messages on a topic."""
+"""Seconds between updates of each topic."""
 
 
 class StatusTopics:
@@ -51,7 +51,7 @@ class StatusTopics:
         }
 
     def replay(self, subscription: Subscription) -> None:
-        """Give a new subscription the current values of the topics that match it."""
+        """Send the current values of the matching topics to a new subscription."""
         for batch in self._batches():
             if fits(subscription.filter, batch.topic):
                 subscription.session.deliver(batch, Route.of([subscription]), is_replay=True)

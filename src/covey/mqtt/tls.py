@@ -48,7 +48,7 @@ def client_context(ca_file: str | None, certificate: str | None, key: str | None
 
     Args:
         ca_file: the only certificates to trust; None for the system's authorities.
-        certificate: the client's own, if the server asks for one.
+        certificate: the client's certificate, in case the server asks for one.
         key: its key, unless that is in the same file.
 
     Raises:
@@ -69,7 +69,7 @@ def own_certificate(folder: str, host_names: Sequence[str] = ()) -> tuple[str, s
 
     Args:
         folder: where the files are.
-        host_names: further names under which clients reach this machine.
+        host_names: additional names that clients use to reach this machine.
 
     Raises:
         KeyFileError: the files cannot be written, or the certificate cannot be read.
@@ -88,7 +88,7 @@ def own_certificate(folder: str, host_names: Sequence[str] = ()) -> tuple[str, s
         )
         write_key_file(key, private, secret=True, overwrite=True)
         write_key_file(certificate, public, secret=False, overwrite=True)
-    # IPv6 addresses change daily, and clients hardly ever connect by them.
+    # IPv6 addresses change daily, and clients hardly ever use them to connect.
     addresses = [address for address in routable_addresses()[0] if ":" not in address]
     if flaw := _certificate_problem(_read_certificate(certificate), [*host_names, *addresses]):
         _log.warning(

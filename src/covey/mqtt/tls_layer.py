@@ -16,7 +16,7 @@ from typing import Any
 
 _RECORD_SIZE = 16 << 10
 _WRITE_SIZE = 4 * _RECORD_SIZE
-"""OpenSSL never shrinks the memory buffer of a connection, so data passes it in small pieces."""
+"""OpenSSL never shrinks the memory buffer of a connection, so data is passed through it in small pieces."""
 _MAX_HANDSHAKE = 2 * _RECORD_SIZE
 """Maximum bytes that a client may send during the handshake. OpenSSL alone would buffer 128 KiB."""
 _HELLO_HEADERS = struct.Struct("!B2xHI")
@@ -43,7 +43,7 @@ class _HandshakeLimits:
         self._size = self._record_left = self._message_left = 0
 
     def feed(self, data: bytes) -> None:
-        """Follow the records that the client sends."""
+        """Track the records that the client sends."""
         self._size += len(data)
         data, at = self._head + data, self._record_left
         while at + _HELLO_HEADERS.size <= len(data) and len(self._fits) < 2:
@@ -137,7 +137,7 @@ class TlsLayer(asyncio.Protocol):
             self.close()
 
     def _decrypt(self, tls: ssl.SSLObject, data: bytes, parts: list[bytes]) -> bool:
-        """Append the plain text of complete records; return whether the connection stays open."""
+        """Append the plaintext of complete records; return whether the connection stays open."""
         if not self.is_established:
             self._limits.feed(data)
             if self._refuses_handshake():
@@ -184,7 +184,7 @@ class TlsLayer(asyncio.Protocol):
         self.write(b"".join(parts))
 
     def can_write_eof(self) -> bool:
-        """Return False."""
+        """Return False: half-close is not supported over TLS."""
         return False
 
     def close(self) -> None:
@@ -208,7 +208,7 @@ class TlsLayer(asyncio.Protocol):
         return self._context if name == "sslcontext" else self._transport.get_extra_info(name, default)
 
     def __getattr__(self, name: str) -> Any:
-        """Flow control and `is_closing` are those of the TCP transport."""
+        """Delegate flow control and `is_closing` to the TCP transport."""
         return getattr(self._transport, name)
 
     def _flush(self) -> None:

@@ -111,15 +111,15 @@ class WebApi:
             response.headers.update({"Access-Control-Allow-Origin": origin, "Vary": "Origin"})
 
     def _guarded(self, handler: Handler) -> Handler:
-        """Refuse pages of other sites and unencrypted requests, and turn errors into responses."""
+        """Refuse cross-site and unencrypted requests, and turn errors into responses."""
 
         async def guarded(request: web.Request) -> web.StreamResponse:
             if self._is_cross_site(request):
-                raise web.HTTPForbidden(text="Pages of other sites may not connect; see --allow-origin.\n")
+                raise web.HTTPForbidden(text="Pages from other sites may not connect; see --allow-origin.\n")
             if self._require_tls and not request.secure and not _is_loopback(request.remote):
                 # A 401 would make browsers send the password.
                 self._broker.admission.failed(request.remote or "", "it must use HTTPS; see --plain")
-                raise web.HTTPForbidden(text="Use https:// at this port, or start the agent with --plain.\n")
+                raise web.HTTPForbidden(text="Use https:// on this port, or start the agent with --plain.\n")
             try:
                 return await handler(request)
             except (PacketRefused, CoveyError) as error:
@@ -173,7 +173,7 @@ class WebApi:
     async def _issue_token(self, request: web.Request, _guest: Guest) -> web.StreamResponse:
         """Return a token for reading, because a browser's EventSource cannot send a password.
 
-        It holds the encrypted credentials, so it needs no table and is checked just like them.
+        It holds the encrypted credentials, so it needs no server-side state and is checked just like them.
         """
         nonce = os.urandom(_NONCE_SIZE)
         content = msgspec.msgpack.encode((time.time() + TOKEN_LIFETIME, *_basic_credentials(request)))
@@ -432,7 +432,7 @@ def _decode_body(request: web.Request, body: bytes) -> tuple[EncodingName, bytes
 
 
 def _charset_of(request: web.Request) -> str:
-    """Return the codec of a text, by default UTF-8. Python has further codecs, of which some take quadratic time."""
+    """Return the charset's codec, by default UTF-8. Python's other codecs are excluded: some take quadratic time."""
     name = normalize_encoding((request.charset or "").lower())
     return name if name in aliases or name in aliases.values() else "utf-8"
 
@@ -448,7 +448,7 @@ def _detect_kind(data: bytes) -> EncodingName:
 
 
 def _kind_of(message: TopicMessage[Any]) -> str:
-    """Return what the payload of a message is: json, text or bytes."""
+    """Return the kind of a message's payload: json, text or bytes."""
     if message.encoding in (Encoding.ANY, Encoding.JSON):
         return _detect_kind(message.data)
     kinds: dict[int, str] = {Encoding.TEXT: "text", Encoding.MSGPACK: "json"}

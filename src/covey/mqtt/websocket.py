@@ -19,7 +19,7 @@ _MAX_PACKET_HEADER = 5
 _MAX_BEFORE_CONNECT = 1 << 20
 """Maximum bytes accepted before authentication. A client may pipeline packets after CONNECT."""
 _CLOSE_TIMEOUT = 1.0
-"""Seconds in which a client must read what is left for it, including the reason for closing."""
+"""Seconds that a client is given to read the remaining data, including the reason for closing."""
 
 
 async def serve_websocket(request: web.Request, broker: Broker) -> web.StreamResponse:
@@ -81,7 +81,7 @@ class _WebSocketTransport:
         self._queued_bytes = self._high_water = 0
         self._is_closing = self._is_paused = self._is_reading_paused = False
         self._owns_pause = False
-        """Whether this, and not aiohttp, has paused the TCP transport. Only then may it resume it."""
+        """Whether this object, rather than aiohttp, paused the TCP transport, and may therefore resume it."""
 
     async def send(self) -> None:
         """Send until the transport is closed."""

@@ -79,7 +79,7 @@ class ClientConnected(Value, tag="connected"):
 
 
 class LastWill(Value, tag="will"):
-    """A message is to be retained if the sender dies; without a message, this is withdrawn."""
+    """A message to retain if the sender dies; `message` is None to withdraw it."""
 
     topic: str
     message: Retained | None
@@ -100,7 +100,7 @@ class Shares(Value, tag="shares"):
 
     Attributes:
         permissions: the distinct lists of patterns that members of these groups may read.
-        readers: for the position of each group whose members are all restricted, positions in `permissions`.
+        readers: maps the index of each group whose members are all restricted to indices into `permissions`.
     """
 
     groups: list[tuple[str, str]]
@@ -131,7 +131,7 @@ Statement = Retained | ClientConnected | LastWill | Shares
 
 
 class StatementPage(Value):
-    """A part of the whole state of a broker."""
+    """One page of a broker's full state."""
 
     now: _Time
     """Unix time at the sender."""
@@ -149,7 +149,7 @@ class Update(Value):
 
 
 def statement_size(statement: Statement) -> int:
-    """Return the approximate memory of a statement."""
+    """Return the approximate memory usage of a statement, in bytes."""
     if isinstance(statement, Retained):
         return _STATEMENT_OVERHEAD + len(statement.topic) + len(statement.payload) + len(statement.properties)
     if isinstance(statement, LastWill):
@@ -192,7 +192,7 @@ class MessageState(Value):
 
 
 class SessionState(Value):
-    """A session."""
+    """A session, as it is transferred between brokers."""
 
     client: str
     wants: dict[str, Options]
@@ -206,7 +206,7 @@ class SessionState(Value):
 
     @classmethod
     def of(cls, session: ClientSession, *, with_messages: bool) -> SessionState:
-        """Return the state of a session. Calls, their answers and messages with QoS 0 stay behind."""
+        """Return the state of a session. Calls, their answers and messages with QoS 0 are not transferred."""
         sent: dict[int, MessageState | None] = {}
         queue: list[MessageState] = []
         if with_messages:
@@ -222,7 +222,7 @@ class SessionState(Value):
 
     @property
     def message_count(self) -> int:
-        """Number of messages in it."""
+        """Number of queued and unacknowledged messages."""
         return len(self.queue) + sum(message is not None for message in self.sent.values())
 
 

@@ -25,7 +25,7 @@ class ContextSocket(Protocol):
         """Interrupt all blocked calls, because the context is terminating."""
 
     def local(self, endpoint: str) -> str:
-        """Translate one of the program's endpoints to covey's."""
+        """Translate an endpoint from the program into the one that covey uses."""
 
 
 class ContextState:
@@ -90,7 +90,7 @@ class ContextState:
 
 
 class Context:
-    """The base of pyzmq's `Context`."""
+    """The base class of pyzmq's `Context`."""
 
     closed: bool = True
     context_state: ContextState | None = None

@@ -177,7 +177,7 @@ class Core(BlockingSocket[Any]):
     # -- endpoints ----------------------------------------------------------------------------------------
 
     def local(self, endpoint: str) -> str:
-        """Translate one of the program's endpoints to covey's.
+        """Translate an endpoint from the program into the one that covey uses.
 
         `inproc://` becomes a private endpoint in the kernel, as the sockets may belong to different event loops.
         """

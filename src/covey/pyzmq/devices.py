@@ -27,7 +27,7 @@ def proxy_steerable(frontend: Any, backend: Any, capture: Any = None, control: A
 def monitored_queue(
     in_socket: Any, out_socket: Any, mon_socket: Any, in_prefix: bytes = b"in", out_prefix: bytes = b"out"
 ) -> int:
-    """Forward messages, with copies to `mon_socket`. The first frame of a copy is the prefix of its direction."""
+    """Forward messages, with copies to `mon_socket`. Each copy starts with a frame that gives its direction."""
     return _forward(in_socket, out_socket, mon_socket, prefixes=([bytes(in_prefix)], [bytes(out_prefix)]))
 
 

@@ -31,7 +31,7 @@ class Frame(bytearray):
     It is a `bytearray`, since before Python 3.12 only classes written in C can provide the buffer protocol.
 
     Attributes:
-        more: whether frames of the same message follow.
+        more: whether more frames of the same message follow.
         tracker: reports when the frame is no longer in use.
         properties: properties of its sender.
     """

@@ -34,7 +34,7 @@ _DEFAULT_BUFFERS = (SocketOption.SNDBUF, SocketOption.RCVBUF)
 
 @cache
 def _declared(kind: Callable[..., OptionHolder]) -> dict[int, Option[Any]]:
-    """Return the options of a class by number."""
+    """Return a socket class's options, keyed by number."""
     options = cast("type[OptionHolder]", kind).declared_options()
     return {option.number: option for option in options if option.number is not None}
 
@@ -73,7 +73,7 @@ def _check_type(number: int, value: Any) -> None:
     try:
         wants_bytes = SocketOption(number)._opt_type == _OptType.bytes
     except ValueError:
-        wants_bytes = False  # an option of a later version, which is treated as a number
+        wants_bytes = False  # an option from a later version, which is treated as a number
     if wants_bytes and not isinstance(value, bytes):
         raise TypeError(f"expected bytes, got: {value!r}")
     if not wants_bytes and not isinstance(value, int):

@@ -1,4 +1,4 @@
-"""CURVE and PLAIN as options of libzmq, and authentication by the program's ZAP handler."""
+"""libzmq's CURVE and PLAIN socket options, and authentication by the program's ZAP handler."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _KEY_SIZE, _TEXT_SIZE = 32, 40
 
 
 class Credentials:
-    """The options of security mechanisms, by number.
+    """A socket's security options, keyed by number.
 
     Attributes:
         mechanism: the current value of `zmq.MECHANISM`.
@@ -49,7 +49,7 @@ class Credentials:
         return self._values[option]
 
     def __setitem__(self, option: int, value: Any) -> None:
-        """Set an option; as in libzmq, the last one determines the mechanism.
+        """Set an option; as in libzmq, the last option set determines the mechanism.
 
         Raises:
             ValueError: the value is not a key.

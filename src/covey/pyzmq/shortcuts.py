@@ -1,6 +1,6 @@
 """Fast versions of `send` and `recv` for the most common cases.
 
-pyzmq's classes search libzmq's options for each attribute of a socket, and pass arguments through several layers. At
+pyzmq's classes search libzmq's options on every attribute access, and pass arguments through several layers. At
 millions of messages per second, that is most of the work. So each socket has its own functions with direct access to
 its queues. They call pyzmq's methods for all other cases. Subclasses with their own `send` or `recv` do not get them.
 """

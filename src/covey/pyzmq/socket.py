@@ -1,4 +1,4 @@
-"""The base of pyzmq's `Socket`."""
+"""The base class of pyzmq's `Socket`."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ class Socket:
                 Monitor(core, _text(addr), events)
 
     def join(self, group: str) -> None:
-        """Raise an error: only DISH sockets join groups, and they are drafts in libzmq."""
+        """Raise an error: only DISH sockets join groups, and they are part of libzmq's draft API."""
         raise RuntimeError("libzmq and pyzmq must be built with draft support")
 
     leave = join

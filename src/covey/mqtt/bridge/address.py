@@ -48,7 +48,7 @@ class BrokerAddress(Value):
             )
             password = None
         if parts.path not in ("", "/") or parts.query or parts.fragment:
-            _log.warning("in --broker, what follows the host and port has no effect")
+            _log.warning("in --broker, anything after the host and port has no effect")
         return cls(host, port or (8883 if is_encrypted else 1883), is_encrypted, user, password)
 
     def __str__(self) -> str:

@@ -39,10 +39,10 @@ class Bridge:
     """Forwards messages between the mesh and an MQTT broker, in both directions.
 
     Args:
-        node: a running node with the headers of the route.
+        node: a running node that was created with the route's headers.
         route: the broker and the topics.
         tls: settings for an encrypted connection; None trusts the system's certificate authorities.
-        client_id: the MQTT client identifier; empty for one that is unique.
+        client_id: the MQTT client identifier; empty to generate a unique one.
         site: distinguishes meshes with the same name on this machine. It must not change between restarts.
     """
 
@@ -82,7 +82,9 @@ class Bridge:
             PermissionDenied: the node may not subscribe to an outward pattern.
         """
         try:
-            await self._node.get(self._route.outward[0].text)  # This returns once the node has met its peers.
+            await self._node.get(
+                self._route.outward[0].text
+            )  # This returns once the node has discovered its peers.
             while True:
                 await self._stand_by()
                 await self._work()
@@ -110,7 +112,7 @@ class Bridge:
         _log.warning("this bridge takes over the MQTT broker %s", address)
 
     async def _work(self) -> None:
-        """Carry messages until another member takes over."""
+        """Forward messages until another member takes over."""
         state = BridgeState(self._node, self._route, self._site, self._losses)
         self._disconnected_at = time.monotonic()
         async with AsyncExitStack() as stack:
@@ -195,7 +197,7 @@ class Bridge:
             self._losses.add("there was no connection", message.topic)
 
     def _handle_kept(self, state: BridgeState, message: TopicMessage[Any]) -> None:
-        """Note a value that was kept earlier. Unlike a live one, it does not replace what a client retained."""
+        """Record a value that was kept earlier. Unlike a live one, it does not replace what a client retained."""
         if self._is_outward(message) and state.unflagged.is_kept(message):
             self._keep(state, message)
             state.mark_stale([message.topic])

@@ -24,7 +24,7 @@ _CONNECT_TIMEOUT = 30.0
 """Seconds to wait for CONNACK."""
 _CLOSE_TIMEOUT = 0.5
 _RECEIVE_MAXIMUM = 0xFFFF
-"""A broker drops what fits neither this window nor its queue; mosquitto's defaults make that 1020 retained messages."""
+"""A broker drops whatever overflows this window and its queue; mosquitto's defaults allow 1020 retained messages."""
 _MAX_IN_FLIGHT = 1000
 _MAX_BUFFERED = 16 << 20
 """Maximum bytes buffered in each direction: sent but unacknowledged, and received but not yet handled."""
@@ -62,7 +62,7 @@ class _EncodedProperties(Properties):
 
 
 class _TlsSocket(ssl.SSLSocket):
-    """Closes itself after a failed handshake, which paho omits."""
+    """Closes itself after a failed handshake, which paho fails to do."""
 
     def do_handshake(self, block: bool = False) -> None:  # noqa: FBT001, FBT002
         try:
@@ -73,7 +73,7 @@ class _TlsSocket(ssl.SSLSocket):
 
 
 class _Paho(paho.Client):
-    """Reports the end of its thread, which an invalid packet causes without any callback."""
+    """Reports when its network thread exits; after an invalid packet, paho exits without any callback."""
 
     on_end: Callable[[str], None]
 
@@ -92,11 +92,11 @@ class BrokerClient:
         address: the broker's address.
         client_id: the MQTT client identifier.
         tls: settings for an encrypted address; None for the system's certificate authorities.
-        on_message: awaited for each message, in order. The broker is not read while too many wait.
+        on_message: awaited for each message, in order. Reading from the broker pauses while too many are queued.
         on_puback: called with each acknowledged message, and the reason if the broker has rejected it.
 
     Attributes:
-        can_retain: whether the broker has retained messages.
+        can_retain: whether the broker supports retained messages.
         max_packet: the largest packet that it accepts, in bytes.
         in_flight: messages that it has not acknowledged, oldest first, by packet identifier.
     """
@@ -124,7 +124,7 @@ class BrokerClient:
         self._server_keep_alive = _KEEP_ALIVE
         self._is_closed = False
         self._has_ended = threading.Event()
-        # paho's thread only appends to this list, so all state changes in the event loop, in the order of the packets.
+        # paho's thread only appends to this list, so all state changes happen in the event loop, in packet order.
         self._inbox: list[tuple[Callable[..., Awaitable[None] | None], tuple[Any, ...]]] = []
         self._inbox_bytes = 0
         self._inbox_changed = threading.Condition()
@@ -156,7 +156,7 @@ class BrokerClient:
         """Wait for CONNACK.
 
         Raises:
-            ConnectionError: it does not come in time.
+            ConnectionError: it does not arrive in time.
         """
         try:
             await asyncio.wait_for(self._connected.wait(), _CONNECT_TIMEOUT)
@@ -284,7 +284,7 @@ class BrokerClient:
         ):
             with suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)
-        # paho forgets its thread as that ends, which races with `loop_stop`.
+        # paho clears its thread attribute when the thread exits, which races with `loop_stop`.
         with suppress(AttributeError):
             self._paho.loop_stop()
         if (remaining := self._paho.socket()) is not None:

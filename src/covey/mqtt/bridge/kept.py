@@ -25,7 +25,7 @@ class KeptValues:
         self._by_node: dict[UUID, set[str]] = {}
         self._bytes = 0
         self._forgotten: BoundedTable[int, int] = BoundedTable(_MAX_FORGOTTEN)
-        """Timestamps by the hash of topic and publisher: the notice to forget can overtake queued messages."""
+        """Tombstones, keyed by the hash of topic and publisher: a forget notice can overtake queued messages."""
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._by_topic)

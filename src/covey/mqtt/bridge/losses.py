@@ -1,4 +1,4 @@
-"""Counts the messages that a bridge loses, and logs them at a limited rate."""
+"""Counts the messages that a bridge loses, and logs them with rate limiting."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _REPORT_INTERVAL = 10.0
 
 
 class LossLog:
-    """Logs the first loss for each reason at once, and further ones as a sum.
+    """Logs the first loss for each reason at once, and later ones as periodic totals.
 
     Attributes:
         total: messages lost so far, in both directions.
@@ -25,7 +25,7 @@ class LossLog:
         self._reported_at = time.monotonic()
 
     def add(self, reason: str, topic: str = "", count: int = 1) -> None:
-        """Count lost messages. `reason` must come from a small set, so it may not contain the topic."""
+        """Count lost messages. `reason` must come from a small set, so it must not contain the topic."""
         if not count:
             return
         self.total += count
@@ -36,7 +36,7 @@ class LossLog:
             self._report(reason)
 
     def report_if_due(self) -> None:
-        """Log the sums, unless that was done recently."""
+        """Log the totals, unless that was done recently."""
         if time.monotonic() >= self._reported_at + _REPORT_INTERVAL:
             self.report()
 

@@ -1,6 +1,7 @@
-"""The user properties by which a bridge recognizes the messages of its own mesh. No I/O.
+"""The user properties that let a bridge recognize messages from its own mesh. No I/O.
 
-A mesh's name is not enough, since most meshes have the default name. Each bridge that a message passes adds a mark.
+A mesh's name is not enough, since most meshes have the default name. Each bridge that a message passes
+through adds a mark.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ class Mark(NamedTuple):
     node: str
     """The uuid of the publisher, in hex."""
     version: str
-    """The publisher's timestamp of the message, after `RELAYED` if the publisher is a bridge."""
+    """The publisher's timestamp for the message, prefixed with `RELAYED` if the publisher is a bridge."""
 
     @property
     def is_relayed(self) -> bool:
@@ -40,7 +41,7 @@ class Mark(NamedTuple):
         return int(digits) if digits.isdecimal() else 0
 
     def encode(self) -> bytes:
-        """Return it as MQTT properties."""
+        """Encode the mark as MQTT user properties."""
         return encode_property(USER, (_MESH, self.mesh)) + encode_property(USER, (_MARK, " ".join(self[1:])))
 
 

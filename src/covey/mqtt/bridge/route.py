@@ -40,7 +40,7 @@ _MAX_NAMES = 16
 
 
 class _Identity(Value):
-    """Identifies a route in a way that does not depend on the machine where it was typed."""
+    """Identifies a route in a way that does not depend on the machine on which it was configured."""
 
     port: int
     machine: str
@@ -93,18 +93,18 @@ class Route:
         return self._identity.has_same_broker(other) if other else peer.headers[HEADER] == str(self.address)
 
     def is_served_by(self, peer: Peer) -> bool:
-        """Whether a peer is a bridge for this very route. One that does not state its filters is assumed to be."""
+        """Whether a peer is a bridge for the same route. One that does not state its filters is assumed to be."""
         if not self.has_same_broker(peer):
             return False
         other = _parse_identity(peer.headers.get(_ROUTE_HEADER, ""))
         return other is None or other.filters == self._identity.filters
 
     def is_inward(self, topic: str) -> bool:
-        """Whether a topic of the broker enters the mesh."""
+        """Whether a topic is forwarded from the broker into the mesh."""
         return any(fits(name, topic) for name in self.inward)
 
     def outward_pattern(self, topic: str) -> TopicPattern | None:
-        """Return the first pattern by which a topic of the mesh goes to the broker."""
+        """Return the first outward pattern that matches a mesh topic, or None."""
         encoded = topic.encode()
         return next((pattern for pattern in self.outward if pattern.fits(encoded)), None)
 
@@ -124,7 +124,7 @@ def digest(*parts: object) -> str:
 
 
 def machine_id() -> str:
-    """Identify this machine's loopback interface. Host names alone are often equal, such as `raspberrypi`."""
+    """Identify this machine's loopback interface. Host names alone often collide, for example `raspberrypi`."""
     parts: list[object] = [socket.gethostname()]
     with suppress(OSError):
         parts.append(Path("/etc/machine-id").read_bytes())
@@ -157,7 +157,7 @@ def _parse_identity(text: str) -> _Identity | None:
 
 
 def _is_usable_filter(name: str) -> bool:
-    """Check a filter of --in, and warn if it does not do what it seems to."""
+    """Check an --in filter, and warn if it does not do what it seems to."""
     try:
         check_filter(name)
     except PacketRefused:
@@ -187,7 +187,7 @@ def _enclosing_filter(pattern: str) -> str:
 
 
 def _covers(wide: str, narrow: str) -> bool:
-    """Whether a filter matches every topic of another one."""
+    """Whether the filter `wide` matches every topic that `narrow` matches."""
     levels, parts = wide.split("/"), narrow.split("/")
     for level, part in zip(levels, parts, strict=False):
         if level == "#":

@@ -1,4 +1,4 @@
-"""Carries messages over one connection, and keeps the broker's retained messages in line with the mesh's kept values.
+"""Forwards messages over one connection, and keeps the broker's retained messages in sync with the mesh's kept values.
 
 To protect the broker's data, the bridge reads before it writes. It clears a retained message only if the broker
 shows it with this mesh's mark, and only a live message may replace what one of the broker's own clients retained.
@@ -47,13 +47,13 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _QUIET_TIME = 0.2
-"""Seconds without a new retained message after which all have arrived. MQTT has no packet that says so."""
+"""Seconds of quiet after which all retained messages are assumed to have arrived. MQTT has no end marker."""
 _MAX_SETTLE_TIME = 30.0
 _ROUND_TRIP_TIMEOUT = 3.0
 _TOPICS_PER_LOOKUP = 200
 _MAX_MEMBERS = 10_000
 _MAX_DISCONNECTS = 3
-"""A value is skipped after it was the first unacknowledged message of this many connections."""
+"""A value is skipped once this many connections have ended with it as the first unacknowledged message."""
 _MAX_EXPIRY = 0xFFFFFFFF
 _FOREIGN = Mark("", "", "", "", "")
 """The mark of a retained message from one of the broker's own clients."""
@@ -65,8 +65,8 @@ class BridgeState:
     Attributes:
         imported: topics whose retained messages this node keeps in the mesh.
         stale: topics whose retained message may differ from the kept value.
-        members: uuids in hex of the current and recent members of the mesh.
-        suspects: how often a connection ended after a retained message, by the hash of its topic and payload.
+        members: hex uuids of the current and recent members of the mesh.
+        suspects: how often a connection ended after a retained message, keyed by the hash of its topic and payload.
     """
 
     def __init__(self, node: Node, route: Route, site: str, losses: LossLog) -> None:
@@ -93,7 +93,7 @@ class BridgeState:
         self.mark_stale(self.kept.remove_absent(present))
 
     async def forget_imported(self, topics: Iterable[str]) -> None:
-        """Stop keeping retained messages of the broker in the mesh."""
+        """Remove the broker's retained messages on these topics from the mesh."""
         for topic in topics:
             if topic in self.imported:
                 self.imported.remove(topic)
@@ -105,7 +105,7 @@ class Session:
 
     Args:
         state: the bridge's state across connections.
-        make_client: takes the client's callbacks.
+        make_client: creates the client, given its callbacks.
         on_ready: called once `send` may be used.
     """
 
@@ -124,7 +124,7 @@ class Session:
         self._confirmed: set[str] = set()
         """Imported topics that the broker has sent on this connection."""
         self._withdrawn: set[str] = set()
-        """Relayed topics that were cleared at the broker from which they came."""
+        """Relayed topics that were cleared at their originating broker."""
         self._arrivals = 0
         """Counts retained messages on new topics."""
         self._is_importing = False
@@ -162,7 +162,7 @@ class Session:
     async def _synchronize(self) -> None:
         await self.client.wait_connected()
         if not self.client.can_retain:
-            _log.warning("the MQTT broker %s has no retained messages", self._route.address)
+            _log.warning("the MQTT broker %s does not support retained messages", self._route.address)
         await self._look_up(self._route.unwatched_filters())
         await self._subscribe()
         await self._settle()
@@ -190,7 +190,7 @@ class Session:
             if reason := await reply:
                 self._was_refused = True
                 _log.warning(
-                    "the MQTT broker %s refuses the subscription to %r: %s. Nothing of it enters the mesh; "
+                    "the MQTT broker %s refuses the subscription to %r: %s. Its topics do not enter the mesh; "
                     "name the permitted topics with --in",
                     self._route.address, name, reason,
                 )  # fmt: skip
@@ -212,7 +212,7 @@ class Session:
             await self._reconcile(topic)
 
     async def _look_up(self, filters: Collection[str]) -> None:
-        """Subscribe for a moment, to see the retained messages of topics that do not enter the mesh."""
+        """Subscribe briefly, to see the retained messages of topics that do not enter the mesh."""
         if not filters or not self.client.can_retain:
             return
         replies = asyncio.gather(
@@ -224,7 +224,7 @@ class Session:
             name, reason = next(item for item in refusals.items() if item[1])
             _log.warning(
                 "the MQTT broker %s refuses the subscription to %r: %s. Values that it retains for nodes "
-                "may stay after these are gone",
+                "may remain after those nodes are gone",
                 self._route.address, name, reason,
             )  # fmt: skip
         if granted := [topic_filter for topic_filter in filters if not refusals.get(topic_filter)]:
@@ -279,7 +279,7 @@ class Session:
     # -- to the broker
 
     def send(self, message: TopicMessage[Any], *, retain: bool) -> None:
-        """Send a message of the mesh, directly after `client.wait_writable`."""
+        """Send a message from the mesh, directly after `client.wait_writable`."""
         state, topic, mark = self._state, message.topic, self._mark(message)
         if not message.data and mark.is_relayed and self._retained.get(topic, _FOREIGN).node == mark.node:
             # A client of the other bridge's broker has cleared it there.
@@ -386,7 +386,7 @@ def _origin(message: TopicMessage[Any]) -> tuple[str, str]:
 
 
 def is_mqtt_topic(topic: str) -> bool:
-    """Whether brokers accept a topic; they disconnect a client that sends another one."""
+    """Whether brokers accept a topic; they disconnect a client that sends an invalid one."""
     try:
         check_topic(read_text(topic.encode()))
     except PacketRefused:

@@ -28,7 +28,7 @@ class UnflaggedValues:
         self._node, self._route = node, route
         self._flagging: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
         self._is_kept: BoundedTable[int, bool] = BoundedTable(_MAX_TOPICS)
-        """By the hash of topic and publisher."""
+        """Keyed by the hash of topic and publisher."""
         self._pending: set[str] = set()
         """The outward patterns that have new topics."""
         self._has_pending = asyncio.Event()
@@ -63,5 +63,5 @@ class UnflaggedValues:
                         and self._is_kept.get(hash((message.topic, message.sender.uuid))) is False
                     ):
                         found(message)
-            # A lookup takes long if the mesh keeps many values, and some publishers never run out of new topics.
+            # A lookup is slow if the mesh keeps many values, and some publishers never run out of new topics.
             await asyncio.sleep(max(_LOOKUP_INTERVAL, 5 * (time.monotonic() - started)))
