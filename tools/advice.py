@@ -47,7 +47,7 @@ def printable(text: str) -> str:
 
 
 def _message(error: BaseException) -> str:
-    """Return the error message, without the number at the start of an OSError."""
+    """Return the error message, without an OSError's errno prefix."""
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     return str(error) or type(error).__name__
@@ -66,7 +66,7 @@ def _click_message(error: click.ClickException) -> tuple[str, str]:
 
 
 def _remedy(error: BaseException) -> str:
-    """Return advice for the user, or an empty string if the message contains it already."""
+    """Return advice for the user, or an empty string if the message already contains it."""
     if isinstance(error, InterfaceError):
         return "`covey interfaces` lists those that can be used"
     if isinstance(error, KeyFileError):

@@ -169,7 +169,7 @@ def _remember_copy(issuer: Issuer) -> None:
         f"{issuer.last_journal_signature().hex()} {os.path.abspath(issuer.folder)}\n",
     )
     with contextlib.suppress(KeyFileError, OSError, UnicodeError):
-        # Best effort: the record only serves to detect stale copies.
+        # Best effort: the record is only used to detect stale copies.
         os.makedirs(os.path.dirname(record), mode=0o700, exist_ok=True)
         write_key_file(record, text, secret=True, overwrite=True)
 

@@ -1,4 +1,4 @@
-"""Starts modules of this package as processes, and exchanges lines of JSON with them."""
+"""Runs modules of this package as child processes, and exchanges JSON lines with them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LINE_LIMIT = 1 << 20
 
 
 async def start(module: str) -> Process:
-    """Start `python -m module` with pipes, and with the same covey that runs here."""
+    """Start `python -m module` with pipes, using the same copy of covey as this process."""
     safe_path = () if IS_FROZEN else ("-P",)
     return await asyncio.create_subprocess_exec(
         sys.executable,

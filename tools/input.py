@@ -42,7 +42,7 @@ async def lines_from(stream: TextIO) -> AsyncIterator[bytes]:
     Nothing else may read from the stream. A thread reads it, because an event loop cannot watch files and /dev/null.
 
     Raises:
-        MessageTooLarge: a line has more than 256 MiB.
+        MessageTooLarge: a line is longer than 256 MiB.
     """
     batches: asyncio.Queue[list[bytes] | None] = asyncio.Queue(_READ_AHEAD_CHUNKS)
     loop = asyncio.get_running_loop()
@@ -57,12 +57,12 @@ async def lines_from(stream: TextIO) -> AsyncIterator[bytes]:
 
 
 def as_utf_8(data: bytes) -> bytes:
-    """Return the content of a text file with LF as line ending, converted as by `lines_from`."""
+    """Return the contents of a text file with LF line endings, converted as in `lines_from`."""
     return b"\n".join(chain.from_iterable(_split_lines(_as_utf_8(iter([data])))))
 
 
 def found_program(program: Sequence[str]) -> tuple[str, ...]:
-    """Return a command with the path of its program, which Windows needs. Raises OptionError if there is none."""
+    """Resolve a command's program to its path, which Windows needs. Raises OptionError if it is not found."""
     if not program or any("\0" in word for word in program):
         raise OptionError("command", 'must be a program with its arguments, such as ["uptime", "-p"]')
     if (path := shutil.which(program[0])) is None:
@@ -145,7 +145,7 @@ def _split_lines(chunks: Iterator[bytes]) -> Iterator[list[bytes]]:
     if rest:
         last = bytes(rest).removesuffix(b"\r")
         if is_from_windows is None:
-            # Notepad does not end a single line, so only the content distinguishes it from binary data.
+            # Notepad does not terminate a single line, so only the content distinguishes it from binary data.
             is_from_windows = 2 * len(last.decode("ascii", "ignore")) >= len(last)
         yield [_from_windows(last) if is_from_windows else last]
 

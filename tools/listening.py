@@ -36,7 +36,7 @@ async def listening(
     Args:
         listen: takes an address, or None for all, and a port; returns the bound port.
         interfaces: names or addresses; empty for all.
-        port: 0 for any free one.
+        port: 0 for any free port.
 
     Raises:
         ResourceError: the port is in use.

@@ -110,7 +110,7 @@ class AgentView:
         self._events.append(line)
 
     def handle_event(self, event: Event, now: float) -> None:
-        """Handle an event."""
+        """Add an event to the list, and keep track of lost peers."""
         self.note(event_line(event, now))
         if isinstance(event, Entered):
             self._gone.pop(event.peer.name, None)

@@ -22,7 +22,7 @@ USAGE_ERROR = 2
 INTERRUPTED = 130
 """128 + SIGINT, as in shells."""
 BROKEN_PIPE = 1
-"""Exit status if the program that reads our output has ended, as in click."""
+"""Exit status if the program that reads our output has exited, as in click."""
 
 OVERVIEW = {
     "Use a mesh": {
@@ -69,7 +69,7 @@ _NEGATIVE = re.compile(r"-(\d|\.\d|inf|nan)", re.I)
 
 
 def _set_verbosity(ctx: click.Context, _parameter: click.Parameter, count: int) -> None:
-    """Log more, whether `-v` comes before or after the command's name."""
+    """Increase the logging verbosity, whether `-v` comes before or after the command's name."""
     total = ctx.meta["covey.verbose"] = ctx.meta.get("covey.verbose", 0) + count
     if count:
         logging.getLogger().setLevel((logging.INFO, logging.DEBUG)[min(total, 2) - 1])
@@ -86,7 +86,7 @@ _VERBOSE = click.Option(
 
 
 class _Formatter(logging.Formatter):
-    """Escapes control characters, which names of peers may contain. Only tracebacks have several lines."""
+    """Escapes control characters, which peer names may contain. Only tracebacks span several lines."""
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         return printable(super().formatMessage(record))
@@ -211,13 +211,13 @@ def run(argv: Sequence[str]) -> int:
     logging.getLogger().handlers[0].setFormatter(_Formatter("covey: %(message)s"))
     try:
         status = _covey.main(args=list(argv), prog_name="covey", standalone_mode=False)
-    except BaseException as error:  # unexpected errors are raised again
+    except BaseException as error:  # unexpected errors are re-raised
         return status_of(error)
     return status if isinstance(status, int) else 0
 
 
 def status_of(error: BaseException) -> int:
-    """Report an error in one line and return the exit status; raise unexpected errors again."""
+    """Report an error in one line and return the exit status; re-raise unexpected errors."""
     error = _only_leaf(error)
     if isinstance(error, SystemExit):  # click exits by itself after shell completion and for a broken pipe
         return error.code if isinstance(error.code, int) else 0

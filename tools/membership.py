@@ -89,7 +89,7 @@ def save_membership(text: str, source: str, folder: str | None) -> tuple[Members
     Args:
         text: the contents of the membership file.
         source: its path or another name, for errors.
-        folder: where the request was made; default: that of the mesh.
+        folder: where the request was made; by default the mesh's folder.
 
     Raises:
         KeyFileError: it is not a membership, or cannot be written.
@@ -110,7 +110,7 @@ def save_membership(text: str, source: str, folder: str | None) -> tuple[Members
         )
     if describe(os.path.join(directory, KEY_FILE)).public_key != certificate.curve_key:
         raise click.UsageError(
-            f"{source} is for other keys than those in {directory}: another machine's, or older ones; "
+            f"{source} is for different keys than those in {directory}: another machine's, or older ones; "
             "get the current request approved"
         )
     with locked_folder(directory):

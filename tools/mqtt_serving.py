@@ -87,7 +87,7 @@ def access_of(node: Node, options: MeshOptions, former_passwords: float | None =
     Args:
         node: the broker's node.
         options: the node's options.
-        former_passwords: seconds for which the passwords of a replaced secret stay valid; None for the default.
+        former_passwords: seconds for which passwords derived from a replaced secret stay valid; None for the default.
 
     Raises:
         OptionError: the mesh has pinned keys, or `former_passwords` is given and it has no secret.
@@ -129,7 +129,7 @@ async def mqtt_ports(
         tls_port: for TLS.
         tls: None to leave `tls_port` closed.
         plain: whether other machines may use plain TCP in a protected mesh.
-        announce: whether to announce `port` by mDNS; None means in an open mesh that uses mDNS.
+        announce: whether to announce `port` over mDNS; None to do so only in an open mesh that uses mDNS.
 
     Raises:
         ResourceError: a port is in use.

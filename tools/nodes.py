@@ -62,7 +62,7 @@ def catalog_of(node: Node) -> Catalog:
 
 
 def secret_of(node: Node) -> Secret | None:
-    """Return the node's own secret, which follows rotations while it runs; None in the other security modes."""
+    """Return the node's own secret, which tracks rotations while the node runs; None in the other security modes."""
     from covey.mesh.trust.secret import SecretTrust
 
     trust = node._config.trust
@@ -108,7 +108,7 @@ def unreached_lines(node: Node) -> list[str]:
 
 
 def find_peer(node: Node, name: str, service: str = "") -> UUID:
-    """Return the peer with a name or uuid; the name may lack the process id at its end.
+    """Return the peer with a name or uuid; the process id at the end of the name may be omitted.
 
     Args:
         name: `cellar` finds `cellar-1234` too.

@@ -40,7 +40,7 @@ _SECTIONS: Final = {
     ),
     "Discovery": ("discover", "seeds", "gossip_bind", "gossip_connect", "relay", "etcd"),
 }
-"""Options of `mesh_options` by their heading in the help."""
+"""The options that `mesh_options` adds, grouped by their heading in the help."""
 Command = Callable[..., Any]
 
 
@@ -125,7 +125,7 @@ _MESH_OPTIONS: Final[tuple[Callable[[Command], Command], ...]] = (
         "seeds",
         metavar="HOST[:PORT]",
         multiple=True,
-        help="A node to ask for the others, where broadcasts do not reach them; repeatable. Default port: 5670.",
+        help="A node to ask for other members when broadcasts cannot reach them; repeatable. Default port: 5670.",
     ),
     _setting(
         "--gossip-bind",

@@ -148,7 +148,7 @@ class LineWriter:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Wait for the reader, but not long if the command was interrupted."""
+        """Wait for the reader to catch up, but only briefly if the command was interrupted."""
         try:
             async with asyncio.timeout(None if kind is None else _FLUSH_TIMEOUT):
                 await self._until(0)

@@ -24,7 +24,7 @@ _REDRAW_INTERVAL = 0.1
 
 @asynccontextmanager
 async def play_view(player: Player, title: str) -> AsyncIterator[None]:
-    """Draw the playback during the block. Space pauses it, and `n` publishes the next message."""
+    """Draw the playback view for the duration of the block. Space pauses it, and `n` publishes the next message."""
     notes: list[str] = []
 
     def press(keys: str) -> None:

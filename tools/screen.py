@@ -33,7 +33,7 @@ _MOVES = {
     "\x1b[F": 10**6,
     "\x1b[4~": 10**6,
 }
-"""Rows by which each key scrolls: arrows, page up and down, home and end."""
+"""How many rows each key scrolls: arrows, page up and down, home and end."""
 
 
 class Scroller:

@@ -13,7 +13,7 @@ from covey.system.terminal import on_console_close
 GRACE = 0.8
 """Seconds allowed for cleanup after a signal, before the cleanup itself is cancelled."""
 _CLOSING = ("SIGHUP", "SIGBREAK")
-"""Signals of a closed terminal, and of Ctrl-Break on Windows."""
+"""The signals for a closed terminal, and for Ctrl-Break on Windows."""
 
 
 def run_interruptible(

@@ -62,7 +62,7 @@ class _Invalid(Exception):
 
 
 def parse_config(file: str, data: bytes, permissions: Permissions = UNRESTRICTED) -> AgentConfig:
-    """Return the configuration in the content of a file. It blocks while it looks for the programs.
+    """Parse the contents of a configuration file. This blocks while it looks up the programs.
 
     Raises:
         ConfigError: it is invalid, names a missing program, or needs more than these permissions.
@@ -95,7 +95,7 @@ def _config(document: Mapping[str, Any], permissions: Permissions) -> AgentConfi
     for name, program in sections.get("serve", {}).items():
         with _at("serve", name):
             if name.startswith(PREFIX):
-                raise OptionError("name", "this name stands for a port; write [offer.NAME] instead")
+                raise OptionError("name", "this name is reserved for ports; write [offer.NAME] instead")
             require_permission(permissions, checked_service(name))
             programs[name] = found_program(msgspec.convert(program, tuple[str, ...]))
     return AgentConfig(tags, offers, programs)
@@ -123,7 +123,7 @@ def _offer(name: str, table: object, permissions: Permissions) -> OfferSettings:
 
 
 def _typed(path: Path, table: Mapping[str, Any], types: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values of a table, converted to the types of their keys."""
+    """Return the values of a table, each converted to the type that its key expects."""
     values = {}
     for key, value in table.items():
         if key not in types:

@@ -26,10 +26,10 @@ POLL_INTERVAL = 0.5
 
 
 class Configured:
-    """Applies the configuration inside its `async with`. A change of the file touches only what differs.
+    """Applies the configuration inside its `async with`. When the file changes, only the differences are applied.
 
     Args:
-        fixed: the command line, which wins where the file offers the same port.
+        fixed: the command line, which takes precedence if the file offers the same port.
         file: the path of the file, or None.
         answer: runs a program for a call, and returns its output.
     """
@@ -90,7 +90,7 @@ class Configured:
             previous = current
 
     async def _reload(self, file: str, content: bytes | str) -> None:
-        """Apply new content, or report the reason why there is none."""
+        """Apply new content, or report why the file could not be loaded."""
         if isinstance(content, bytes):
             try:
                 await self._load(file, content)

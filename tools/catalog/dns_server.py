@@ -25,13 +25,13 @@ from .dns_zone import MAX_QUERY, Zone
 
 _log = logging.getLogger(__name__)
 QUERY_TIMEOUT = 10.0
-"""Seconds in which a TCP client must send its next query and read the response."""
+"""Timeout in seconds for a TCP client to send its next query and read the response."""
 RATE = 100.0
-"""Uncached queries per second and source. It exceeds the rate for handshakes, as a resolver asks for many clients."""
+"""Uncached queries per second, per source. This is above the handshake rate, as a resolver serves many clients."""
 
 
 class DnsServer:
-    """Answers queries inside the `async with` of `serving`.
+    """Answers queries for the duration of an `async with serving(...)` block.
 
     Args:
         place: where to listen; the host `*` means all addresses.
@@ -55,7 +55,7 @@ class DnsServer:
 
     @asynccontextmanager
     async def serving(self, catalog: Catalog, interfaces: Sequence[str] = ()) -> AsyncIterator[TcpAddress]:
-        """Listen, and yield the address with the port's number. `interfaces` restricts the host `*`.
+        """Listen, and yield the address with the actual port. `interfaces` restricts the host `*`.
 
         Raises:
             ResourceError: the port is in use, or the address is not this machine's.

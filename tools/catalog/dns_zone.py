@@ -30,7 +30,7 @@ from covey.values import Value
 from .domain import SELF
 
 TTL = 1
-"""Seconds for which resolvers may cache answers and denials."""
+"""Seconds for which resolvers may cache positive and negative answers."""
 MAX_DATAGRAM = 8192
 """Maximum bytes in a UDP response; HAProxy asks for this much at most."""
 MAX_QUERY = 1024
@@ -38,7 +38,7 @@ MAX_QUERY = 1024
 MAX_CACHE = 4 << 20
 """Maximum bytes in cached responses."""
 _ENTRY_SIZE = 1024
-"""Bytes that a cache entry costs besides its responses and records."""
+"""Memory overhead of a cache entry in bytes, excluding its responses and records."""
 _RECORD_SIZE = 128
 _MAX_ROTATIONS = 32
 """Maximum number of round-robin orderings of a name's addresses. Most clients use the first address."""
@@ -167,7 +167,7 @@ class Zone:
                 usable = healthy(instances)
                 result = self._records(usable, labels, kind) if instances else _Result(rcode.NXDOMAIN)
                 is_empty = not usable
-        # After SERVFAIL clients keep what they know, whereas a denial would empty their lists.
+        # After SERVFAIL clients keep what they know, whereas a negative answer would empty their lists.
         return result if self._catalog.can_answer(is_empty=is_empty) else _Result(rcode.SERVFAIL)
 
     def _instances(self, labels: tuple[str, ...], kind: int) -> list[Instance]:
@@ -229,8 +229,8 @@ class Zone:
         if result.code in (rcode.NOERROR, rcode.NXDOMAIN):
             response.flags |= dns.flags.AA
             name, records = query.question[0].name, result.records
-            # dnspython truncates between sets, and HAProxy does not retry by TCP. With one set for each record, it
-            # gets as many as fit.
+            # dnspython truncates at RRset boundaries, and HAProxy does not retry over TCP. With one RRset per
+            # record, it gets as many as fit.
             response.answer += [
                 _rrset(name, result.kind, record) for record in records[rotation:] + records[:rotation]
             ]
@@ -267,7 +267,7 @@ def _refusal(query: dns.message.Message) -> rcode.Rcode | None:
 def _addresses(addresses: Sequence[str], kind: int) -> _Result:
     """Return the addresses of one family. A name without any still exists, or resolvers would drop the other family."""
     if kind == rdatatype.ANY and addresses:
-        kind = _kind_of(addresses[0])  # One set of records is enough (RFC 8482).
+        kind = _kind_of(addresses[0])  # One RRset is enough (RFC 8482).
     return _Result(
         rcode.NOERROR, kind, tuple(sorted({address for address in addresses if _kind_of(address) == kind}))
     )

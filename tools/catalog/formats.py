@@ -27,7 +27,7 @@ def instance_fields(instance: Instance) -> dict[str, object]:
 
 
 def prometheus_targets(instances: Iterable[Instance]) -> list[dict[str, object]]:
-    """Return the response for `http_sd_configs`. Tags are meta labels, so that a new tag starts no new series."""
+    """Return the response for `http_sd_configs`. Tags are meta labels, so a new tag does not start a new series."""
     return [{"targets": [str(instance)], "labels": _labels(instance)} for instance in instances]
 
 

@@ -87,8 +87,8 @@ if TYPE_CHECKING:
     metavar="[ADDRESS:]PORT",
     envvar="COVEY_HTTP",
     show_envvar=True,
-    help="Show this node on a web page at this port, with /metrics and /prometheus/NAME for Prometheus. Without"
-    " ADDRESS only this machine can open it; with one, anybody who reaches it can see the nodes of the mesh."
+    help="Show this node on a web page on this port, with /metrics and /prometheus/NAME for Prometheus. Without"
+    " ADDRESS only this machine can open it; with one, anybody who can reach it can see the nodes of the mesh."
     " Needs covey[agent].",
 )
 @click.option(
@@ -113,7 +113,7 @@ if TYPE_CHECKING:
     "origins",
     metavar="URL",
     multiple=True,
-    help="With --api: let the pages of this site connect, such as https://dash.example.org; repeatable.",
+    help="With --api: let pages from this site connect, such as https://dash.example.org; repeatable.",
 )
 @click.option(
     "--allow-host",
@@ -155,7 +155,7 @@ def command(
     tls = servers.load_tls(options)
     page = None if servers.http is None else _status_page(node, options, servers, tls, dns)
 
-    async def stay() -> int:
+    async def run() -> int:
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(node)
             # The agent's own ports come first, so that no answer lacks them.
@@ -169,13 +169,13 @@ def command(
             if page is not None:
                 url = await stack.enter_async_context(page)
                 if tls is not None:
-                    write_notice(f"the port of the page also speaks HTTPS; {tls.description}")
+                    write_notice(f"the page's port also accepts HTTPS; {tls.description}")
                 write_notice(f"this node is shown at {url}")
             notify_systemd("READY=1")
             await report(node, Machine(*tipc, classified_interfaces(options.interfaces)))
         return 0
 
-    return run_interruptible(stay, stopped=0)
+    return run_interruptible(run, stopped=0)
 
 
 def _parse_offer(text: str) -> OfferSettings:
@@ -206,12 +206,12 @@ class _ServerOptions(Value):
     former_passwords: int | None
 
     def check(self) -> None:
-        """Raise OptionError for an option that is invalid, or lacks another one."""
+        """Raise OptionError for an option that is invalid, or is given without one that it requires."""
         has_page, has_clients = self.http is not None, self.mqtt or self.api
         for name, is_given, is_usable, need in (
             ("dns-domain", self.dns_domain, self.dns, "--dns PORT"),
-            ("show-values", self.show_values, has_page, "--http, as it is about the web page"),
-            ("api", self.api, has_page, "--http PORT, the port at which it is offered"),
+            ("show-values", self.show_values, has_page, "--http, because it applies to the web page"),
+            ("api", self.api, has_page, "--http PORT, the port that serves it"),
             ("allow-origin", self.origins, self.api, "--api"),
             ("allow-host", self.host_names, has_page, "--http"),
             ("certificate", self.certificate, has_page or self.mqtt, "--http or --mqtt"),
@@ -305,7 +305,7 @@ def choose_report(*, as_json: bool) -> Report:
 
 
 async def report_json(node: Node, machine: Machine) -> None:
-    """Print the node's start and all events as JSON, one object a line."""
+    """Print the node's start and all events as JSON, one object per line."""
     details = {
         "tipc": machine.tipc,
         "interfaces": [candidate_fields(interface) for interface in machine.interfaces],
@@ -328,7 +328,7 @@ async def report_lines(node: Node, machine: Machine) -> None:
 def tipc_status() -> tuple[dict[str, object], str]:
     """Return the state of TIPC on this machine, for JSON and as text, without loading the kernel's module.
 
-    Blocks for a moment: call it before the event loop runs.
+    This blocks briefly: call it before the event loop runs.
     """
     from covey.mesh.media.manager import knows_tipc
     from covey.transports.tipc.sockets import ABSENT_MESSAGE, module_installed

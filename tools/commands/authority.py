@@ -48,7 +48,7 @@ from covey.tools.signals import run_interruptible
 def command() -> None:
     """Manage the members of a mesh: approve and revoke machines with the authority's key.
 
-    Only these commands need the authority's folder. Keep it on a computer without a network, or on a USB stick.
+    Only these commands need the authority's folder. Keep it on an offline computer, or on a USB stick.
     """
 
 
@@ -61,7 +61,7 @@ def command() -> None:
 def new(
     mesh: str, folder: str | None, passphrases: Passphrases, *, no_passphrase: bool, as_json: bool
 ) -> None:
-    """Create the authority of MESH: a folder with a signing key, encrypted by a passphrase."""
+    """Create the authority of MESH: a folder with a signing key, encrypted with a passphrase."""
     check_name(mesh)
     directory = folder or file_name(mesh + SUFFIX)
     if no_passphrase and passphrases.is_typed:
@@ -170,9 +170,9 @@ def admit(
     as_json: bool,
     **given: Any,
 ) -> None:
-    """Certify a guest: a program with libzmq, or an MQTT client.
+    """Certify a guest: a libzmq program, or an MQTT client.
 
-    KEY is the public key (a czmq certificate file) of a program that connects by CURVE. It also needs the public
+    KEY is the public key (a czmq certificate file) of a program that connects with CURVE. It also needs the public
     keys of the members that it connects to: `key` in their folders.
 
     Copy the resulting file into the folder of each member that the guest connects to.
@@ -191,7 +191,7 @@ def admit(
     with opened_authority(authority_folder(authority), passphrases) as issuer:
         now = int(time.time())
         dates = (now - CLOCK_SKEW, now + given["valid"])
-        # A guest signs nothing, so the authority's own key fills in as its signing key.
+        # A guest signs nothing, so the authority's own key is used as its signing key.
         keys = (key, issuer.public_key)
         certificate = Certificate(
             issuer.mesh, name, os.urandom(8), *dates, *keys, ("guest",), permissions_of(given)
@@ -276,8 +276,8 @@ def merge(other: str, authority: str | None, passphrases: Passphrases, *, as_jso
 def confirm(authority: str | None, passphrases: Passphrases, *, as_json: bool) -> None:
     """Re-sign the current revocation list with the current time.
 
-    Members warn if their list is older than 90 days, because they may have missed a revocation. Copy the new list to a
-    member as after `revoke`.
+    Members warn if their list is older than 90 days, because they may have missed a revocation. Copy the new
+    list to a member, as you would after `revoke`.
     """
     with opened_authority(authority_folder(authority), passphrases) as issuer:
         _show_list(issuer, issuer.confirm(int(time.time())), as_json=as_json)
@@ -290,8 +290,8 @@ def confirm(authority: str | None, passphrases: Passphrases, *, as_json: bool) -
 def rotate(authority: str | None, passphrases: Passphrases, *, as_json: bool) -> None:
     """Replace the authority's signing key. Existing certificates stay valid.
 
-    Copy the new revocation list to a member as after `revoke`. Members distribute it, and need new memberships only if
-    their version of covey lacks key rotation.
+    Copy the new revocation list to a member, as you would after `revoke`. Members distribute it, and need new
+    memberships only if their version of covey lacks key rotation.
     """
     given: list[bytes] = []
 

@@ -33,13 +33,11 @@ from covey.tools.signals import run_interruptible
 )
 @click.option("--count", type=click.IntRange(min=1), help="Measure this many messages instead of --seconds.")
 @click.option("--rounds", type=click.IntRange(min=1), default=5, show_default=True, help="Number of rounds.")
-@click.option(
-    "--mixed", is_flag=True, help="Use messages from half to one and a half times --size (streams only)."
-)
+@click.option("--mixed", is_flag=True, help="Vary message sizes from 0.5 to 1.5 times --size (streams only).")
 @click.option(
     "--peers",
     type=click.IntRange(min=1),
-    help="Number of sockets, subscriptions or connections, for cases with many.",
+    help="Number of sockets, subscriptions or connections, for cases that use many.",
 )
 @click.option("--batch", is_flag=True, help="Also measure send_many and recv_many, where they differ.")
 @click.option(

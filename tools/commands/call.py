@@ -136,7 +136,7 @@ async def call_once(
 async def call_all(
     node: Node, service: str, data: bytes, tags: Sequence[str], timeout: float, *, as_json: bool
 ) -> bool:
-    """Call every provider, print each answer or error as it comes, and return whether all have answered."""
+    """Call every provider, print each answer or error as it arrives, and return whether all have answered."""
     has_succeeded = True
     try:
         async with node.call_all(service, data, tags=tags, timeout=timeout) as results:
@@ -154,7 +154,7 @@ async def call_all(
 
 
 def report_answer(service: str, answer: object, provider: str | None = None, *, as_json: bool) -> None:
-    """Print an answer, after the name of its provider if that is given."""
+    """Print an answer, prefixed with the provider's name if one is given."""
     from covey.mesh.topics.json_values import value_payload
 
     payload = value_payload(answer)

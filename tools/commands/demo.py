@@ -55,7 +55,7 @@ def command(
 ) -> int:
     """Start several nodes as processes, let them form an encrypted mesh, and count their messages.
 
-    The exit status is 0 only if each node received all messages of the others, once and in order.
+    The exit status is 0 only if each node received all messages from the others, exactly once and in order.
     """
     current_interfaces(interfaces)  # reject an invalid interface before starting any process
     summaries: list[DemoSummary] = []

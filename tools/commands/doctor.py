@@ -165,7 +165,7 @@ async def _answer(options: MeshOptions, ours: OwnMesh) -> int:
 
 
 def _report(findings: Sequence[Finding], *, as_json: bool) -> int:
-    """Print the findings, in text with the worst last; return the exit status."""
+    """Print the findings (as text, the worst come last); return the exit status."""
     from covey.tools.advice import printable
     from covey.tools.doctor.facts import Verdict, worst
 

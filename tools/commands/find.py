@@ -1,4 +1,4 @@
-"""`covey find`: print where a port is offered, or which machines there are."""
+"""`covey find`: print where a port is offered, or list the machines."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ if TYPE_CHECKING:
     from covey.mesh.node import Node
 
 PROGRAM_TIMEOUT = 60.0
-"""Seconds after which the program of --follow is killed, so that later changes still take effect."""
+"""Seconds after which the --follow program is killed, so that later changes still take effect."""
 _COMMAND_LENGTH = "covey.find.command_length"
 
 
 class _FindCommand(MeshCommand):
-    """Notes how many words follow `--`, because click would take the first one for the optional NAME."""
+    """Records how many words follow `--`, because click would mistake the first one for the optional NAME."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         ctx.meta[_COMMAND_LENGTH] = len(args) - args.index("--") - 1 if "--" in args else 0
@@ -49,7 +49,7 @@ class _FindCommand(MeshCommand):
     type=click.FloatRange(min=0),
     default=0,
     metavar="SECONDS",
-    help="Wait this long until --count are healthy.",
+    help="Wait up to this long for --count of them to be healthy.",
 )
 @click.option(
     "--count",
@@ -121,7 +121,7 @@ def command(
                 await node.find(name, tags=tags, count=count, timeout=wait)
             found = await node.find(name, tags=tags, unhealthy=unhealthy)
             show(found, form)
-            # Ansible would discard an inventory after an exit status of 1, but an empty one is no error.
+            # Ansible would discard an inventory after an exit status of 1, but an empty one is not an error.
             if len(healthy(found)) >= count or (form == "ansible" and not given & {"wait", "count"}):
                 return 0
             write_notice(no_peers_text(node) or _shortage(node, name, tags, len(healthy(found)), count))

@@ -104,8 +104,8 @@ def command(
 ) -> int:
     """Let a new machine join a mesh with a short code.
 
-    Prints the command for the new machine, and waits until it has joined, for ten minutes at most. The code is valid
-    for one machine, and one attempt.
+    Prints the command for the new machine, and waits up to ten minutes for it to join. The code is valid for
+    one machine and one attempt.
     """
     approval = None
     if authority is not None:
@@ -166,7 +166,7 @@ class _Approval:
         self._open = functools.partial(opened_authority, folder, functools.cache(passphrases))
         self._options = options
         self.name: str | None = None
-        """The name in the certificate, once that is issued. It can differ from the one in the greeting."""
+        """The name in the certificate, once it has been issued. It can differ from the one in the greeting."""
         with self._open() as issuer:  # Asks for the passphrase before a machine is waiting.
             self.mesh = issuer.mesh
 

@@ -49,7 +49,7 @@ class _JoinGroup(click.Group):
     """`covey join` takes a code in place of a command."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Select the command CODE if there is no other one and a word begins with a digit."""
+        """Select the CODE subcommand if no other is named and a word begins with a digit."""
         has_code = any(normalized(word)[:1].isdecimal() for word in args)
         return super().parse_args(ctx, ["CODE", *args] if has_code and args[0] not in self.commands else args)
 
@@ -170,7 +170,7 @@ def request(
     metavar="FILE",
     help="File to write. Default: REQUEST.membership, or `membership` if REQUEST is named `request`.",
 )
-@click.option("--yes", is_flag=True, help="Do not ask; the fingerprint was compared.")
+@click.option("--yes", is_flag=True, help="Do not prompt; you have already compared the fingerprint.")
 @passphrase_options
 @json_option
 def approve(

@@ -28,11 +28,11 @@ if TYPE_CHECKING:
 _READ_AHEAD = 16 << 20
 """Maximum bytes of input to read ahead, so that the progress bar knows the total."""
 _OVERHEAD = 64
-"""Approximate memory of a line without its data, in bytes."""
+"""Approximate memory overhead per line, in bytes."""
 _REDRAW_INTERVAL = 0.1
 """Seconds between updates of the progress bar."""
 _PIPE_DELAY = 0.03
-"""Seconds that the next program in a pipeline has to print a result before the progress bar is drawn again."""
+"""Seconds that the next program in a pipeline is given to print a result before the progress bar is drawn again."""
 _BAR_WIDTH = 20
 
 

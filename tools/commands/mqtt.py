@@ -41,13 +41,13 @@ def access_options(command: Command) -> Command:
         click.option(
             "--plain",
             is_flag=True,
-            help="Also allow unencrypted connections with other machines where passwords are used. Anybody on the"
+            help="Also allow unencrypted connections with other machines when passwords are in use. Anybody on the"
             " network can then read the passwords and messages.",
         ),
         click.option(
             "--former-passwords",
             type=Duration(),
-            help="How long passwords stay valid after their secret was replaced. Default: 30d.",
+            help="How long passwords stay valid after their secret is replaced. Default: 30d.",
         ),
     )
     for option in reversed(options):
@@ -78,7 +78,7 @@ class _MqttCommand(click.Group, MeshCommand):
 @click.option(
     "--announce/--no-announce",
     default=None,
-    help="Announce the port for plain TCP by mDNS (_mqtt._tcp), for devices that look for a broker. Default: in an open"
+    help="Announce the plain TCP port over mDNS (_mqtt._tcp), for devices that look for a broker. Default: in an open"
     " mesh that uses mDNS.",
 )
 @click.option(
@@ -114,7 +114,7 @@ class _MqttCommand(click.Group, MeshCommand):
 @click.option(
     "--broker",
     metavar="URL",
-    help="Connect the mesh to an existing broker, mqtt://[USER@]HOST[:PORT] or mqtts://..., instead of being one. The"
+    help="Connect the mesh to an existing broker, mqtt://[USER@]HOST[:PORT] or mqtts://..., instead of running one. The"
     " password is in COVEY_MQTT_PASSWORD; --certificate is then a client certificate. Needs covey[mqtt].",
 )
 @click.option(
@@ -180,7 +180,7 @@ def _run_broker(options: MeshOptions, given: dict[str, Any]) -> None:
         write_notice(PLAIN_HAS_NO_EFFECT)
     node = open_node(options, headers={HEADER_MQTT: str(given["port"])})
     access = access_of(node, options, given["former_passwords"])
-    asks_for_tls = bool(_typed(["certificate", "tls_port"]))
+    asks_for_tls = bool(_given_flags(["certificate", "tls_port"]))
     tls = None
     if asks_for_tls or is_protected(options):
         is_optional = given["plain"] and not asks_for_tls
@@ -256,27 +256,27 @@ def _site_of(options: MeshOptions) -> str:
     return repr((trust.mode, credentials, options.interfaces, discovery))
 
 
-def _typed(names: Collection[str]) -> list[str]:
+def _given_flags(names: Collection[str]) -> list[str]:
     """Return the flags of the options that were given on the command line."""
     context = click.get_current_context()
     return [
         param.opts[0]
         for param in context.command.params
-        if param.name in names and _is_typed(context, param.name)
+        if param.name in names and _is_given(context, param.name)
     ]
 
 
-def _is_typed(context: click.Context, name: str) -> bool:
+def _is_given(context: click.Context, name: str) -> bool:
     return context.get_parameter_source(name) is ParameterSource.COMMANDLINE
 
 
 def _refuse(names: Collection[str], reason: str) -> None:
-    if flags := _typed(names):
+    if flags := _given_flags(names):
         raise click.UsageError(f"{flags[0]} {reason}")
 
 
 def _warn(names: Collection[str], reason: str) -> None:
-    for flag in _typed(names):
+    for flag in _given_flags(names):
         write_notice(f"{flag} {reason}")
 
 
@@ -286,7 +286,7 @@ class _Subcommand(MeshCommand):
     def invoke(self, ctx: click.Context) -> Any:
         if (parent := ctx.parent) is not None:
             for name in ctx.params:
-                if _is_typed(parent, name) and not _is_typed(ctx, name):
+                if _is_given(parent, name) and not _is_given(ctx, name):
                     ctx.params[name] = parent.params[name]
         return super().invoke(ctx)
 

@@ -71,8 +71,8 @@ def command(
 ) -> int:
     """Offer PORT under NAME, until Ctrl-C or SIGTERM, or for as long as COMMAND runs.
 
-    `covey find NAME` and the DNS of `covey agent` report the port while its check passes. On Ctrl-C or SIGTERM, the
-    port is withdrawn first, so that clients move away; then COMMAND gets SIGTERM. If COMMAND ends by itself, its exit
+    `covey find NAME` and `covey agent`'s DNS server report the port while its check passes. On Ctrl-C or SIGTERM, the
+    port is withdrawn first, so that clients move away; then COMMAND gets SIGTERM. If COMMAND exits on its own, its exit
     status is returned.
 
     Example: covey offer web 8080 --check /health -- ./server
@@ -81,7 +81,7 @@ def command(
     program = found_program(program) if program else ()
     node = open_node(options, headers=machine_headers(options))
 
-    async def stay() -> int:
+    async def run() -> int:
         async with node, AsyncExitStack() as stack:
             # The offer comes first, so that the program does not start if the certificate forbids the port.
             offer = await stack.enter_async_context(node.offer(**settings.arguments()))
@@ -103,7 +103,7 @@ def command(
                 raise
             return status if status >= 0 else 128 - status
 
-    return run_interruptible(stay, stopped=0, grace=GRACE + (drain + _STOP_TIMEOUT if program else 0))
+    return run_interruptible(run, stopped=0, grace=GRACE + (drain + _STOP_TIMEOUT if program else 0))
 
 
 def _settings(check: str | None, check_command: str | None, given: dict[str, Any]) -> OfferSettings:

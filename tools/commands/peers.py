@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 _WAIT_WITH_SEED = 1.0
 """A seed lists all members at once, and those on the same link announce themselves within this many seconds."""
-_INTRODUCTION = 0.3
+_SERVICES_DELAY = 0.3
 """Seconds to wait for the services of a relayed member, which arrive after it has entered."""
 
 
@@ -29,7 +29,7 @@ _INTRODUCTION = 0.3
 @wait_option("How long to look for nodes. Without this option, 1 s is enough once a seed has answered.")
 @json_option
 def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
-    """Enter a mesh, look for other nodes for a while, and list them.
+    """Join a mesh, look for other nodes for a while, and list them.
 
     Piped output has a tab-separated line per node: name, uuid, endpoint, backend, groups and services.
     Offered ports are among the services, with their health.
@@ -45,12 +45,12 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
     async def look() -> int:
         nonlocal alone, exclusion
         async with node:
-            await asyncio.sleep(min(wait, _WAIT_WITH_SEED - _INTRODUCTION))
+            await asyncio.sleep(min(wait, _WAIT_WITH_SEED - _SERVICES_DELAY))
             if not (is_default and node.seen_at and node.peers()):
-                await asyncio.sleep(wait - (_WAIT_WITH_SEED - _INTRODUCTION))
+                await asyncio.sleep(wait - (_WAIT_WITH_SEED - _SERVICES_DELAY))
             await wait_for_announced(node)
             if node.seen_at:
-                await asyncio.sleep(_INTRODUCTION)
+                await asyncio.sleep(_SERVICES_DELAY)
             found.extend(node.peers())
             alone = no_peers_text(node)
             unreached.extend(unreached_lines(node) if found else ())

@@ -73,7 +73,7 @@ def command(
     if end is not None and end <= begin:
         raise click.UsageError("--to must be later than --from")
     if pause and not on_terminal():
-        raise click.UsageError("--pause needs a terminal, where the space bar continues")
+        raise click.UsageError("--pause needs a terminal, where the space bar resumes playback")
     node = _open(options)
 
     from covey.recording.player import PlaybackClock, Player

@@ -77,7 +77,7 @@ def command(
     *,
     as_json: bool,
 ) -> int:
-    """Record all messages of one or more topics until Ctrl-C: kept (retained) values first, then live ones.
+    """Record all messages on one or more topics until Ctrl-C: kept (retained) values first, then live ones.
 
     In a topic, ** matches any number of levels ('robot/**'), a trailing slash matches by prefix (robot/), and ''
     matches everything. The file is in MCAP format, which Foxglove and other tools can open. `covey play` replays it.

@@ -45,7 +45,7 @@ def new(file: str) -> None:
 @click.option(
     "--replace",
     is_flag=True,
-    help="Rotate although a rotation is in progress. If that has not begun, its start can move earlier, but not later.",
+    help="Rotate even if a rotation is pending. If it has not begun, its start can move earlier, but not later.",
 )
 def rotate(file: str, overlap: int, *, replace: bool) -> None:
     """Replace the secret of a mesh without visiting each machine.

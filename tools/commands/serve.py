@@ -49,10 +49,10 @@ def command(
 ) -> int:
     """Offer SERVICE to a mesh, and run COMMAND for each call, until Ctrl-C or SIGTERM.
 
-    COMMAND gets the data of the call on standard input. Its output is the answer, without the final newline. An exit
+    COMMAND gets the call's data on standard input. Its output is the answer, without the final newline. An exit
     status other than 0 fails the call, and the caller gets the last 4 KiB of standard error. The variables COVEY_CALLER
     and COVEY_CALLER_UUID identify the caller; a node can choose its name freely. If the caller stops waiting,
-    COMMAND is killed with the processes that it started.
+    COMMAND is killed along with the processes that it started.
 
     Example: covey serve upper -- tr a-z A-Z
     """
@@ -61,7 +61,7 @@ def command(
         raise click.UsageError(
             f"{program[0]}: program not found; COMMAND must be a program that answers calls"
         )
-    program = (found, *program[1:])  # Windows itself finds only .exe files by their names
+    program = (found, *program[1:])  # Windows itself finds only .exe files by bare name
     node = nodes.open_node(options)
 
     async def serve() -> int:

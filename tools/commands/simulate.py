@@ -51,7 +51,7 @@ _HEADING = (
     metavar="SECONDS",
     help="How long the network is split into two halves.",
 )
-@click.option("--vanish", is_flag=True, help="Killed nodes lose their machines too, as in a power cut.")
+@click.option("--vanish", is_flag=True, help="Kill the nodes' machines too, as in a power cut.")
 @click.option("--routed", is_flag=True, help="Simulate a routed network with a seed instead of one link.")
 @click.option(
     "--latency",
@@ -65,7 +65,7 @@ _HEADING = (
     type=click.IntRange(0),
     default=0,
     metavar="COUNT",
-    help="Nodes that run the complete protocol; by default all of up to 45, and at least 8.",
+    help="Number of nodes that run the complete protocol. Default: 2000 / NODES, but at least 8.",
 )
 @click.option("--seed", type=int, default=1, show_default=True, help="Random seed.")
 @json_option

@@ -55,7 +55,7 @@ class Received:
         missing.discard(number)
 
     def missing(self, sent: dict[str, int]) -> dict[str, int]:
-        """Return how many messages of each sender are missing, given how many it `sent`."""
+        """Return how many messages from each sender are missing, given how many it `sent`."""
         gaps = {
             sender: count - self._next[sender] + len(self._missing[sender]) for sender, count in sent.items()
         }
@@ -78,7 +78,7 @@ def report(what: str, **fields: object) -> None:
 
 
 class DemoNode:
-    """A node that publishes messages and counts those of all others."""
+    """A node that publishes messages and counts those from all other nodes."""
 
     def __init__(self, node: Node, rate: float) -> None:
         self._node = node

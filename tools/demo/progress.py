@@ -28,7 +28,7 @@ class NodeProgress:
 
     name: str
     uuid: str = ""
-    """Empty until the node runs."""
+    """Empty until the node has started."""
     peers: int = 0
     heard: int = 0
     """Number of nodes whose messages reach it."""
@@ -88,7 +88,7 @@ class DemoSummary:
     faults: int
     """Duplicate or out-of-order messages."""
     latency_ms: float | None
-    """Median time from publishing to receiving, milliseconds; None if nothing arrived."""
+    """Median time from publishing to receiving, in milliseconds; None if nothing arrived."""
 
     @property
     def is_success(self) -> bool:

@@ -13,6 +13,6 @@ finding belongs to one of these checks, whose names are stable:
 - `tcp`, `udp`, `loss`, `mtu`, `path`: reachability, round-trip time, packet loss and path MTU.
 - `handshake`, `secret`, `certificate`: whether the other doctor answers, and whether both hosts are members.
 - `seed`, `etcd`: whether each server answers and accepts registrations.
-- `topic multicast`, `flooding`: whether the multicast of topics arrives, and whether the switch floods it.
+- `topic multicast`, `flooding`: whether topics' multicast traffic arrives, and whether the switch floods it.
 - `dns`, `open files`: whether programs resolve the agent's names; the file descriptor limit.
 """

@@ -34,7 +34,7 @@ class BeaconListener:
     """Listens for beacons, and sends test beacons.
 
     Args:
-        codec: codec of our protected mesh, to recognize members; None in an open mesh.
+        codec: the codec of our protected mesh, used to recognize members; None in an open mesh.
 
     Raises:
         ResourceError: on entering, if the port cannot be shared.
@@ -62,7 +62,7 @@ class BeaconListener:
             self._tracked.add(uuid)
 
     async def is_still_sending(self, address: str) -> bool:
-        """Return whether a node at this address still sends; takes at most two intervals."""
+        """Return whether a node at this address is still sending; this takes at most two intervals."""
         before = self._nearby.heard[address]
         for _ in range(_MAX_POLLS):
             if self._nearby.heard[address] > before:

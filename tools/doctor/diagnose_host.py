@@ -18,7 +18,7 @@ _MIN_MTU = 1280
 _MIN_FILES = 4096
 """Enough descriptors for a mesh of 1000 nodes that all publish and subscribe."""
 _MIN_PLAUSIBLE_TIME = 1_735_689_600.0
-"""The start of 2025; an earlier clock was never set."""
+"""The start of 2025. A clock that shows an earlier time was never set."""
 _CONTAINER_LINKS = ("macvlan", "ipvlan")
 """Kinds of interfaces through which a host reaches containers on its LAN."""
 _ARP_IGNORING = (3, 8)
@@ -207,7 +207,7 @@ def _unroutable(misroute: Misroute, hosts: str, *, is_whole: bool) -> Finding:
 
 
 def vpn_remedy(name: str, network: str) -> str:
-    """Return the remedy if packets to a network or host of one interface leave by another."""
+    """Return the remedy for packets that should leave by one interface but are routed through another."""
     return (
         "a VPN or another route captures them; exclude the LAN from it, or bypass it: "
         f"ip route add {network} dev {name} table 5670; ip rule add to {network} table 5670 priority 1"

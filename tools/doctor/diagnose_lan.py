@@ -1,4 +1,4 @@
-"""Findings about the LAN and the nodes there. Does no I/O."""
+"""Findings about the LAN and the nodes on it. Does no I/O."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def _own_beacons(facts: LanFacts) -> Iterator[Finding]:
 
 
 def _duplicates(facts: LanFacts, own: Collection[str]) -> Iterator[Finding]:
-    """Report addresses and MACs that other hosts have too."""
+    """Report addresses and MACs that other hosts also use."""
     for address, macs in facts.duplicate_addresses.items():
         text = f"another host ({', '.join(macs)}) also uses this host's address {address}"
         remedy = "give one of the two another address; look for a second DHCP server, or a cloned machine"

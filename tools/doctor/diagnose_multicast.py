@@ -1,4 +1,4 @@
-"""Findings about the multicast of topics: whether it arrives, and whether the switch floods it. Does no I/O."""
+"""Findings about topic multicast: whether it arrives, and whether the switch floods it. Does no I/O."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ _STOP_FLOODING = (
     "enable IGMP snooping and an IGMP querier on the switch; or set COVEY_MULTICAST=0 on the publishers"
 )
 _MAX_LOSS = 1 / 7
-"""A subscriber that loses a larger share returns to TCP."""
+"""A subscriber that loses a larger fraction falls back to TCP."""
 _MIN_UNWANTED = 100
-"""Fewer unwanted datagrams may be probes, or stragglers of a group that this host has just left."""
+"""Fewer unwanted datagrams may be probes, or stragglers from a group that this host has just left."""
 
 
 def diagnose_multicast(facts: MulticastFacts, peer: str) -> Iterator[Finding]:

@@ -57,7 +57,7 @@ def diagnose_neighbour_paths(paths: Sequence[PathFacts], findings: Sequence[Find
 
 
 def _neighbour_path(facts: PathFacts) -> Iterator[Finding]:
-    """Yield the faults of the path to one neighbour, the cause before its effects."""
+    """Yield the faults on the path to one neighbour, causes before their effects."""
     is_cached = facts.cached_mac and facts.cached_mac in facts.macs
     if is_cached and len(facts.macs) == 1 and not facts.udp.arrived:
         yield from _node(facts)  # the path works; a closed port proves nothing

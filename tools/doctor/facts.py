@@ -46,7 +46,7 @@ def ok(check: str, text: str) -> Finding:
 
 
 def note(check: str, text: str, remedy: str = "") -> Finding:
-    """Return a finding that is only for information."""
+    """Return a finding that is purely informational."""
     return Finding(check, Verdict.NOTE, text, remedy)
 
 
@@ -153,14 +153,14 @@ class HostFacts(Value):
     host_addresses: tuple[str, ...] | None = ()
     """What the host's name resolves to; None if the resolver did not answer."""
     localhost_addresses: tuple[str, ...] | None = ("127.0.0.1",)
-    """The same for `localhost`."""
+    """What `localhost` resolves to; None if the resolver did not answer."""
     has_loopback: bool = True
     has_local_address: bool = True
     """Whether this host has the address 127.0.0.1."""
     misroutes: tuple[Misroute, ...] = ()
     """Networks, or parts of them, to which packets are not sent directly."""
     snooping_bridges: tuple[str, ...] = ()
-    """Bridges of this host that snoop IGMP but are not queriers."""
+    """Bridges on this host that snoop IGMP but are not queriers."""
     now: float = 0.0
     """Unix time."""
     file_limit: int | None = None
@@ -187,7 +187,7 @@ class LanFacts(Value):
     senders: Collection[tuple[str, str]] = ()
     """Address and interface of all nodes that sent datagrams."""
     modes: Mapping[str, int] = field(default_factory=dict)
-    """Datagrams of covey's nodes, by mode."""
+    """Datagrams from covey nodes, by mode."""
     asymmetric_routes: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     """Asymmetric routes: the incoming and outgoing interface of each address for which they differ."""
     listened: float = 0.0
@@ -210,7 +210,7 @@ class ProbeResults(Value):
     name: str = ""
     """The ID under which the responder counts them."""
     round_trips: tuple[float, ...] = ()
-    """Round-trip times, seconds."""
+    """Round-trip times in seconds."""
 
 
 class MulticastFacts(Value):
@@ -219,7 +219,7 @@ class MulticastFacts(Value):
     outbound: ProbeResults = ProbeResults()
     inbound: ProbeResults = ProbeResults()
     is_flooded: bool | None = None
-    """Whether a host got a group that it had not joined; None if neither host can see that."""
+    """Whether a host received traffic for a group that it had not joined; None if neither host can see that."""
     is_wireless: bool = False
     """Whether either host uses Wi-Fi."""
     error: str = ""

@@ -22,7 +22,7 @@ from .rules import BlockingChain, SamplePacket, blocking_chains
 from .ruleset import LEGACY, read_ruleset
 
 _MDNS = {4: "224.0.0.251", 6: "ff02::fb"}
-"""Groups of mDNS (RFC 6762, section 3)."""
+"""The mDNS multicast groups (RFC 6762, section 3)."""
 _KERNEL = Path("/proc/sys/net")
 _ADDRESS = re.compile(r'"([0-9a-f:.]*[:.][0-9a-f:.]+)"')
 """Matches addresses in nft's JSON, and possibly other strings with dots."""
@@ -49,7 +49,7 @@ def inspect_firewall(interfaces: Sequence[Interface], port: int) -> FirewallFact
     )
     found, last = (blocking_chains(ruleset, sample) for sample in samples)
     everywhere = {chain.what for chain in last}
-    # Other rules concern only a part of the network.
+    # Other rules affect only part of the network.
     found = [chain for chain in found if chain.what in everywhere]
     known = {chain.what for chain in found}
     blocked_hosts = {}
@@ -66,7 +66,7 @@ def inspect_firewall(interfaces: Sequence[Interface], port: int) -> FirewallFact
 def _named_neighbours(
     interfaces: Sequence[Interface], named: Collection[str]
 ) -> Iterator[tuple[Interface, str]]:
-    """Yield those addresses that are neighbours, each with our interface to it."""
+    """Yield the addresses in `named` that are on-link, each with the interface that reaches it."""
     own = {interface.address for interface in interfaces}
     for interface in interfaces:
         network = ip_interface(f"{interface.address}/{interface.prefix_length}").network
@@ -162,7 +162,7 @@ def _chain_findings(blocking_chains: Sequence[BlockingChain], beacons: int) -> I
 
 
 def _blocked_hosts(facts: FirewallFacts) -> Iterator[Finding]:
-    """Report chains that drop packets of individual neighbours."""
+    """Report chains that drop packets to or from individual neighbours."""
     for host, host_chains in facts.blocked_hosts.items():
         chains: dict[str, list[BlockingChain]] = {}
         for chain in host_chains:

@@ -73,7 +73,7 @@ def find_address_conflicts(interfaces: Iterable[Interface]) -> dict[str, tuple[s
 
 
 def own_macs() -> frozenset[str]:
-    """Return the MACs of those of this host's interfaces that we may open."""
+    """Return the MACs of the local interfaces that we have permission to open."""
     found = set()
     for name in {interface.name for interface in list_interfaces()}:
         try:
@@ -161,7 +161,7 @@ def ping(targets: Collection[str], sizes: Sequence[int], timeout: float = 1.0) -
     """Ping hosts; return the round-trip time of each reply, by host and position.
 
     Args:
-        sizes: bytes of each packet with its headers; the result is keyed by position in this list.
+        sizes: the size of each packet in bytes, including headers; the result is keyed by position in this list.
         timeout: seconds to wait after the last one.
 
     Returns:
@@ -190,7 +190,7 @@ def ping(targets: Collection[str], sizes: Sequence[int], timeout: float = 1.0) -
 
 
 def _echo_socket() -> socket.socket:
-    """Return a socket for echoes: an unprivileged one if the machine allows it, else a raw one."""
+    """Return an ICMP echo socket: an unprivileged one if the machine allows it, else a raw one."""
     try:
         icmp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM, socket.IPPROTO_ICMP)
     except OSError:
@@ -314,7 +314,7 @@ _MAX_SNIFFED = 2000
 
 @contextmanager
 def multicast_sniffer(interface: Interface, port: int) -> Iterator[socket.socket | None]:
-    """Buffer the multicast for a UDP port that reaches an interface, without joining any group.
+    """Capture the multicast traffic to a UDP port that arrives on an interface, without joining any group.
 
     Yields a socket for `sniffed_groups`, or None if that is not permitted.
     """
@@ -359,7 +359,7 @@ IGMP_QUERY = 0x11
 
 @contextmanager
 def igmp_messages() -> Iterator[Counter[int] | None]:
-    """Count IGMP messages by their types; yields None if that is not permitted."""
+    """Count IGMP messages by type; yields None if that is not permitted."""
     try:
         raw = open_socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_IGMP)
     except OSError:

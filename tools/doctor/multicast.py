@@ -1,4 +1,4 @@
-"""Tests whether the multicast of topics arrives, and whether the switch floods it.
+"""Tests whether topic multicast arrives, and whether the switch floods it.
 
 Two doctors each join a shared group and a private one, and send full-size datagrams to both. Those to the shared group
 should arrive. Those to the private group reach the other host only if the switch floods, and only a packet socket can
@@ -45,7 +45,7 @@ class MulticastProbe:
 
     Args:
         interface: the interface on the link to the other host.
-        numbers: select the shared group, this host's private group, and that of the other host.
+        numbers: the numbers of the shared group, this host's private group, and the other host's private group.
 
     Raises:
         ResourceError: a group cannot be joined.
@@ -154,7 +154,7 @@ async def examine_multicast(request: Request, interface: Interface, target: str)
 
 @contextmanager
 def unwanted_topics(interfaces: Sequence[Interface]) -> Iterator[Counter[str]]:
-    """Count, by interface, the IPv4 datagrams of topics that arrive for groups which this host has not joined.
+    """Count, by interface, the IPv4 topic datagrams that arrive for groups which this host has not joined.
 
     The counts are available after the context exits. Bridges are skipped, since their guests may have joined.
     """

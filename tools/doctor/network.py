@@ -29,9 +29,9 @@ class OwnMesh(Value):
 
     mesh: str
     codec: BeaconCodec | None = None
-    """Codec of its beacons; None in an open mesh."""
+    """The codec for its beacons; None in an open mesh."""
     key: bytes | None = None
-    """The mesh's key for the purpose `doctor`; None without a common secret."""
+    """The mesh's key for the purpose `doctor`; None without a shared secret."""
     has_keys: bool = False
     """Whether its members have long-term keys, which can be revoked or unpinned."""
     membership: Sequence[Finding] = ()
@@ -39,12 +39,12 @@ class OwnMesh(Value):
 
 
 def own_mesh(options: MeshOptions) -> OwnMesh:
-    """Return the mesh that the options of a command line select.
+    """Return the mesh that the command line options select.
 
     Raises:
         KeyFileError: the secret, keys or membership cannot be read, or other users can read them.
         click.UsageError: the options conflict.
-        OptionError: a membership of another mesh.
+        OptionError: the membership belongs to another mesh.
     """
     choice = options.trust.choice(options.mesh)
     if choice is None:

@@ -304,7 +304,7 @@ async def probe_neighbours(
 
 
 async def _connect_to(node: NearbyNode, zones: Mapping[str, str]) -> PathFacts:
-    """Connect to a node's port, or to an unused one if its port is unknown; `zones` maps our interfaces."""
+    """Connect to a node's port, or to an unused one if its port is unknown; `zones` gives each interface's zone."""
     zone = zones.get(node.interface, node.interface)
     target = f"{node.address}%{zone}" if node.address.startswith("fe80") else node.address
     outcome, negotiated = await try_connect(target, node.port or PORT)

@@ -68,7 +68,7 @@ def decode(text: bytes) -> dict[str, Any]:
 
 
 def uuids_in(message: dict[str, Any]) -> list[UUID]:
-    """Return the uuids of the list, or of the values, under `uuids`.
+    """Return the uuids in a message's `uuids` field, which is a list or a dict of them.
 
     Raises:
         ProtocolError: there are none, or too many.
@@ -136,7 +136,7 @@ async def try_connect(host: str, port: int) -> tuple[str, int]:
 
 
 def _negotiated_size(connection: socket.socket) -> int:
-    """Return the packet size with all headers; TCP_INFO contains whether packets have timestamps (tcp(7))."""
+    """Return the packet size including all headers; TCP_INFO tells whether timestamps are in use (tcp(7))."""
     if not hasattr(socket, "TCP_INFO"):
         return 0
     try:
@@ -243,7 +243,7 @@ async def send_echo_requests(target: tuple[str, int], size: int, count: int, tim
 
     Args:
         target: numeric address, with its zone if it has one, and port.
-        size: bytes of each, without headers.
+        size: the size of each datagram in bytes, without headers.
         timeout: seconds to wait after the last one.
     """
     loop = asyncio.get_running_loop()

@@ -1,4 +1,4 @@
-"""Checks that programs on this machine resolve the names of the agent's DNS, and says how to configure that."""
+"""Checks that programs on this machine resolve names from the agent's DNS server, and says how to set that up."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ async def check_resolver(server: TcpAddress, domain: str, *, is_expected: bool) 
     """Query the agent directly, and then through the system's resolver.
 
     Args:
-        is_expected: whether the user named the server. If not, its absence is no fault.
+        is_expected: whether the user named the server. If not, its absence is not a fault.
     """
     server = TcpAddress(_LOOPBACKS.get(server.host, server.host), server.port)
     name = f"{SELF}.{domain}"
@@ -82,7 +82,7 @@ def _resolv_conf() -> str:
 
 async def _ask(server: TcpAddress, name: str) -> tuple[str, set[str]]:
     """Return the response code and the addresses of a name. Raises OSError if there is no valid response."""
-    # TCP fails at once if nothing listens, which also spares most runs the import of dnspython.
+    # TCP fails at once if nothing listens, so most runs need not even import dnspython.
     async with asyncio.timeout(_TIMEOUT):
         reader, writer = await asyncio.open_connection(server.host, server.port)
     try:

@@ -48,7 +48,7 @@ _ROUTE_SIZE = 12
 _NUMBER = Struct("=I")
 _ERROR = Struct("=i")
 _REJECT_TYPES = {errno.EINVAL: "blackhole", errno.EACCES: "prohibit", errno.EHOSTUNREACH: "unreachable"}
-"""Kinds of routes and rules that refuse packets, by their error codes."""
+"""The kinds of routes and rules that reject packets, by error code."""
 _ANY_PORT = 9
 """Only for looking up routes; nothing is sent to it."""
 _MAX_ROUTE_LOOKUPS = 64
@@ -56,7 +56,7 @@ _MAX_ROUTE_LOOKUPS = 64
 
 
 class KernelRoute(Value):
-    """The route of packets to an address."""
+    """The route that packets to an address take."""
 
     interface: str = ""
     """The outgoing interface; empty for none."""
@@ -76,7 +76,7 @@ def egress_interface(address: str) -> str | None:
 
 
 def route_to(address: str, source: str = "") -> KernelRoute | None:
-    """Return the route of packets to an address; None if the kernel does not answer.
+    """Return the route to an address; None if the kernel does not answer.
 
     Args:
         address: numeric; a zone determines the interface.

@@ -29,7 +29,7 @@ _BROADCAST_MAC: Final = "ff:ff:ff:ff:ff:ff"
 
 
 class SamplePacket(Value):
-    """The first packet of a new connection or sender."""
+    """The first packet of a new connection or flow."""
 
     protocol: str
     """udp, tcp or arp."""
@@ -242,7 +242,7 @@ class _Table:
 
 
 def blocking_chains(ruleset: str, packets: Iterable[SamplePacket]) -> list[BlockingChain]:
-    """Return the chains that drop these packets, each once for TCP and for each kind and port of UDP.
+    """Return the chains that drop these packets; each appears once for TCP, and once per UDP kind and port.
 
     Args:
         ruleset: nft's JSON; invalid input gives an empty list.

@@ -1,4 +1,4 @@
-"""Reads the rules of this host's firewall as nft's JSON, whichever program created them. Blocks briefly.
+"""Reads this host's firewall rules as nft's JSON, whichever program created them. Blocks briefly.
 
 The output of `iptables-save` is converted, because nft does not show iptables-legacy rules at all, and shows
 only the names of some iptables-nft matches.
@@ -145,7 +145,7 @@ _LEGACY_TOOLS = {
     "ip": ("iptables", Path("/proc/net/ip_tables_names")),
     "ip6": ("ip6tables", Path("/proc/net/ip6_tables_names")),
 }
-"""By family: the program, and the file in which the kernel lists its tables in use."""
+"""For each family, the program and the file in which the kernel lists its active tables."""
 _Row = dict[str, Any]
 
 

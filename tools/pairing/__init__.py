@@ -1,1 +1,1 @@
-"""Joining a mesh by a short code."""
+"""Joining a mesh with a short code."""

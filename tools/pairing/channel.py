@@ -107,7 +107,7 @@ class PairingChannel:
         return content
 
     async def receive(self) -> bytes:
-        """Wait for the next message, and return its content. Raises WrongCode, as `open`."""
+        """Wait for the next message, and return its content. Raises WrongCode, like `open`."""
         return self.open(await self.sealed())
 
 

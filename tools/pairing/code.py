@@ -1,4 +1,4 @@
-"""The short code by which a machine joins a mesh: a number that identifies the inviter, and two secret words."""
+"""The short code that a machine uses to join a mesh: a number that identifies the inviter, and two secret words."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def normalized(text: str) -> str:
 
 
 class Code(Value):
-    """A code such as `69-bacon-zenith`. Its words have 16 bits: a guess is right once in 65,536."""
+    """A code such as `69-bacon-zenith`. Its words carry 16 bits, so a guess has a 1 in 65,536 chance."""
 
     number: str
     """Two digits, which are public."""

@@ -54,7 +54,7 @@ class SecretOffer(Value):
     mesh: str
     seeds: tuple[str, ...] = ()
     secret: str = ""
-    """The text of the secret's file; empty if the mesh has an authority, which expects a join request."""
+    """The contents of the secret file; empty if the mesh has an authority, which expects a join request."""
 
     def check(self) -> None:
         """Raise ProtocolError unless the name and the seeds can be stored and used."""
@@ -167,7 +167,7 @@ async def receive_membership(
 
 
 take = receive_membership
-"""Its former name, which scripts still use."""
+"""The function's former name, which existing scripts still use."""
 
 
 def _store_secret(offer: SecretOffer, *, replace: bool) -> NewMember:

@@ -21,7 +21,7 @@ from .code import Code
 from .seeds import NumberTaken, SeedRefused, SeedRendezvous
 
 SERVICE_TYPE = "_covey-join._tcp"
-"""Announced by mDNS, under the number of the code."""
+"""Announced by mDNS, under the code's number."""
 _SEED_RETRY_DELAY = 2.0
 """Seconds until a seed is asked again after its connection broke."""
 _MAX_CONNECTIONS = 8
@@ -47,7 +47,7 @@ class Invitation:
         welcome: called with the channel and its first message; sends the membership and returns the machine's name.
         rendezvous_points: seeds through which machines outside the local network can reach this one.
         timeout: seconds for a connection to present its code, and again to complete the exchange.
-        port: the TCP port to listen on; 0 for a free one.
+        port: the TCP port to listen on; 0 for any free port.
 
     Attributes:
         code: valid after entering, like `port` and `refusals`.
@@ -197,7 +197,7 @@ def _peer_address(writer: asyncio.StreamWriter) -> str:
 
 
 def _listen(interfaces: tuple[str, ...], port: int) -> list[socket.socket]:
-    """Return listening sockets with one port: on the given interfaces, or else on all. Port 0 selects a free one."""
+    """Return listening sockets that share a port: on the given interfaces or on all. Port 0 selects a free one."""
     hosts = list(dict.fromkeys(map(_host_of, usable_interfaces(interfaces)))) if interfaces else [""]
     sockets: list[socket.socket] = []
     try:

@@ -16,7 +16,7 @@ from .invitation import SERVICE_TYPE
 from .seeds import join_at
 
 _CONNECT_TIMEOUT = 2.0
-"""Seconds for each address of the inviting machine."""
+"""Connect timeout in seconds for each of the inviting machine's addresses."""
 _EXCHANGE_TIMEOUT = 60.0
 
 
@@ -32,7 +32,7 @@ async def connected(
 
     Args:
         interfaces: names or addresses; empty for all suitable ones.
-        seed: a seed at which it waits; empty to look for it on the local network.
+        seed: the seed where the inviting machine is waiting; empty to look for it on the local network.
         timeout: seconds to search the local network.
 
     Raises:

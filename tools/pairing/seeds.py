@@ -1,4 +1,4 @@
-"""Inviting and joining through a seed, where mDNS does not reach."""
+"""Inviting and joining through a seed, for machines that mDNS cannot reach."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 _ANSWER_TIMEOUT = 5.0
 _KEEP_ALIVE = 20
-"""Seconds after which an idle connection to a seed is checked, which keeps NAT mappings alive."""
+"""TCP keep-alive interval in seconds for an idle connection to a seed, which keeps NAT mappings alive."""
 
 
 class NumberTaken(CoveyError):
@@ -45,7 +45,7 @@ class SeedRendezvous:
         """Register an invitation's number with the seed, and return the connection.
 
         Raises:
-            NumberTaken: choose another one.
+            NumberTaken: another invitation has this number; choose a different one.
             SeedRefused: the seed does not accept it.
         """
         sock, answer = await _request(

@@ -1,1 +1,1 @@
-"""Forwards to `covey.recording`, for programs that import the recorder from its former place."""
+"""Forwards to `covey.recording`, for programs that import the recorder from its former location."""

@@ -20,7 +20,7 @@ class Cluster:
     """Nodes on a `Network`. In a routed network, an ideal seed tells them about each other.
 
     Args:
-        seed: determines all random numbers.
+        seed: seeds the random number generator.
         on_event: called with each peer event of a fully simulated node, and that node's host.
 
     Attributes:

@@ -1,4 +1,4 @@
-"""The lightweight nodes as a whole: their shared views, and the monitors that faults start."""
+"""The lightweight nodes as a whole: their shared views, and the monitors that are started when a fault occurs."""
 
 from __future__ import annotations
 

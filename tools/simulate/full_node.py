@@ -42,7 +42,7 @@ class FullNode(AnnouncementListener):
 
     Args:
         on_event: called with each peer event.
-        on_ring: False imitates a release without the ring, which monitors all of its peers.
+        on_ring: False to imitate a release that predates the ring, which monitors all of its peers.
     """
 
     def __init__(
@@ -215,7 +215,7 @@ class FullNode(AnnouncementListener):
         self._detector.handle_indirect_ack(status.uuid, self._clock.now - status.age)
 
     def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
-        """Verify a report, which a release without the ring ignores."""
+        """Verify a report, unless this imitates a release that predates the ring."""
         if self._on_ring:
             self._detector.reported(uuid, reporter, suspicion, self._clock.now)
 

@@ -61,7 +61,7 @@ class SharedView:
         return True
 
     def around(self, host: Host, reach: int) -> list[Host]:
-        """Return up to `reach` hosts on each side of one on the ring."""
+        """Return up to `reach` hosts on each side of `host` on the ring."""
         start, ring = bisect_left(self._ring, _position(host), key=_position), self._ring
         indexes = range(start - reach, start + reach + (host in self._members)) if ring else ()
         return [
@@ -147,7 +147,7 @@ class LightNode(AnnouncementListener):
                 self.announcer.receive(datagram, place, now)
 
     def handle_timeout(self, now: float) -> None:
-        """Queue what is due."""
+        """Queue the announcements and beacons that are due."""
         self.announcer.handle_timeout(now)
         if now < self._pace.next_timeout():
             return

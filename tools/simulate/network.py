@@ -26,7 +26,7 @@ _MIN_LATENCY, _MAX_LATENCY = 0.000_05, 0.001
 _PROBE_ATTEMPTS = 5
 """Connection attempts per probe, spread over its timeout."""
 _KEEPALIVE_TIMEOUT = 5.0
-"""Seconds until a held connection shows that its host has vanished."""
+"""Seconds until keep-alive on an open probe connection detects that its host has vanished."""
 
 
 class Packets(NamedTuple):
@@ -91,7 +91,7 @@ class Network:
     Attributes:
         loss: the fraction of packets that each receiver loses.
         latency: seconds that are added to each packet's trip.
-        backlog: the connections that a frozen process's kernel accepts.
+        backlog: how many connections the kernel accepts for a frozen process.
         blocked: the (sender, receiver) pairs between which nothing passes in that direction.
         on_broadcast: called with each broadcast and its sender, before it is delivered.
         broadcasts: the broadcast and multicast datagrams in each second; `broadcast_bytes` is their size.
@@ -146,7 +146,7 @@ class Network:
         return self.reaches(sender, receiver) and not (self.loss and self.random.random() < self.loss)
 
     def trip_time(self) -> float:
-        """Draw the seconds that a packet takes."""
+        """Return a random one-way delay for a packet, in seconds."""
         return self.latency + self.random.uniform(_MIN_LATENCY, _MAX_LATENCY)
 
     # -- datagrams and timers

@@ -145,11 +145,11 @@ class Convergence:
 
     @property
     def most(self) -> float:
-        """Time until the median observer had found 99 %."""
+        """Time until the median observer had found 99% of the nodes."""
         times = [*self._most.values(), *(inf for observer in self._awaited if observer not in self._most)]
         return median(times) if times else 0.0
 
     @property
     def complete(self) -> float:
-        """Time until the last observer had found all."""
+        """Time until the last observer had found all nodes."""
         return inf if self._awaited else max(self._all, default=0.0)

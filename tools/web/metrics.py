@@ -25,7 +25,7 @@ COUNTERS = {
     "undelivered": "Whispers and shouts to peers that left before they were connected.",
     "relayed": "Bytes relayed between peers that cannot connect to each other.",
     "unexpected_errors": "Internal errors triggered by received data; they are logged.",
-    "calls": "Calls of other nodes' services.",
+    "calls": "Calls to other nodes' services.",
     "calls_failed": "Calls without an answer.",
     "answers_late": "Answers that came too late.",
     "served": "Calls answered by this node's services.",
@@ -38,7 +38,7 @@ DNS_COUNTERS = {
     "dns_malformed": "Malformed DNS messages, which were dropped.",
     "dns_refused": "DNS queries and connections that were dropped because there were too many.",
 }
-"""The same for an agent that answers DNS."""
+"""The additional counters of an agent that serves DNS, and their meaning."""
 
 
 class _NodeCollector(Collector):

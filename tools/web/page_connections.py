@@ -22,9 +22,9 @@ class PageConnections:
     """Middleware that checks the Host and Origin of each request.
 
     Args:
-        place: the address at which it listens: `*`, an IP address or a host name.
+        place: the address that the server listens on: `*`, an IP address or a host name.
         origins: other sites whose pages may send requests, such as `https://dash.example.org`.
-        host_names: further names of this server.
+        host_names: additional host names for this server.
     """
 
     def __init__(self, place: str, origins: Sequence[str] = (), host_names: Sequence[str] = ()) -> None:
@@ -64,11 +64,11 @@ class PageConnections:
 
 def _is_cross_site(request: web.Request, authority: str) -> bool:
     """Whether this is a cross-site request. Links to the page are allowed, since they reveal no data."""
-    asked = request.headers.get
-    origin = asked("Origin")
-    if asked("Sec-Fetch-Site", "none") in ("same-origin", "none"):
+    header = request.headers.get
+    origin = header("Origin")
+    if header("Sec-Fetch-Site", "none") in ("same-origin", "none"):
         return origin is not None and origin.partition("//")[2] != authority
-    return (request.path, asked("Sec-Fetch-Mode"), asked("Sec-Fetch-Dest")) != ("/", "navigate", "document")
+    return (request.path, header("Sec-Fetch-Mode"), header("Sec-Fetch-Dest")) != ("/", "navigate", "document")
 
 
 def is_loopback(host: str) -> bool:

@@ -53,8 +53,8 @@ class StatusPage:
         origins: other sites whose pages may use this server.
         host_names: additional host names by which the page may be opened.
         interfaces: where to listen if the address is `*`; empty for everywhere.
-        tls: settings for HTTPS at the same port.
-        linger: seconds for which data is still collected after the last page was closed.
+        tls: settings for HTTPS on the same port.
+        linger: seconds for which data is still collected after the last page is closed.
     """
 
     def __init__(
@@ -133,7 +133,7 @@ class StatusPage:
         return web.json_response(self._status.fields())
 
     async def _send_targets(self, request: web.Request) -> web.Response:
-        """Send the ports of a name in all states, so that Prometheus reports the dead ones with `up == 0`."""
+        """Send all ports offered under a name, healthy or not, so that Prometheus reports dead ones as `up == 0`."""
         name, tags = request.match_info["name"], request.query.getall("tag", [])
         try:
             instances = await self._node.find(name, tags=tags, unhealthy=True)

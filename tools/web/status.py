@@ -46,10 +46,10 @@ class Status:
         self._recent: deque[tuple[str, Mapping[str, object]]] = deque(maxlen=_MAX_EVENTS)
         self._lost: dict[str, tuple[Peer, str, float]] = {}
         self._refused: dict[tuple[str, str, str], tuple[int, float]] = {}
-        """Number and latest time of each kind of refusal."""
+        """The count and latest time of each kind of refusal."""
 
     async def follow(self) -> None:
-        """Keep the latest events until the node ends."""
+        """Keep the latest events until the node stops."""
         async for event in self._node.events():
             if isinstance(event, (Whisper, Shout)):
                 continue
@@ -68,13 +68,13 @@ class Status:
         return dict(self._recent)
 
     def lost(self) -> list[tuple[Peer, str]]:
-        """Return the peers that were lost in the last minutes, each with the reason."""
+        """Return the peers that were lost in the last ten minutes, each with the reason."""
         begin = time.time() - _LOST_PEER_TTL
         self._lost = {name: entry for name, entry in self._lost.items() if entry[2] > begin}
         return [(peer, reason) for peer, reason, _ in self._lost.values()]
 
     def refusals(self) -> list[dict[str, object]]:
-        """Return the refusals: kind, source, reason, number and latest time."""
+        """Return the refusals: kind, source, reason, count and latest time."""
         for what, times in self._node.statistics().refusals.items():
             if self._refused.get(what, (0, 0.0))[0] != times:
                 self._refused[what] = times, time.time()

@@ -423,7 +423,7 @@ def test_mistakes_are_one_line_with_the_remedy(covey: Covey, lab: Path) -> None:
         (("join", "approve", "m/request", "--yes", "--valid", "soon"), "90d"),
         (("join", "approve", "m/request", "--authority", "nowhere"), "covey authority new"),
         (("authority", "list", "--authority", "nowhere"), "covey authority new"),
-        (("join", "accept", "m/membership", "--dir", "other"), "for other keys than"),
+        (("join", "accept", "m/membership", "--dir", "other"), "for different keys than"),
         (("join", "accept", "m/request", "--dir", "m"), "not a COVEY MEMBERSHIP"),
         (("join", "accept", "m/membership", "--dir", "none"), "covey join request --mesh lab"),
         (("join", "request", "--mesh", ".."), "cannot be the name of a folder"),
