@@ -14,7 +14,9 @@ from covey.recording.chunks import Channels, ChunkBuilder
 from covey.recording.mcap_file import McapFile
 from tests.conftest import missing
 from tests.interop.test_topics_js import MODULES
+from tests.recording.doctor import complaints
 from tests.recording.messages import message, write
+from tests.recording.snapshots import take_snapshots
 
 
 @pytest.fixture
@@ -26,6 +28,13 @@ def node() -> str:
     return program
 
 
+def read_in_javascript(node: str, paths: list[Path]) -> list[dict]:
+    """Return what the indexed and the streaming reader find in each file."""
+    script = Path(__file__).parent / "peers/js/recording.js"
+    output = subprocess.run([node, script, MODULES, *paths], capture_output=True, check=True).stdout
+    return [json.loads(line) for line in output.splitlines()]
+
+
 @pytest.mark.interop
 def test_a_recording_can_be_read_while_it_is_written_and_when_it_is_closed(node: str, tmp_path: Path) -> None:
     channels = Channels()
@@ -35,11 +44,20 @@ def test_a_recording_can_be_read_while_it_is_written_and_when_it_is_closed(node:
         file.append(builder.take())
     shutil.copy(tmp_path / "run.mcap", tmp_path / "open.mcap")
     file.close()
-    script = Path(__file__).parent / "peers/js/recording.js"
-    paths = (tmp_path / "open.mcap", tmp_path / "run.mcap")
-    output = subprocess.run([node, script, MODULES, *paths], capture_output=True, check=True).stdout
     whole = {"topics": {"a/1": 100, "a/0": 99}, "streamed": 199, "complete": True}
-    assert [json.loads(line) for line in output.splitlines()] == [whole, whole]
+    assert read_in_javascript(node, [tmp_path / "open.mcap", tmp_path / "run.mcap"]) == [whole, whole]
+
+
+@pytest.mark.interop
+def test_a_recording_can_be_read_after_every_system_call(node: str, tmp_path: Path) -> None:
+    snapshots = take_snapshots(tmp_path / "run.mcap")
+    paths = [tmp_path / f"{number}.mcap" for number in range(len(snapshots))]
+    for path, snapshot in zip(paths, snapshots, strict=True):
+        path.write_bytes(snapshot.data)
+    for path, snapshot, found in zip(paths, snapshots, read_in_javascript(node, paths), strict=True):
+        assert sum(found["topics"].values()) - snapshot.acknowledged in (0, 1)
+        assert found["streamed"] - snapshot.acknowledged in (0, 1)
+        assert found["complete"] or complaints(path) == ["data after the footer"]
 
 
 @pytest.mark.interop

@@ -37,6 +37,8 @@ def _records(data: bytes, position: int = 0) -> Iterator[tuple[int, int, Any]]:
         else:
             yield position, kind, _PARSED[kind].read(stream) if kind in _PARSED else body
         position += RECORD.size + length
+        if kind == Opcode.FOOTER:
+            return
 
 
 class _Doctor:
@@ -102,9 +104,13 @@ def complaints(path: Path) -> list[str]:
         elif kind == Opcode.DATA_END:
             is_summary = True
         elif kind == Opcode.CHUNK_INDEX:
-            chunk = chunks.pop(record.chunk_start_offset)
+            chunk = chunks.pop(record.chunk_start_offset, None)
             declared = (record.message_start_time, record.message_end_time, record.uncompressed_size)
-            is_right = declared == (chunk.message_start_time, chunk.message_end_time, chunk.uncompressed_size)
+            is_right = chunk and declared == (
+                chunk.message_start_time,
+                chunk.message_end_time,
+                chunk.uncompressed_size,
+            )
             doctor.say(f"{record} differs from its chunk", when=not is_right)
         elif kind == Opcode.STATISTICS:
             doctor.say("channels are missing in the summary", when=set(doctor.repeated) != set(doctor.data))
@@ -120,7 +126,11 @@ def complaints(path: Path) -> list[str]:
                 )
             )
             doctor.say(f"wrong {record}", when=not is_right)
+        elif kind == Opcode.FOOTER:
+            end = position + RECORD.size + len(record) + len(MAGIC)
+            doctor.say("data after the footer", when=end != len(content))
         doctor.say(f"unknown record {kind}", when=kind > Opcode.DATA_END)
+    doctor.say("no footer", when=kind != Opcode.FOOTER)
     doctor.say("chunks without an index", when=chunks)
     doctor.say("messages are not in order", when=doctor.times != sorted(doctor.times))
     return doctor.found

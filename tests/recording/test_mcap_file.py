@@ -1,23 +1,31 @@
 from __future__ import annotations
 
+import errno
 import os
 import random
 import signal
 import subprocess
 import sys
+from io import BytesIO
+from itertools import count, islice, pairwise
 from pathlib import Path
 
 import pytest
-from mcap.reader import NonSeekingReader, make_reader
+from mcap.reader import NonSeekingReader, SeekingReader, make_reader
 
+from covey.recording import mcap_file
 from covey.recording.chunks import Channels, ChunkBuilder
+from covey.recording.formats import CorruptFile
 from covey.recording.mcap_file import McapFile
+from covey.recording.mcap_reader import McapReader
+from covey.system.files import write_at
 from tests.recording.doctor import complaints
 from tests.recording.messages import message
+from tests.recording.snapshots import chunks, small_limits, take_snapshots
 from tests.tools.cli import covey_environment
 
 _WRITE_FOR_EVER = """
-import sys
+import os, sys
 from covey.recording.chunks import Channels, ChunkBuilder
 from covey.recording.mcap_file import McapFile
 from tests.recording.messages import message
@@ -30,21 +38,101 @@ while True:
         number += 1
         builder.add(iter([message(f"a/{number % 7}", b"x" * int(sys.argv[3]))]), number)
     file.append(builder.take())
-    print(number, flush=True)
+    os.write(1, b"%d\\n" % number)
 """
 
 
 def times(path: Path) -> list[int]:
-    """Return the receive times of the messages, read both backwards and forwards."""
+    """Return the receive times of the messages in a file that must be strictly valid."""
     assert complaints(path) == []
-    indexed = read_times(path, make_reader)
-    assert read_times(path, NonSeekingReader) == indexed
-    return indexed
+    first, *others = read_with_all_readers(path.read_bytes())
+    assert others == [first] * len(others)
+    return first
 
 
-def read_times(path, reader):
-    with path.open("rb") as stream:
-        return [message.log_time for _, _, message in reader(stream).iter_messages()]
+def read_with_all_readers(data: bytes) -> list[list[int]]:
+    """Return the receive times that the indexed and streaming readers of `mcap` and of covey find."""
+    found = [
+        [message.log_time for _, _, message in reader.iter_messages(log_time_order=False)]
+        for reader in (
+            SeekingReader(BytesIO(data), validate_crcs=True),
+            NonSeekingReader(BytesIO(data), validate_crcs=True),
+        )
+    ]
+    return found + [
+        [received for received, *_ in McapReader(stream, str).messages()]
+        for stream in (BytesIO(data), Pipe(data))
+    ]
+
+
+class Pipe(BytesIO):
+    def seekable(self):
+        return False
+
+
+def salvage(data: bytes) -> tuple[list[int], bool]:
+    """Return the receive times that covey finds, and whether it then reports damage."""
+    found = []
+    try:
+        for received, *_ in McapReader(BytesIO(data), str).messages():
+            found.append(received)
+    except CorruptFile:
+        return found, True
+    return found, False
+
+
+def assert_each_once(found: list[int], acknowledged: int) -> None:
+    assert found == [*range(1, len(found) + 1)]
+    assert len(found) >= acknowledged
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("gap_margin", [0, 64 << 10])
+def test_all_readers_find_each_message_once_after_every_system_call(tmp_path: Path, gap_margin: int) -> None:
+    path, was_valid = tmp_path / "run.mcap", True
+    for snapshot in take_snapshots(path, gap_margin):
+        for found in read_with_all_readers(snapshot.data):
+            assert_each_once(found, snapshot.acknowledged)
+        path.write_bytes(snapshot.data)
+        is_valid = not complaints(path)
+        assert is_valid or was_valid, "a file is inconsistent only between the two steps of a commit"
+        was_valid = is_valid
+    assert was_valid
+
+
+@pytest.mark.integration
+def test_covey_finds_each_message_once_after_an_interrupted_write(tmp_path: Path) -> None:
+    for before, after in pairwise(take_snapshots(tmp_path / "run.mcap")):
+        for cut in range(after.written.start, after.written.stop, max(1, len(after.written) // 9)):
+            found, _ = salvage(after.data[:cut] + before.data[cut:])
+            assert_each_once(found, after.acknowledged)
+
+
+@pytest.mark.integration
+def test_a_file_is_valid_whichever_write_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def write_or_fail(descriptor, parts, position):
+        if next(calls) != failing:
+            return write_at(descriptor, parts, position)
+        if len(data := b"".join(parts)) > 20:  # A record header is too short to be split by a full disk.
+            write_at(descriptor, [data[: len(data) // 2]], position)
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(mcap_file, "write_at", write_or_fail)
+    with small_limits():
+        for failing in count(1):
+            calls, path, channels = count(), tmp_path / f"{failing}.mcap", Channels()
+            file = McapFile(path, channels)
+            for number, chunk in enumerate(islice(chunks(channels), 9)):
+                try:
+                    file.append(chunk)
+                except OSError:
+                    assert times(path) == [*range(1, number + 1)]
+                    file.append(chunk)
+                assert times(path) == [*range(1, number + 2)]
+            file.close()
+            assert times(path) == [*range(1, 10)]
+            if next(calls) <= failing:
+                break
 
 
 @pytest.mark.integration
@@ -83,14 +171,13 @@ def test_a_killed_process_leaves_a_complete_file(tmp_path: Path, at_once: int, s
             stdout=subprocess.PIPE,
         ) as process:
             assert process.stdout is not None
-            for _ in range(rng.randrange(1, 300 if at_once == 1 else 30)):
-                process.stdout.readline()
+            lines = [process.stdout.readline() for _ in range(rng.randrange(1, 300 if at_once == 1 else 30))]
             process.send_signal(signal.SIGKILL)
-            written = int((process.stdout.read().split() or [b"0"])[-1])
-        # The summary and the chunk's header are two writes, so the readers may differ about the last chunk.
-        for found in (read_times(path, make_reader), sorted(set(read_times(path, NonSeekingReader)))):
-            assert found == [*range(1, len(found) + 1)]
-            assert len(found) >= written
+            acknowledged = int([*lines, *process.stdout][-1])
+        data = path.read_bytes()
+        salvaged, is_torn = salvage(data)  # The signal can interrupt the write of a summary.
+        for found in [salvaged] if is_torn else read_with_all_readers(data):
+            assert_each_once(found, acknowledged)
 
 
 @pytest.mark.integration

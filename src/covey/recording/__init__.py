@@ -1,6 +1,6 @@
 """Records topics into MCAP files, and reads them.
 
 `recorder.py` subscribes, `writer.py` writes in a thread, `chunks.py` encodes messages, and `mcap_file.py` keeps the
-file valid at every moment. `recording.py` is the API for reading; `mcap_reader.py` parses one file, and `bag.py`
+file readable at every moment. `recording.py` is the API for reading; `mcap_reader.py` parses one file, and `bag.py`
 lists the files in a folder.
 """

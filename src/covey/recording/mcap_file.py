@@ -1,12 +1,23 @@
-"""Writes an MCAP file that every reader can open at any moment, even after `kill -9` or on a full disk.
+"""Writes an MCAP file that stays readable after `kill -9` or on a full disk.
 
-Readers begin at the end of a file, where the summary lists the positions of the chunks. This writer leaves a gap
-between the last chunk and the summary, in the form of empty metadata, which readers skip::
+Streaming readers follow the records from the start of a file. Indexed readers begin at its tail, whose summary lists
+the positions of the chunks. This writer leaves a gap between the last chunk and the tail, in the form of an empty
+metadata record, which readers skip::
 
-    header  chunk  chunk ... chunk  [gap]  summary  footer
+    header  chunk  chunk ... chunk  [gap]  tail (end of data, summary, footer)
 
-New chunks are written into the gap, where an interrupted write does no harm. Then a new summary, which lists them,
-replaces the old one. If the gap is too small, the summary first moves further back.
+Chunks are written into the gap, where an interrupted write does no harm. Two short steps then commit each change: a
+record header for streaming readers, and the tail for indexed readers. They are ordered so that the summary only lists
+intact chunks, and so that both kinds of reader find each message once::
+
+    change          first step                       second step
+    add a chunk     its header replaces the gap's    the summary lists it
+    merge chunks    the summary lists a merged copy  a gap header hides the originals
+    grow the gap    a new tail follows the old one   the gap header hides the old tail
+    remove the gap  a new tail overwrites the gap    the old tail is truncated
+
+A single write could do both, but it would have to span the whole chunk. Linux stops a write between two pages when the
+process is killed, so a busy recorder would often lose its index.
 """
 
 from __future__ import annotations
@@ -15,6 +26,7 @@ import os
 import zlib
 from array import array
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from struct import Struct
 from typing import NamedTuple
 
@@ -45,14 +57,14 @@ _MAX_SUMMARY_BYTES = 32 << 20
 class _IndexedChunk:
     """A chunk in the file, with its entry in the summary."""
 
-    __slots__ = ("chunk", "index", "length")
+    __slots__ = ("at", "chunk", "end", "index", "records_at")
 
-    def __init__(self, chunk: Chunk, at: int, length: int, indexes: tuple[bytes, dict[int, int]]) -> None:
+    def __init__(self, chunk: Chunk, at: int, records_at: int, indexes: tuple[bytes, dict[int, int]]) -> None:
         self.chunk = chunk if len(chunk.records) < _SMALL_CHUNK_SIZE else None
         """Only kept for small chunks, which may be merged."""
-        self.length = length
         encoded, offsets = indexes
-        end = at + length - len(encoded)
+        end = records_at + len(chunk.records)
+        self.at, self.records_at, self.end = at, records_at, end + len(encoded)
         record = ChunkIndex(
             chunk_length=end - at,
             chunk_start_offset=at,
@@ -157,9 +169,7 @@ class McapFile:
             OSError: for example, the disk is full. The file is valid, without the chunk.
         """
         content, chunk = self._content.with_chunk(chunk, self.channels)
-        self._entries = self._write_chunk(self.size, chunk, self._entries, content)
-        self._content = content
-        self.size += self._entries[-1].length
+        self._add(self.size, chunk, self._entries, content)
         self._merge()
 
     def kept_values(
@@ -211,53 +221,69 @@ class McapFile:
             count < _MAX_SMALL_CHUNKS and sum(len(chunk.records) for chunk in small) < _MERGE_SIZE
         ):
             return
-        merged = merge(small[::-1])
-        begin, others = (
-            self.size - sum(entry.length for entry in self._entries[-count:]),
-            self._entries[:-count],
-        )
+        merged, others, begin = merge(small[::-1]), self._entries[:-count], self._entries[-count].at
+        with suppress(OSError):  # If the disk is full, the file stays valid, but larger than necessary.
+            # A temporary copy inside the gap stands in for the small chunks while they are overwritten.
+            copy, header = self._write_body(self.size + _GAP.size, merged)
+            self._write(copy.at, header)
+            tail = self._next_tail([*others, copy], self._content)
+            self._commit((self._tail_at, tail), (begin, _gap(begin, copy.at)))
+            self._update(merged, [*others, copy], tail)
+            self._add(begin, merged, others, self._content)
+
+    def _add(self, at: int, chunk: Chunk, others: list[_IndexedChunk], content: _Content) -> None:
+        """Write a chunk at the start of a gap. It replaces the chunk after that gap, if there is one."""
+        entry, header = self._write_body(at, chunk)
+        gap_end = self._tail_at if at == self.size else self._entries[-1].at
+        tail = self._next_tail([*others, entry], content)
         try:
-            # First after the small chunks, then in their place: the summary never lists a chunk during its write.
-            self._entries = self._write_chunk(self.size, merged, others, self._content)
-            self._write(begin, _gap(begin, self.size))
-            self.size += self._entries[-1].length
-            self._entries = self._write_chunk(begin, merged, others, self._content)
-            self.size = begin + self._entries[-1].length
+            self._commit((at, header), (self._tail_at, tail))
         except OSError:
-            pass  # the disk is full; the file is valid, but larger than necessary
+            self._write(at, _gap(at, gap_end))
+            raise
+        self._update(chunk, [*others, entry], tail)
+        self._content = content
 
-    def _write_chunk(
-        self, at: int, chunk: Chunk, others: list[_IndexedChunk], content: _Content
-    ) -> list[_IndexedChunk]:
-        """Write a chunk at a position that the summary does not use; return the new list of chunks."""
+    def _write_body(self, at: int, chunk: Chunk) -> tuple[_IndexedChunk, bytes]:
+        """Write a chunk into a gap, except for its first bytes, which commit it; return its entry and those bytes."""
         head, indexes = chunk.head(), chunk.encoded_indexes()
-        records_at = at + len(head)
-        end = records_at + len(chunk.records) + len(indexes[0])
-        if end + _GAP.size > self._tail_at:
-            new_tail_at = max(end + (end - at) + _GAP_MARGIN, self._tail_at + len(self._tail))
-            self._replace_tail(new_tail_at, self._entries, self._content)
-            self._write(self.size, _gap(self.size, new_tail_at))
-        begin = _GAP.size
-        self._write(at + begin, head[begin:], chunk.records, indexes[0] + _gap(end, self._tail_at))
-        entries = [*others, _IndexedChunk(chunk, at, end - at, indexes)]
-        self._replace_tail(self._tail_at, entries, content)
-        self._write(at, head[:begin])  # now readers that start at the beginning find the chunk
-        self._newest |= {channel: records_at + index[-1] for channel, index in chunk.indexes.items()}
-        return entries
+        entry = _IndexedChunk(chunk, at, at + len(head), indexes)
+        if entry.end + _GAP.size > self._tail_at:
+            self._grow_gap(entry.end + (entry.end - at) + _GAP_MARGIN)
+        self._write(
+            at + _GAP.size, head[_GAP.size :], chunk.records, indexes[0] + _gap(entry.end, self._tail_at)
+        )
+        return entry, head[: _GAP.size]
 
-    def _replace_tail(self, at: int, entries: Sequence[_IndexedChunk], content: _Content) -> None:
-        """Write a new summary; if the disk has no room for it, restore the previous one."""
-        tail = self._summary(at, entries, content)
-        if at == self._tail_at and (shorter := len(self._tail) - len(tail)) > 0:
-            # Otherwise the file would still end with the end of the previous summary.
-            tail = self._summary(at, entries, content, max(shorter, _GAP.size))
+    def _grow_gap(self, end: int) -> None:
+        """Move the tail to `end`, or further if it would overlap the current one."""
+        at = max(end, self._tail_at + len(self._tail))
+        tail = self._summary(at, self._entries, self._content)
+        self._commit((at, tail), (self.size, _gap(self.size, at)))
+        self._tail, self._tail_at = tail, at
+
+    def _commit(self, *writes: tuple[int, bytes]) -> None:
+        """Write data at each position, in order; if that fails, restore the previous tail."""
         try:
-            self._write(at, tail)
+            for at, data in writes:
+                self._write(at, data)
         except OSError:
             self._write(self._tail_at, self._tail)
             os.ftruncate(self._descriptor, self._tail_at + len(self._tail))
             raise
-        self._tail, self._tail_at = tail, at
+
+    def _update(self, chunk: Chunk, entries: list[_IndexedChunk], tail: bytes) -> None:
+        """Take note of a committed chunk, which is the last of `entries`."""
+        self._entries, self._tail, self.size = entries, tail, entries[-1].end
+        records_at = entries[-1].records_at
+        self._newest |= {channel: records_at + index[-1] for channel, index in chunk.indexes.items()}
+
+    def _next_tail(self, entries: Sequence[_IndexedChunk], content: _Content) -> bytes:
+        """Return a tail to write over the current one, padded so that none of the old one remains."""
+        tail = self._summary(self._tail_at, entries, content)
+        if (shorter := len(self._tail) - len(tail)) > 0:
+            return self._summary(self._tail_at, entries, content, max(shorter, _GAP.size))
+        return tail
 
     def _summary(
         self, at: int, entries: Sequence[_IndexedChunk], content: _Content, padding: int = 0
@@ -312,15 +338,23 @@ class McapFile:
     def close(self) -> None:
         """Remove the gap, and close the file."""
         try:
-            tail = self._summary(self.size, self._entries, self._content)
-            try:
-                self._write(self.size, tail)
-                os.ftruncate(self._descriptor, self.size + len(tail))
-                self._tail = tail
-            except OSError:  # the disk is full; the gap remains
-                self._write(self.size, _gap(self.size, self._tail_at))
+            if self.size < self._tail_at:
+                self._remove_gap()
         finally:
             os.close(self._descriptor)
+
+    def _remove_gap(self) -> None:
+        tail = self._summary(self.size, self._entries, self._content)
+        try:
+            if (
+                self.size + len(tail) > self._tail_at
+            ):  # Indexed readers need the old tail until the truncation.
+                self._grow_gap(self.size + len(tail))
+            self._write(self.size, tail)
+            os.ftruncate(self._descriptor, self.size + len(tail))
+            self._tail = tail
+        except OSError:  # The disk is full, so the gap remains.
+            self._write(self.size, _gap(self.size, self._tail_at))
 
 
 def _gap(begin: int, end: int) -> bytes:

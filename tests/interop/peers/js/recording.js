@@ -18,7 +18,12 @@ async function read(file) {
   const stream = new McapStreamReader({ validateCrcs: true });
   stream.append(data);
   let streamed = 0;
-  for (let record; (record = stream.nextRecord()); ) if (record.type === "Message") streamed++;
+  try {
+    for (let record; (record = stream.nextRecord()); ) if (record.type === "Message") streamed++;
+  } catch (error) {
+    if (!/remaining after MCAP footer/.test(error.message)) throw error;
+    return { topics, streamed, complete: false };
+  }
   return { topics, streamed, complete: stream.done() };
 }
 
