@@ -153,7 +153,8 @@ class Announcer:
             self._transmit()
 
     def repeat(self) -> None:
-        """Announce the advertisement to all nodes now, and again shortly after."""
+        """Broadcast a changed advertisement now, and again shortly after. Off-link nodes have to be pinged."""
+        self._tokens.next_version()
         if self._repeat is not None:
             self._repeat()
 
@@ -189,6 +190,11 @@ class Announcer:
     def is_off_link(self, uuid: UUID) -> bool:
         """Whether a known node does not receive our broadcasts."""
         return uuid in self._known and self._known[uuid].is_off_link
+
+    def is_outdated(self, uuid: UUID) -> bool:
+        """Whether a known node has not yet replied to a datagram that was sent after the last `repeat`."""
+        known = self._known.get(uuid)
+        return known is not None and known.acked_version < self._tokens.version
 
     def off_link_places(self) -> list[Place]:
         """Return the UDP addresses of the nodes that do not receive our broadcasts."""
@@ -376,10 +382,12 @@ class Announcer:
         if notice.sequence <= (known.highest if known else self._departed.sequence(uuid)):
             self._handle_stale(known, notice, place, now)
             return
-        is_proven = notice.echo != NO_TOKEN and self._tokens.is_recent(notice.echo, now)
+        is_proven = self._tokens.is_recent(notice.echo, now)
         if known is not None:
             known.accept(notice.sequence, now)
             known.is_off_link = known.is_off_link and not notice.is_for_all
+            if is_proven:
+                known.acked_version = max(known.acked_version, self._tokens.version_of(notice.echo))
             self._follow(known, notice, place, now, is_proven=is_proven)
             if is_proven and notice.flags & WANTS_REPLY and now > known.met_at + _HANDSHAKE_TIME:
                 self._challenged_again(uuid, now)
@@ -452,6 +460,7 @@ class Announcer:
         challenge = self._challenges.pop(uuid, None)
         known = ProvenNode(uuid, place, notice.sequence, notice.content, now)
         known.is_off_link = uuid in self._off_link or place.relay is not None
+        known.acked_version = self._tokens.version_of(notice.echo)
         if challenge is not None:
             self.rtt.answered(challenge.sent_at, now)
         self._known[uuid] = self._raw_known[uuid.bytes] = known

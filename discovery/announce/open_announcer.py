@@ -5,7 +5,7 @@ from __future__ import annotations
 from ..sighting import Place
 from .announcer import Announcer
 from .precautions import ProvenNode
-from .wire import KIND_ADVERTISEMENT, KIND_REPORT, NO_TOKEN, WANTS_REPLY, Notice
+from .wire import KIND_ADVERTISEMENT, KIND_REPORT, WANTS_REPLY, Notice
 
 _REORDER_WINDOW = 256
 """The reordering window: how many of a node's datagrams may still be in flight when a newer one arrives."""
@@ -22,7 +22,7 @@ class OpenAnnouncer(Announcer):
     def _handle_notice(self, notice: Notice, place: Place, now: float) -> None:
         known = self._known.get(notice.uuid)
         if known is not None:
-            is_proven = notice.echo != NO_TOKEN and self._tokens.is_recent(notice.echo, now)
+            is_proven = self._tokens.is_recent(notice.echo, now)
             if is_proven:
                 known.last_report = min(known.last_report, notice.sequence)  # It may have been forged.
             elif notice.kind == KIND_REPORT and not known.is_at(place):

@@ -34,32 +34,48 @@ _UNLIMITED = (1e9, 1e9)
 """A (rate, burst) that is effectively unlimited."""
 _TOKEN_INTERVAL = 5.0
 """Seconds after which a new token is generated."""
-_VALID_TOKENS = 6
-"""Number of valid tokens. An echo can take 25 to 30 seconds when hundreds of nodes start on one core."""
+_TOKEN_LIFETIME = 30.0
+"""Seconds for which a token is valid. An echo can take 25 seconds when hundreds of nodes start on one core."""
+_MAX_TOKENS = 1024
 
 
 class Tokens:
-    """Our random tokens, which rotate continually so that an echo proves that a reply is recent."""
+    """Our random tokens, which rotate continually so that an echo proves that a reply is recent.
 
-    __slots__ = ("_issued_at", "_random", "_valid")
+    Each token belongs to one version of our advertisement, so an echo also acknowledges that version.
+    """
+
+    __slots__ = ("_current", "_issued", "_random", "_rotate_at", "version")
 
     def __init__(self, random: Callable[[int], bytes]) -> None:
+        self.version = 0
         self._random = random
-        self._valid: list[bytes] = []
-        self._issued_at = 0.0
+        self._issued: BoundedTable[bytes, tuple[float, int]] = BoundedTable(_MAX_TOKENS)
+        """The expiry time and version of each token, oldest first."""
+        self._current = NO_TOKEN
+        self._rotate_at = -inf
 
     def current(self, now: float) -> bytes:
         """Return the token to send now."""
-        if not self._valid or now - self._issued_at >= _TOKEN_INTERVAL:
-            if now - self._issued_at >= _VALID_TOKENS * _TOKEN_INTERVAL:
-                self._valid.clear()
-            self._valid = [self._fresh(), *self._valid[: _VALID_TOKENS - 1]]
-            self._issued_at = now
-        return self._valid[0]
+        if now >= self._rotate_at:
+            self._current, self._rotate_at = self._fresh(), now + _TOKEN_INTERVAL
+            self._issued[self._current] = now + _TOKEN_LIFETIME, self.version
+            while not self.is_recent(next(iter(self._issued)), now):
+                self._issued.popitem(last=False)
+        return self._current
+
+    def next_version(self) -> None:
+        """Start a new version, with a new token."""
+        self.version += 1
+        self._rotate_at = -inf
 
     def is_recent(self, echo: bytes, now: float) -> bool:
         """Whether an echo matches a recent token."""
-        return echo in self._valid and now - self._issued_at < _VALID_TOKENS * _TOKEN_INTERVAL
+        return echo in self._issued and now < self._issued[echo][0]
+
+    def version_of(self, echo: bytes) -> int:
+        """Return the version that a recent echo acknowledges."""
+        return self._issued[echo][1]
 
     def _fresh(self) -> bytes:
         token = self._random(TOKEN_SIZE)
@@ -120,12 +136,14 @@ class ProvenNode:
     Attributes:
         place: where datagrams to it are sent, which may be a hub.
         direct: its last proven UDP address; None if it has only been heard through hubs.
+        acked_version: the newest version of our advertisement that it has acknowledged.
     """
 
     __slots__ = (
         "_marked_at",
         "_past",
         "_recent",
+        "acked_version",
         "content",
         "direct",
         "highest",
@@ -145,6 +163,7 @@ class ProvenNode:
         self.is_off_link = False
         self.highest = self.last_report = highest
         self.content = content
+        self.acked_version = 0
         self._past = self._recent = -1
         self._marked_at = now
 

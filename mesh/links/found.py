@@ -253,8 +253,17 @@ class FoundNodes(AnnouncementListener):
                 self.rerouted(uuid, hub)
             if is_pending and not record.is_ready:
                 self._check_reach(record, address, advertisement.port)
+            self._send_changes(record, now)
         links.process_actions()
         return True
+
+    def _send_changes(self, record: PeerRecord, now: float) -> None:
+        """Ping an off-link node that may lack our latest advertisement.
+
+        The change may have come during the handshake, or another datagram may have ended the retries of a lost ping.
+        """
+        if record.is_off_link and self.links.announcer.is_outdated(record.uuid):
+            self.links.table.detector.ping([record], now)
 
     def _check_reach(self, record: PeerRecord, address: Place, port: int) -> None:
         """Check that a new node accepts connections, unless the result is known or pending."""
@@ -367,6 +376,7 @@ class FoundNodes(AnnouncementListener):
         if record.failed_probes:
             links.announcer.returned(uuid, now)
         links.table.heard(uuid, advertisement, now)
+        self._send_changes(record, now)
         links.process_actions_if_needed()
 
     def called(self, caller: UUID, ticket: bytes, target: int) -> None:

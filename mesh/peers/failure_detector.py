@@ -127,7 +127,7 @@ class FailureDetector:
         record.heard_at = record.silent_since = now
         self._schedule.start_estimate(record, now)
         self._join_ring(record, now)
-        self.plan(record, self._first_ping_at(record))
+        self.plan(record, now if record.needs_ping else self._first_ping_at(record))
         if record.uuid in self._early_goodbyes:
             self.said_goodbye(record.uuid, now)
 

@@ -217,6 +217,32 @@ def test_changes_are_reported_and_repeats_are_signs_of_life(pair: tuple[Air, Spe
     assert air.settle() == 0
 
 
+def test_only_the_reply_to_a_later_datagram_acknowledges_a_change(pair: tuple[Air, Speaker, Speaker]) -> None:
+    air, a, b = pair
+    air.announce(a)
+    air.settle()
+    assert not a.announcer.is_outdated(b.uuid)
+    a.announcer.ping(b.uuid, air.now)
+    a.announcer.repeat()
+    b.announcer.ping(a.uuid, air.now)
+    air.settle()
+    assert a.announcer.is_outdated(b.uuid)
+    a.announcer.ping(b.uuid, air.now)
+    air.settle()
+    assert not a.announcer.is_outdated(b.uuid)
+
+
+def test_many_changes_do_not_invalidate_the_token_of_a_handshake(pair: tuple[Air, Speaker, Speaker]) -> None:
+    air, a, b = pair
+    air.announce(a)
+    for _ in range(100):
+        a.announcer.repeat()
+        a.announcer.announcement(air.now)
+    assert air.settle() == 2
+    assert b.uuid in a.peers
+    assert a.announcer.is_outdated(b.uuid)
+
+
 def test_a_known_node_answers_when_asked(pair: tuple[Air, Speaker, Speaker]) -> None:
     air, a, b = pair
     air.announce(a)
