@@ -320,7 +320,7 @@ async def test_the_figures_match_what_was_sent(browser: Browser, loopback: str) 
             await asyncio.sleep(0.5)
             number, unit = (await text(page, "#figure-bytes dd")).split()
             shown = float(number) * {"kB/s": 1e3, "MB/s": 1e6}[unit]
-        await page.until("document.querySelector('#verdict').innerText == 'All 4 nodes are well'")
+        await page.until("document.querySelector('#verdict').innerText == 'All 4 nodes are healthy'")
         await page.run("location.hash = 'nodes'")
         await page.until("document.querySelectorAll('tbody tr').length == 4")
         rows = await page.run(

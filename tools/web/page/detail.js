@@ -1,27 +1,27 @@
-// Beside the view: a node, a topic or a service; nothing open, what is busiest.
+// The side panel: details of the selected node, topic or service, or else the busiest links and topics.
 
 import { stateOf } from "./mesh.js";
 import { topicPlot } from "./plot.js";
-import { ago, figure, make, often, perSecond, plain, say, short } from "./text.js";
+import { formatAge, formatByteRate, formatFrequency, formatNumber, formatShort, make, sanitizeLine, setText } from "./text.js";
 
-const MOST_BUSY = 7, LISTED = 6, PEOPLE = 40;
-const REFRESH = 5; // seconds between two orders of a list
+const MAX_BUSIEST = 7, MAX_LISTED = 6, MAX_NODE_LINKS = 40;
+const LIST_INTERVAL = 5; // seconds between rebuilds of a list
 
 export const valueOf = (topic) => {
-  if (topic.kind === "number") return `${figure(topic.value)} ${plain(topic.unit || " ")}`.trim();
-  return topic.kind ? plain(topic.text || " ") : "–";
+  if (topic.kind === "number") return `${formatNumber(topic.value)} ${sanitizeLine(topic.unit || " ")}`.trim();
+  return topic.kind ? sanitizeLine(topic.text || " ") : "–";
 };
 
-/** Return both ends of a link; where there is little room, each is shortened. */
-const between = ({ from, to }) => make("span", { className: "pair" }, make("span", { className: "name" }, from.name), "→", make("span", { className: "name" }, to.name));
+/** Return a label with both ends of a link; each name is truncated separately if space is short. */
+const linkLabel = ({ from, to }) => make("span", { className: "pair" }, make("span", { className: "name" }, from.name), "→", make("span", { className: "name" }, to.name));
 
 function facts(entries) {
-  const list = make("dl", { className: "facts" }), said = {};
+  const list = make("dl", { className: "facts" }), fields = {};
   for (const [label, content] of entries) {
-    said[label] = make("dd", {}, content);
-    list.append(make("dt", {}, label), said[label]);
+    fields[label] = make("dd", {}, content);
+    list.append(make("dt", {}, label), fields[label]);
   }
-  return [list, said];
+  return [list, fields];
 }
 
 export class Detail {
@@ -31,7 +31,7 @@ export class Detail {
   }
 
   open(item) {
-    if (!this.item) this.back = document.activeElement;
+    if (!this.item) this.previousFocus = document.activeElement;
     this.item = item;
     this.show = null;
     const builders = { nodes: this.node, refused: this.node, topics: this.topic, services: this.service };
@@ -52,13 +52,13 @@ export class Detail {
   close() {
     this.item = this.show = null;
     this.listen();
-    this.rest();
+    this.showBusiest();
     this.page.refresh();
     this.page.point();
-    if (this.back?.isConnected) this.back.focus({ preventScroll: true });
+    if (this.previousFocus?.isConnected) this.previousFocus.focus({ preventScroll: true });
   }
 
-  /** Have the agent tell the newest value of the open topic, as long as somebody may look. */
+  /** Stream the latest value of the selected topic from the agent, while the page is visible and not paused. */
   listen() {
     this.stream?.close();
     this.stream = null;
@@ -74,30 +74,30 @@ export class Detail {
     document.getElementById("stage").classList.toggle("with-detail", isShown);
   }
 
-  /** Call `update` at once, then every few seconds, but never while somebody points or types there. */
-  seldom(root, update) {
+  /** Wrap `update` so that it runs at most every few seconds, and never while `root` is hovered or focused. */
+  throttled(root, update) {
     let last = -Infinity;
     return () => {
-      if (this.mesh.tick - last < REFRESH && last <= this.mesh.tick) return;
+      if (this.mesh.tick - last < LIST_INTERVAL && last <= this.mesh.tick) return;
       if (last > 0 && root.matches(":hover, :focus-within")) return;
       last = this.mesh.tick;
       update();
     };
   }
 
-  /** Show what is busiest while nothing is open. */
-  rest() {
+  /** Show the busiest links and topics while nothing is selected. */
+  showBusiest() {
     const { root, mesh, page } = this;
-    this.update = page.view !== "map" ? () => {} : this.seldom(root, () => {
+    this.update = page.view !== "map" ? () => {} : this.throttled(root, () => {
       const links = mesh.links.filter((link) => link.rate && page.matches(link.from.name, link.to.name)).sort((a, b) => b.rate - a.rate);
       const topics = page.found.topics().filter((topic) => topic.volume).sort((a, b) => b.volume - a.volume);
       if (!links.length && !topics.length) {
-        root.replaceChildren(make("p", { className: "faint" }, page.words.length ? "Nothing flows that matches the search." : "Nothing flows yet."));
+        root.replaceChildren(make("p", { className: "faint" }, page.words.length ? "No traffic matches the search." : "No traffic yet."));
         return;
       }
-      const list = (title, rows) => (rows.length ? [make("h2", {}, title), this.bars(rows.slice(0, MOST_BUSY))] : []);
+      const list = (title, rows) => (rows.length ? [make("h2", {}, title), this.bars(rows.slice(0, MAX_BUSIEST))] : []);
       root.replaceChildren(
-        ...list("Busiest links", links.map((link) => [between(link), link.rate, link.from])),
+        ...list("Busiest links", links.map((link) => [linkLabel(link), link.rate, link.from])),
         ...list("Busiest topics", topics.map((topic) => [topic.name, topic.volume, topic])));
     });
     this.arrange();
@@ -105,37 +105,37 @@ export class Detail {
   }
 
   bars(rows) {
-    const most = Math.max(1, ...rows.map(([, rate]) => rate));
+    const maxRate = Math.max(1, ...rows.map(([, rate]) => rate));
     return make("ul", { className: "bars" }, ...rows.map(([label, rate, item]) => {
       const bar = make("i");
-      bar.style.width = `${(100 * rate) / most}%`;
-      return make("li", {}, make("button", { onclick: () => this.open(item) }, make("span", { className: "name" }, label), make("span", {}, perSecond(rate)), bar));
+      bar.style.width = `${(100 * rate) / maxRate}%`;
+      return make("li", {}, make("button", { onclick: () => this.open(item) }, make("span", { className: "name" }, label), make("span", {}, formatByteRate(rate)), bar));
     }));
   }
 
-  people(nodes) {
-    const shown = nodes.slice(0, PEOPLE).map((node) => this.link(node));
-    return make("div", { className: "people" }, ...shown, ...(nodes.length > PEOPLE ? [`and ${nodes.length - PEOPLE} more`] : []));
+  nodeList(nodes) {
+    const shown = nodes.slice(0, MAX_NODE_LINKS).map((node) => this.link(node));
+    return make("div", { className: "people" }, ...shown, ...(nodes.length > MAX_NODE_LINKS ? [`and ${nodes.length - MAX_NODE_LINKS} more`] : []));
   }
 
   link(node) {
     return node ? make("button", { className: "name", onclick: () => this.open(node) }, node.name) : "unknown";
   }
 
-  // -- of each kind: the elements, and what brings them up to date
+  // -- builders for each kind of item; each returns its elements and a function that updates them
 
   node(node) {
-    const about = [["State", ""], ["Machine", node.machine], ["Address", plain(node.endpoint)]];
+    const about = [["State", ""], ["Machine", node.machine], ["Address", sanitizeLine(node.endpoint)]];
     if (node.state !== "refused") about.push(["Groups", ""], ["Services", ""], ["Sends", ""], ["Receives", ""], ["Id", node.uuid]);
-    const [list, said] = facts(about), more = make("div"), { mesh } = this;
-    const refresh = this.seldom(more, () => more.replaceChildren(...this.about(node)));
+    const [list, fields] = facts(about), more = make("div"), { mesh } = this;
+    const refresh = this.throttled(more, () => more.replaceChildren(...this.about(node)));
     return [[list, more], () => {
-      say(said.State, stateOf(node, mesh.now));
+      setText(fields.State, stateOf(node, mesh.now));
       if (node.state !== "refused") {
-        say(said.Groups, node.groups.map(plain).join(", ") || "–");
-        say(said.Services, node.services.map(plain).join(", ") || "–");
-        say(said.Sends, perSecond(node.out));
-        say(said.Receives, perSecond(node.in));
+        setText(fields.Groups, node.groups.map(sanitizeLine).join(", ") || "–");
+        setText(fields.Services, node.services.map(sanitizeLine).join(", ") || "–");
+        setText(fields.Sends, formatByteRate(node.out));
+        setText(fields.Receives, formatByteRate(node.in));
       }
       refresh();
     }];
@@ -144,53 +144,53 @@ export class Detail {
   about(node) {
     const { mesh } = this, advice = (text) => [make("h3", {}, "What to do"), make("p", {}, text)];
     if (node.state === "refused") {
-      const isOld = /expired|ran out/.test(node.reason);
-      return advice(isOld ? "Renew its certificate, or turn the device off." : "If it belongs to you, give it what this mesh demands: its secret, or a certificate. If not, look for who runs it.");
+      const hasExpired = /expired|ran out/.test(node.reason);
+      return advice(hasExpired ? "Renew its certificate, or turn the device off." : "If it is yours, give it this mesh's secret or a certificate. If not, find out who runs it.");
     }
     const own = mesh.topicsOf(node).sort((a, b) => b.volume - a.volume);
-    const publishes = own.length ? [make("h3", {}, `Publishes ${own.length} topics`), this.bars(own.slice(0, LISTED).map((topic) => [topic.name, topic.volume, topic]))] : [];
+    const publishes = own.length ? [make("h3", {}, `Published topics (${own.length})`), this.bars(own.slice(0, MAX_LISTED).map((topic) => [topic.name, topic.volume, topic]))] : [];
     if (node.state !== "well") {
       const waiting = [...mesh.waitingFor(node)];
-      const who = waiting.length ? [make("h3", {}, `${waiting.length} nodes wait for its ${own.length} topics`), this.people(waiting)] : [];
-      return [...advice("See whether its machine is on and its program runs. There, covey doctor says what is wrong with the network."), ...who];
+      const who = waiting.length ? [make("h3", {}, `${waiting.length} nodes are waiting for its ${own.length} topics`), this.nodeList(waiting)] : [];
+      return [...advice("Check that its machine is on and its program is running. To check the network, run covey doctor there."), ...who];
     }
     const partners = [...mesh.partnersOf(node)].sort(([, a], [, b]) => b - a);
-    const talks = partners.length ? [make("h3", {}, `Talks to ${partners.length}, most with`), this.bars(partners.slice(0, LISTED).map(([other, rate]) => [other.name, rate, other]))] : [];
-    const slow = node.lost ? advice("It reads more slowly than others write. Let it subscribe to less, or give its machine less to do.") : [];
-    const ending = node.ends ? advice(`Its certificate ends soon. Where the authority is, run covey authority renew ${node.name}.`) : [];
-    return [...ending, ...slow, ...talks, ...publishes];
+    const talks = partners.length ? [make("h3", {}, `Peers (${partners.length})`), this.bars(partners.slice(0, MAX_LISTED).map(([other, rate]) => [other.name, rate, other]))] : [];
+    const slow = node.lost ? advice("It cannot keep up with its publishers. Subscribe to fewer topics, or reduce the load on its machine.") : [];
+    const expiring = node.ends ? advice(`Its certificate expires soon. On the authority's machine, run covey authority renew ${node.name}.`) : [];
+    return [...expiring, ...slow, ...talks, ...publishes];
   }
 
   service(service) {
-    const { mesh } = this, [list, said] = facts([["Calls", ""], ["Failed", ""], ["Answers in", ""]]), by = make("div");
-    const refresh = this.seldom(by, () => by.replaceChildren(make("h3", {}, `Offered by ${service.by.length}`), this.people(mesh.known(service.by))));
+    const { mesh } = this, [list, fields] = facts([["Calls", ""], ["Failed", ""], ["Latency", ""]]), by = make("div");
+    const refresh = this.throttled(by, () => by.replaceChildren(make("h3", {}, `Offered by ${service.by.length}`), this.nodeList(mesh.known(service.by))));
     return [[list, by], () => {
-      say(said.Calls, often(service.calls));
-      say(said.Failed, service.failed === 0 ? "none" : often(service.failed));
-      say(said["Answers in"], service.wait === null ? "–" : `${short(service.wait)} ms, half of them`);
+      setText(fields.Calls, formatFrequency(service.calls));
+      setText(fields.Failed, service.failed === 0 ? "none" : formatFrequency(service.failed));
+      setText(fields.Latency, service.wait === null ? "–" : `${formatShort(service.wait)} ms (median)`);
       refresh();
     }];
   }
 
   topic(topic) {
     const { mesh } = this, value = make("p"), plot = topicPlot(mesh, topic);
-    const [list, said] = facts([["Publisher", this.link(mesh.publisher(topic))], ["Rate", ""], ["Volume", ""], ["Multicast", ""], ["Age", ""]]);
-    const readers = make("div"), refresh = this.seldom(readers, () => {
+    const [list, fields] = facts([["Publisher", this.link(mesh.publisher(topic))], ["Rate", ""], ["Volume", ""], ["Multicast", ""], ["Age", ""]]);
+    const readers = make("div"), refresh = this.throttled(readers, () => {
       const count = topic.readers.length + topic.others;
-      const others = topic.others ? [make("p", { className: "faint" }, `${topic.others} that do not say who they are`)] : [];
+      const others = topic.others ? [make("p", { className: "faint" }, `${topic.others} unidentified`)] : [];
       const nobody = make("p", {}, "Nobody. It is not sent anywhere.");
-      readers.replaceChildren(make("h3", {}, `Subscribers ${count || ""}`), ...(count ? [this.people(mesh.readers(topic)), ...others] : [nobody]));
+      readers.replaceChildren(make("h3", {}, `Subscribers ${count || ""}`), ...(count ? [this.nodeList(mesh.readers(topic)), ...others] : [nobody]));
     });
     if (mesh.self.values) this.show = plot.show;
     return [[value, plot.root, list, readers], () => {
       value.hidden = !topic.kind || topic.kind === "text";
       value.className = topic.kind === "number" ? "big" : "faint";
-      say(value, valueOf(topic));
+      setText(value, valueOf(topic));
       plot.update();
-      say(said.Rate, often(topic.rate));
-      say(said.Volume, perSecond(topic.volume));
-      say(said.Multicast, topic.multicast ? `to ${topic.multicast} of ${topic.readers.length + topic.others} subscribers` : "not used");
-      say(said.Age, ago(mesh.age(topic)) + (mesh.isLate(topic) ? ", late" : ""));
+      setText(fields.Rate, formatFrequency(topic.rate));
+      setText(fields.Volume, formatByteRate(topic.volume));
+      setText(fields.Multicast, topic.multicast ? `to ${topic.multicast} of ${topic.readers.length + topic.others} subscribers` : "not used");
+      setText(fields.Age, formatAge(mesh.age(topic)) + (mesh.isLate(topic) ? ", late" : ""));
       refresh();
     }];
   }

@@ -1,20 +1,20 @@
-// What the agent told about the mesh, and the last two minutes of it.
+// The page's model: the state of the mesh as the agent reports it, with two minutes of history.
 
-import { ago, plain, short, span } from "./text.js";
+import { formatAge, formatDuration, formatShort, sanitizeLine } from "./text.js";
 
 export const HISTORY = 120; // seconds
-const REFUSED = 600; // seconds for which somebody who was refused is shown among the nodes
+const REFUSED_TTL = 600; // seconds for which a refused host is shown among the nodes
 
-const LATE = 8; // seconds without news that are no gap: rates are averages
+const MAX_GAP = 8; // seconds without an update that leave no gap in the history, since rates are averages
 
 const empty = () => new Float32Array(HISTORY).fill(NaN);
 
-function remember(values, value) {
+function pushSample(values, value) {
   values.copyWithin(0, 1);
   values[HISTORY - 1] = value ?? NaN;
 }
 
-/** Holds tables of rows; each row is one object for as long as it lives, so that views can refer to it. */
+/** Holds tables of rows; a row keeps its object identity for its lifetime, so that views can refer to it. */
 export class Mesh {
   constructor() {
     this.self = null;
@@ -22,29 +22,29 @@ export class Mesh {
   }
 
   clear() {
-    this.tick = 0; // seconds that were shown
+    this.tick = 0; // seconds of history recorded so far
     this.now = 0;
-    this.shape = 0; // changes when nodes come, go, or move
+    this.layoutVersion = 0; // incremented when nodes appear, disappear or move
     this.tables = { nodes: new Map(), topics: new Map(), links: new Map(), services: new Map(), offers: new Map(), events: new Map(), refusals: new Map(), interfaces: new Map(), total: new Map() };
     this.history = { bytes: empty(), messages: empty(), lost: empty() };
     this.refused = new Map();
   }
 
-  /** Take who the agent is. All rows follow, as after a break nothing is known to be still true. */
+  /** Record the agent's identity. A full snapshot follows, because any row may be stale after a reconnect. */
   begin(self) {
     if (this.self?.uuid !== self.uuid) this.clear();
     this.self = self;
     this.isNew = true;
   }
 
-  /** Take what changed, once a second. */
-  take(changes) {
-    const passed = this.now ? Math.min(HISTORY, Math.max(1, Math.round(changes.now - this.now))) : 1;
+  /** Apply the changes that the agent sends once a second. */
+  update(changes) {
+    const elapsed = this.now ? Math.min(HISTORY, Math.max(1, Math.round(changes.now - this.now))) : 1;
     this.now = changes.now;
     for (const [name, table] of Object.entries(this.tables)) this.merge(name, table, changes[name] ?? {});
     this.isNew = false;
     if (changes.refusals) this.findRefused();
-    for (let second = 0; second < passed; second++) this.record(passed <= LATE || second === passed - 1);
+    for (let second = 0; second < elapsed; second++) this.record(elapsed <= MAX_GAP || second === elapsed - 1);
   }
 
   merge(name, table, rows) {
@@ -55,49 +55,49 @@ export class Mesh {
         continue;
       }
       const known = table.get(id);
-      if (name === "nodes" && (!known || "machine" in fields || "name" in fields)) this.shape += 1;
+      if (name === "nodes" && (!known || "machine" in fields || "name" in fields)) this.layoutVersion += 1;
       const row = known ?? { id, table: name };
       if (!known) table.set(id, row);
       if (name === "topics" && !known) Object.assign(row, { values: empty(), rates: empty() });
       Object.assign(row, fields);
-      if ("name" in fields) row.name = plain(fields.name);
-      if ("machine" in fields) row.machine = plain(fields.machine);
+      if ("name" in fields) row.name = sanitizeLine(fields.name);
+      if ("machine" in fields) row.machine = sanitizeLine(fields.machine);
     }
   }
 
   drop(name, table, id) {
     table.delete(id);
-    if (name === "nodes") this.shape += 1;
+    if (name === "nodes") this.layoutVersion += 1;
   }
 
   record(isNow) {
     this.tick += 1;
     const total = this.total;
-    for (const [name, values] of Object.entries(this.history)) remember(values, isNow ? total?.[name] : NaN);
+    for (const [name, values] of Object.entries(this.history)) pushSample(values, isNow ? total?.[name] : NaN);
     for (const topic of this.tables.topics.values()) {
-      remember(topic.rates, isNow ? topic.rate : NaN);
-      remember(topic.values, isNow && topic.kind === "number" ? topic.value : NaN);
+      pushSample(topic.rates, isNow ? topic.rate : NaN);
+      pushSample(topic.values, isNow && topic.kind === "number" ? topic.value : NaN);
     }
   }
 
-  /** Make a node of each stranger that was refused lately: it is somewhere, and somebody may wonder why it fails. */
+  /** Add a placeholder node for each recently refused host, so that users can see why it cannot join. */
   findRefused() {
     const before = [...this.refused.keys()].join();
     const former = this.refused;
     this.refused = new Map();
-    for (const one of this.tables.refusals.values()) {
-      if (one.offence === "permission" || one.source === "others" || this.now - one.last > REFUSED) continue;
-      const known = this.refused.get(one.source) ?? former.get(one.source) ?? { id: `refused ${one.source}`, table: "refused" };
-      this.refused.set(one.source, known);
+    for (const refusal of this.tables.refusals.values()) {
+      if (refusal.offence === "permission" || refusal.source === "others" || this.now - refusal.last > REFUSED_TTL) continue;
+      const known = this.refused.get(refusal.source) ?? former.get(refusal.source) ?? { id: `refused ${refusal.source}`, table: "refused" };
+      this.refused.set(refusal.source, known);
       Object.assign(known, {
-        name: plain(one.source), machine: plain(one.machine), endpoint: one.source, groups: [], services: [],
-        state: "refused", reason: one.reason, heard: Math.max(one.last, known.heard ?? 0),
+        name: sanitizeLine(refusal.source), machine: sanitizeLine(refusal.machine), endpoint: refusal.source, groups: [], services: [],
+        state: "refused", reason: refusal.reason, heard: Math.max(refusal.last, known.heard ?? 0),
       });
     }
-    if ([...this.refused.keys()].join() !== before) this.shape += 1;
+    if ([...this.refused.keys()].join() !== before) this.layoutVersion += 1;
   }
 
-  // -- what views ask for
+  // -- queries for the views
 
   get total() { return this.tables.total.get(""); }
   get members() { return [...this.tables.nodes.values()]; }
@@ -116,11 +116,11 @@ export class Mesh {
   age(topic) { return Math.max(0, this.now - topic.at); }
   topicsOf(node) { return this.topics.filter((topic) => topic.from === node.id); }
 
-  /** Return pairs of nodes that talk, each with its rate. */
+  /** Return the links between known nodes, each with its rate. */
   get links() {
     const found = [];
     for (const [id, { rate }] of this.tables.links) {
-      const [from, to] = id.split(" ").map((one) => this.node(one));
+      const [from, to] = id.split(" ").map((end) => this.node(end));
       if (from && to) found.push({ from, to, rate });
     }
     return found;
@@ -135,12 +135,12 @@ export class Mesh {
     return partners;
   }
 
-  /** Return who subscribes to what a node publishes. */
+  /** Return the nodes that subscribe to any of a node's topics. */
   waitingFor(node) {
     return new Set(this.topicsOf(node).flatMap((topic) => this.readers(topic)));
   }
 
-  /** Return whether a topic that was published regularly is not any more. */
+  /** Return whether the next message on a regularly published topic is overdue. */
   isLate(topic) {
     const usual = Math.max(...topic.rates.filter((rate) => rate > 0));
     const age = this.age(topic);
@@ -148,15 +148,15 @@ export class Mesh {
   }
 }
 
-/** Return what people see: a node that is there but does not keep up is slow. */
-export const lookOf = (node) => (node.state === "well" && node.lost ? "slow" : node.state === "gone" ? "silent" : node.state);
+/** Return the state to display: a node that is alive but cannot keep up is "slow". */
+export const healthOf = (node) => (node.state === "well" && node.lost ? "slow" : node.state === "gone" ? "silent" : node.state);
 
 export function stateOf(node, now) {
-  const passed = ago(now - node.heard);
+  const elapsed = formatAge(now - node.heard);
   switch (node.state) {
-    case "silent": return `silent for ${passed}`;
-    case "gone": return `gone for ${passed}: ${node.reason}`;
-    case "refused": return `refused: ${plain(node.reason)}`;
-    default: return node.lost ? `slow: loses ${short(node.lost)} /s` : node.ends ? `well, certificate ends in ${span(Math.max(0, node.ends - now))}` : "well";
+    case "silent": return `silent for ${elapsed}`;
+    case "gone": return `gone for ${elapsed}: ${node.reason}`;
+    case "refused": return `refused: ${sanitizeLine(node.reason)}`;
+    default: return node.lost ? `slow: losing ${formatShort(node.lost)} /s` : node.ends ? `healthy, certificate expires in ${formatDuration(Math.max(0, node.ends - now))}` : "healthy";
   }
 }

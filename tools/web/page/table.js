@@ -1,18 +1,18 @@
-// A native table that sorts, opens rows, and keeps fresh only what is in sight.
+// A sortable HTML table with clickable rows. Only the rows on screen are refreshed.
 
-import { attempt, drawn, inOrder, make, say } from "./text.js";
+import { attempt, make, makeSvg, naturalOrder, setText } from "./text.js";
 
-const FIRST_ROWS = 100; // more cost more each second, and search is quicker than scrolling
-const SORT_AGAIN = 5; // seconds at least between two changes of the order
+const INITIAL_ROWS = 100; // every row adds to the cost of each update, and searching is faster than scrolling
+const RESORT_INTERVAL = 5; // minimum seconds between changes of the row order
 const KEYS = { ArrowDown: "nextElementSibling", ArrowUp: "previousElementSibling" };
 
-/** Return a path through the known values, or an empty one. */
-export function lineThrough(values, { width, height, low, high, most = 60 }) {
+/** Return an SVG path through the known values; empty if there are fewer than two. */
+export function lineThrough(values, { width, height, low, high, maxPoints = 60 }) {
   const known = values.filter((value) => !Number.isNaN(value));
   if (known.length < 2) return "";
   low ??= Math.min(...known);
   high ??= Math.max(...known);
-  const span = high - low, count = values.length, step = Math.max(1, Math.floor(count / most));
+  const span = high - low, count = values.length, step = Math.max(1, Math.floor(count / maxPoints));
   const y = (value) => (span ? height - 1 - ((value - low) / span) * (height - 2) : height / 2);
   let path = "", isBroken = true;
   for (let index = (count - 1) % step; index < count; index += step) {
@@ -26,19 +26,19 @@ export function lineThrough(values, { width, height, low, high, most = 60 }) {
   return path;
 }
 
-/** Make a small drawing of one line. */
+/** Create an empty sparkline. */
 export function spark() {
   const box = { viewBox: "0 0 100 20", preserveAspectRatio: "none", "aria-hidden": "true" };
-  return drawn("svg", box, drawn("path", { class: "line" }));
+  return makeSvg("svg", box, makeSvg("path", { class: "line" }));
 }
 
 /**
- * `columns` have a label, `text` and `value` of a row, and perhaps `draw`, `mood`, `className` and `width`.
- * `page` has the mesh, the words of the search, and what is open.
+ * Each column has a `label`, the functions `text` and `value`, and optionally `draw`, `stateClass`,
+ * `className`, `width`. `page` provides the mesh, the search terms and the current selection.
  */
 export class Table {
-  constructor(page, { columns, rows, open, sort = 0, down = false, none }) {
-    Object.assign(this, { page, columns, rows, open, sort, down, none, lines: [], sorted: 0, most: FIRST_ROWS });
+  constructor(page, { columns, rows, open, sort = 0, descending = false, emptyText }) {
+    Object.assign(this, { page, columns, rows, open, sort, descending, emptyText, lines: [], sorted: 0, maxRows: INITIAL_ROWS });
     this.head = make("tr", {}, ...columns.map((column, index) => this.heading(column, index)));
     this.body = make("tbody");
     this.body.addEventListener("click", (event) => {
@@ -52,13 +52,13 @@ export class Table {
         next.focus();
       }
     });
-    this.further = make("button", { className: "further", onclick: () => this.showAll() });
+    this.moreButton = make("button", { className: "further", onclick: () => this.showAll() });
     this.empty = make("p", { className: "empty" });
     this.table = make("table", {}, make("thead", {}, this.head), this.body);
-    this.root = make("div", { className: "sheet card" }, this.table, this.further, this.empty);
+    this.root = make("div", { className: "sheet card" }, this.table, this.moreButton, this.empty);
     this.watcher = new IntersectionObserver((entries) => {
       for (const { target, isIntersecting } of entries) {
-        target.inSight = isIntersecting;
+        target.isVisible = isIntersecting;
         if (isIntersecting) this.fill(target);
       }
     }, { rootMargin: "100px" });
@@ -76,31 +76,31 @@ export class Table {
   close() { this.watcher.disconnect(); }
 
   sortBy(index) {
-    this.down = this.sort === index ? !this.down : Boolean(this.columns[index].className?.includes("number"));
+    this.descending = this.sort === index ? !this.descending : Boolean(this.columns[index].className?.includes("number"));
     this.sort = index;
     this.arrange();
   }
 
   showAll() {
     const next = this.lines.length;
-    this.most = Infinity;
+    this.maxRows = Infinity;
     this.arrange();
     this.lines[next]?.querySelector("button")?.focus({ preventScroll: true });
   }
 
-  /** Make the rows and their order anew. */
+  /** Rebuild and sort the rows. */
   arrange() {
-    const { value } = this.columns[this.sort], sign = this.down ? -1 : 1;
-    const compare = (a, b) => (typeof a === "string" ? inOrder(a, String(b)) : (a ?? -1) - (b ?? -1));
+    const { value } = this.columns[this.sort], sign = this.descending ? -1 : 1;
+    const compare = (a, b) => (typeof a === "string" ? naturalOrder(a, String(b)) : (a ?? -1) - (b ?? -1));
     const rows = this.rows().map((row) => [attempt(() => value(row)), row])
-      .sort(([a, one], [b, other]) => sign * compare(a, b) || inOrder(one.name ?? "", other.name ?? ""))
+      .sort(([a, one], [b, other]) => sign * compare(a, b) || naturalOrder(one.name ?? "", other.name ?? ""))
       .map(([, row]) => row);
-    const further = rows.length - this.most;
-    if (further > 0) rows.length = this.most;
-    this.further.hidden = further <= 0;
-    say(this.further, `Show ${further} more`);
+    const remaining = rows.length - this.maxRows;
+    if (remaining > 0) rows.length = this.maxRows;
+    this.moreButton.hidden = remaining <= 0;
+    setText(this.moreButton, `Show ${remaining} more`);
     [...this.head.children].forEach((cell, index) => {
-      if (index === this.sort) cell.ariaSort = this.down ? "descending" : "ascending";
+      if (index === this.sort) cell.ariaSort = this.descending ? "descending" : "ascending";
       else cell.removeAttribute("aria-sort");
     });
     this.setLength(rows.length);
@@ -114,7 +114,7 @@ export class Table {
     this.table.hidden = !rows.length;
     this.empty.hidden = Boolean(rows.length);
     const isSearching = this.page.words.length > 0;
-    say(this.empty, isSearching ? "Nothing here matches the search. The numbers above show where it does." : this.none);
+    setText(this.empty, isSearching ? "Nothing here matches the search. The counts on the tabs show which views have matches." : this.emptyText);
     this.sorted = this.page.mesh.tick;
   }
 
@@ -143,17 +143,17 @@ export class Table {
     this.columns.forEach((column, index) => attempt(() => {
       const cell = line.cells[index];
       if (column.draw) column.draw(line.row, cell.firstChild.firstChild);
-      else say(index === 0 && this.open ? cell.firstChild : cell, column.text(line.row));
-      const mood = `${column.className ?? ""} ${column.mood?.(line.row) ?? ""}`;
-      if (cell.className !== mood) cell.className = mood;
+      else setText(index === 0 && this.open ? cell.firstChild : cell, column.text(line.row));
+      const stateClass = `${column.className ?? ""} ${column.stateClass?.(line.row) ?? ""}`;
+      if (cell.className !== stateClass) cell.className = stateClass;
     }));
     line.classList.toggle("chosen", this.page.isOpen(line.row));
   }
 
-  /** Show the present. The order holds still while somebody points or types here. */
+  /** Refresh the visible rows. They are not reordered while the table is hovered or focused. */
   update() {
-    const isDue = this.page.mesh.tick - this.sorted >= SORT_AGAIN || !this.lines.length;
+    const isDue = this.page.mesh.tick - this.sorted >= RESORT_INTERVAL || !this.lines.length;
     if (isDue && !this.body.matches(":hover, :focus-within")) this.arrange();
-    for (const line of this.lines) if (line.inSight) this.fill(line);
+    for (const line of this.lines) if (line.isVisible) this.fill(line);
   }
 }
