@@ -70,10 +70,10 @@ class LatestSubscription(Subscription[T]):
         newest, last = self._newest, {}
         for message in messages:
             last[message.topic] = message
-            former = newest.get(message.topic)
-            if former is not None:
+            previous = newest.get(message.topic)
+            if previous is not None:
                 self.skipped += 1
-                older, message = (message, former) if _is_stale(message, former) else (former, message)
+                older, message = (message, previous) if _is_stale(message, previous) else (previous, message)
                 if older.missed:
                     message = replace(message, missed=message.missed + older.missed)
             newest[message.topic] = message

@@ -81,13 +81,13 @@ class Ledger:
             ignore_position: deliver a kept value although it is older than that. It may have been conflated away, or
                 hidden by last words.
         """
-        has_until = self._out_of_order.get(_key(messages[0]), -1)
-        after = max(has_until, -1 if ignore_position or not position else position)
+        received_until = self._out_of_order.get(_key(messages[0]), -1)
+        after = max(received_until, -1 if ignore_position or not position else position)
         fresh = [message for message in messages if message.published > after]
         superseded = sum(
-            position < message.published < has_until and not message.kept for message in messages
+            position < message.published < received_until and not message.kept for message in messages
         )
-        was_overtaken = position < has_until and messages[0].published <= has_until
+        was_overtaken = position < received_until and messages[0].published <= received_until
         if was_overtaken and (state := self._states.get(hash(messages[0].topic))) is not None:
             was_overtaken = not state.is_gap_known
         if fresh and fresh[-1].keep:
@@ -116,7 +116,7 @@ class Ledger:
                 and message.published < state.published
             ):
                 return False
-        self._note_stand_in(message, state)
+        self._note_substitute(message, state)
         return True
 
     def admit_history(self, message: TopicMessage[Any]) -> bool:
@@ -134,10 +134,10 @@ class Ledger:
             and message.publisher.uuid in state.predecessors
         ):
             return False
-        self._note_stand_in(message, state)
+        self._note_substitute(message, state)
         return True
 
-    def stand_ins(self, publisher: UUID, position: int) -> list[int]:
+    def substitute_times(self, publisher: UUID, position: int) -> list[int]:
         """Return the timestamps of a publisher's current values that came from keepers and are after a position."""
         return [
             state.published
@@ -175,7 +175,7 @@ class Ledger:
         """Record a message of a `latest` subscription, for which publishers may reorder topics."""
         self._out_of_order[_key(message)] = message.published
 
-    def _note_stand_in(self, message: TopicMessage[Any], state: _State | None) -> None:
+    def _note_substitute(self, message: TopicMessage[Any], state: _State | None) -> None:
         self._states[hash(message.topic)] = _replacing(state, message, is_kept=False)
         self._out_of_order[_key(message)] = message.published
 
@@ -194,8 +194,8 @@ def _key(message: TopicMessage[Any]) -> int:
     return hash((message.topic, message.publisher.uuid))
 
 
-def _replacing(former: _State | None, message: TopicMessage[Any], *, is_kept: bool) -> _State:
-    predecessors = () if former is None else _with(former.predecessors, former.publisher)
+def _replacing(previous: _State | None, message: TopicMessage[Any], *, is_kept: bool) -> _State:
+    predecessors = () if previous is None else _with(previous.predecessors, previous.publisher)
     return _State(message.publisher.uuid, message.published, message.sent, is_kept, predecessors)
 
 

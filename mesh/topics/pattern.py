@@ -117,26 +117,26 @@ def without_mqtt(text: str) -> str:
 
 def _match(pattern: Sequence[_Level | None], topic: Sequence[bytes]) -> bool:
     """Compare level by level. On a mismatch, backtrack and let the last `**` consume one more level."""
-    at = tried = 0
+    at = position = 0
     star = -1
-    for_star = 0
-    while tried < len(topic):
-        level = pattern[at] if at < len(pattern) else _nothing
+    star_position = 0
+    while position < len(topic):
+        level = pattern[at] if at < len(pattern) else _match_nothing
         if level is None:
-            star, for_star = at, tried
+            star, star_position = at, position
             at += 1
-        elif level(topic[tried]):
+        elif level(topic[position]):
             at += 1
-            tried += 1
+            position += 1
         elif star >= 0:
-            for_star += 1
-            at, tried = star + 1, for_star
+            star_position += 1
+            at, position = star + 1, star_position
         else:
             return False
     return all(level is None for level in pattern[at:])
 
 
-def _nothing(_level: bytes) -> bool:
+def _match_nothing(_level: bytes) -> bool:
     return False
 
 

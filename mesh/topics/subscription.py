@@ -32,7 +32,7 @@ _MAX_QUEUED_BYTES = 256 << 20
 """Queue limits of one subscription. Beyond them, the oldest messages are dropped and counted."""
 _HIGH_WATER_MARK = MESSAGES_LIMIT // 4
 """Queue length above which publishers with `wait=True` are paused."""
-_MAX_UNREAD_SHARE, _EXTRA_MESSAGES = 1.4, 3
+_MAX_UNREAD_FACTOR, _EXTRA_MESSAGES = 1.4, 3
 """While it is not being read, a subscription takes `wait=True` messages up to this multiple of its size, plus a few of
 the largest. Programs rely on being able to publish 320 MiB before they start to read."""
 _MAX_RELIABLE_BYTES = 640 << 20
@@ -182,10 +182,10 @@ class Subscription(Generic[T]):
 
     def _wake_later(self, error: Exception) -> None:
         """Schedule another attempt to wake waiting tasks."""
-        asyncio.get_running_loop().call_later(_WAKE_RETRY_DELAY, self.stir)
+        asyncio.get_running_loop().call_later(_WAKE_RETRY_DELAY, self.wake_readers)
         note("a subscription", error)
 
-    def stir(self) -> None:
+    def wake_readers(self) -> None:
         """Wake waiting tasks if there are messages, in case an error prevented that earlier."""
         if self._waiting or self._taken:
             self._readers.wake_all()
@@ -207,9 +207,9 @@ class Subscription(Generic[T]):
                 self._reserved_bytes += size
                 self._batches.popleft()
                 continue
-            gone, rest = messages[:count], messages[count:]
-            freed = size_of(gone)
-            self._lost_before_queued.add_all(gone)
+            evicted, rest = messages[:count], messages[count:]
+            freed = size_of(evicted)
+            self._lost_before_queued.add_all(evicted)
             self.dropped += count
             self._waiting -= count
             self._bytes -= freed
@@ -436,7 +436,7 @@ class Subscription(Generic[T]):
     def has_spare_room(self) -> bool:
         """Whether it can accept `wait=True` messages above its high-water mark until the application reads."""
         in_flight = _BYTES_IN_FLIGHT * len(self.drain_callbacks)  # Each publisher that waits has a callback.
-        limit = min(_MAX_UNREAD_SHARE * self.max_bytes, _MAX_RELIABLE_BYTES - in_flight)
+        limit = min(_MAX_UNREAD_FACTOR * self.max_bytes, _MAX_RELIABLE_BYTES - in_flight)
         return self._reliable_bytes < limit
 
     @property

@@ -114,9 +114,9 @@ class TombstoneLog:
         return tombstone
 
     def _hold(self, tombstone: Tombstone) -> None:
-        former = self._held.pop((tombstone.publisher, tombstone.topic), None)
+        previous = self._held.pop((tombstone.publisher, tombstone.topic), None)
         self._held[tombstone.publisher, tombstone.topic] = tombstone
-        self._bytes += _size(tombstone) - (0 if former is None else _size(former))
+        self._bytes += _size(tombstone) - (0 if previous is None else _size(previous))
         while len(self._held) > _MAX_TOMBSTONES or self._bytes > _MAX_BYTES:
             self._bytes -= _size(self._held.popitem(last=False)[1])
 

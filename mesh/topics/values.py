@@ -145,9 +145,9 @@ def _encode_other(value: Any) -> object:
                 return plain
         code, header, elements = _array_content(value)
         return msgspec.msgpack.Ext(code, b"".join((header, elements)))
-    for kind, like in _CONVERSIONS:
+    for kind, convert in _CONVERSIONS:
         if isinstance(value, kind):
-            return like(value)
+            return convert(value)
     raise TypeError(
         f"{type(value).__name__} objects cannot be published; convert them to numbers, text, lists and dicts"
     )
@@ -186,7 +186,7 @@ def _decode_extension(code: int, data: memoryview) -> Any:
         elements = data[end:]
     else:
         raise ValueError(f"a MessagePack extension of unknown type {code}")
-    descr = _checked(descr)
+    descr = _validate_dtype(descr)
     try:
         import numpy
     except ImportError:
@@ -211,10 +211,10 @@ def array_items(shape: tuple[int, ...], dtype: Any) -> int:
     return rows + count * (1 + sum(array_items(field.shape, field.base) for field in fields))
 
 
-def _checked(descr: Any) -> Any:
+def _validate_dtype(descr: Any) -> Any:
     """Validate and return a dtype description: a string, or the name and description of each field."""
     if not isinstance(descr, str):
-        return [(str(name), _checked(field), *map(tuple, shape)) for name, field, *shape in descr]
+        return [(str(name), _validate_dtype(field), *map(tuple, shape)) for name, field, *shape in descr]
     if not _ELEMENTS.fullmatch(descr):
         raise ValueError(f"an array with unsupported elements: {descr!r}")
     return descr

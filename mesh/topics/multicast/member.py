@@ -21,9 +21,9 @@ _POLL_AFTER, _POLL_LATE = 12, 40
 """Ticks after which a member that seems to receive nothing is polled over its connection. The longer time applies if
 the link is congested."""
 _SLOW_PROBE_INTERVAL, _MAX_UNREACHED = 8, 1200
-"""Ticks between probes for an offer that seems unreachable, and until it is withdrawn. While the offer is open,
-multicast can start without a frame on the connection, which may be full of unicast copies by then."""
-_MAX_STUCK, _MAX_STUCK_CONGESTED = 40, 400
+"""Ticks between probes to a member that seems unreachable, and ticks until its offer is withdrawn. While the offer is
+open, multicast can start without a frame on the connection, which may be full of unicast copies by then."""
+_MAX_STALLED, _MAX_STALLED_CONGESTED = 40, 400
 """Maximum ticks without progress. Keys and repairs are slow on a connection that still has a backlog."""
 _MAX_HOLDING = 16
 """How long a member may hold up the others: ticks spent waiting for it, minus ticks spent not waiting."""
@@ -74,7 +74,7 @@ class Member:
         self.received = self.heard = self.after = self.window = self.holding = 0
         self.failure: Failure | None = None
         self._max_window = self._repaired_until = self._round_start = self._lost = self._lossy_rounds = 0
-        self._unheard_ticks = self._stuck = 0
+        self._unheard_ticks = self._stalled_ticks = 0
         """Ticks for which `heard` and `received` have been overdue."""
         self._is_polled = self._has_lost = False
 
@@ -116,13 +116,13 @@ class Member:
             return []
         self.has_joined = True
         if report.heard > self.heard or (report.heard and not self.is_reached):
-            self._hear(report)
+            self._handle_progress(report)
         elif report.status is Status.POLLED and self._is_polled:
             self.failure = Failure.CUT if self.is_reached else Failure.UNREACHED
         if not self.is_started:
             return []
         if report.received > self.received:
-            self.received, self._stuck = report.received, 0
+            self.received, self._stalled_ticks = report.received, 0
         ranges = []
         for first, count in report.gaps:
             begin, end = max(first, self._repaired_until, self.received), min(first + count, sent)
@@ -133,9 +133,9 @@ class Member:
         self._adjust_window()
         return ranges
 
-    def _hear(self, report: Report) -> None:
+    def _handle_progress(self, report: Report) -> None:
         if not self.is_reached:
-            self.is_reached, self._stuck = True, 0
+            self.is_reached, self._stalled_ticks = True, 0
             self._max_window = max(MIN_WINDOW, min(report.window, MAX_WINDOW))
             self.window = min(_INITIAL_WINDOW, self._max_window)
         self.heard = max(self.heard, report.heard)
@@ -167,20 +167,20 @@ class Member:
         is_admitted = self.first_frame is not None
         if not self.is_reached:
             self._unheard_ticks += self.has_joined
-            self._stuck += is_admitted
+            self._stalled_ticks += is_admitted
             if not is_admitted:
                 self.failure = Failure.UNREACHED if self._unheard_ticks > _MAX_UNREACHED else None
                 return False
         elif self.is_started:
             self._unheard_ticks = self._unheard_ticks + 1 if self.heard < asked else 0
-            self._stuck = self._stuck + 1 if self.received < asked else 0
+            self._stalled_ticks = self._stalled_ticks + 1 if self.received < asked else 0
             is_catching_up = self.is_congested and self.heard >= asked
             self.holding = (
                 self.holding + holds_others
                 if holds_others and not is_catching_up
                 else max(0, self.holding - 1)
             )
-        if self._stuck > (_MAX_STUCK_CONGESTED if self.is_congested else _MAX_STUCK):
+        if self._stalled_ticks > (_MAX_STALLED_CONGESTED if self.is_congested else _MAX_STALLED):
             self.failure = Failure.STUCK
         elif self.holding > _MAX_HOLDING:
             self.failure = Failure.SLOW

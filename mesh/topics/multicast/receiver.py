@@ -209,7 +209,7 @@ class FeedReceiver:
         for number in sorted(early):
             self._receive_datagram(early[number])
         if heard <= first + MAX_AHEAD:
-            self._hear(heard, heard)
+            self._note_sent(heard, heard)
 
     def _handle_rest(self, rest: Message) -> None:
         self._open_records()
@@ -276,7 +276,7 @@ class FeedReceiver:
         elif flags & HEARTBEAT:
             self._handle_heartbeat(number, datagram)
         elif not flags & PROBE:
-            self._hear(number, number + 1)
+            self._note_sent(number, number + 1)
             if flags & ASK:
                 self._ask(number + 1)
             self._store(number, datagram)
@@ -286,15 +286,15 @@ class FeedReceiver:
         if len(datagram) < end:
             return
         asked, published, epoch = wire.HEARTBEAT_BODY.unpack_from(datagram, _HEADER)
-        self._hear(number, number)
+        self._note_sent(number, number)
         self._ask(min(asked, number))
         if self._epochs and published > self._published:
             name, _, opener = self._epochs[-1]
             if epoch == name and (opener is None or opener.is_count_proven(published, datagram[end:])):
                 self._published = published
 
-    def _hear(self, number: int, end: int) -> None:
-        """Note that the datagrams before `end` were sent. Those that are missing before `number` are lost."""
+    def _note_sent(self, number: int, end: int) -> None:
+        """Note that the datagrams before `end` were sent. Any that are missing before `number` count as lost."""
         if number > self._heard and self._next:
             self._gaps.append((self._heard, number - self._heard))
         if end > self._heard:

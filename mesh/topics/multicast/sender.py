@@ -252,8 +252,8 @@ class FeedSender:
         self._key_end, self._key_ticks = self._next + _KEY_DATAGRAMS, self._ticks + _KEY_TICKS
         head = wire.KEY.pack(Kind.KEY, self._epoch, self._next, self.queue.completed)
         keys = [b""] * len(started) if self._sealer is None else self._sealer.rotate(len(started))
-        for member, its_keys in zip(started, keys, strict=True):
-            self._send_urgent(member, head + its_keys)
+        for member, member_keys in zip(started, keys, strict=True):
+            self._send_urgent(member, head + member_keys)
         self._release()
 
     def _next_record(self) -> bytes:

@@ -50,7 +50,7 @@ class Backlog:
         if len(self._frames) + queued > _MAX_WAITING:
             raise ProtocolError("a subscriber does not read what it asks for")
 
-    def present(self, frames: Iterator[Message]) -> None:
+    def add_catch_up(self, frames: Iterator[Message]) -> None:
         """Queue a catch-up, and start sending."""
         self.is_behind = self._pipe.full = True
         self._frames.append((frames, 0))

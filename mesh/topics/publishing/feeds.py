@@ -262,8 +262,8 @@ class Feeds:
                 audiences[link].append((part, size))
         groups = [
             (link, group_members)
-            for link, its in audiences.items()
-            for group_members in group(its, self._is_worthwhile)
+            for link, link_audiences in audiences.items()
+            for group_members in group(link_audiences, self._is_worthwhile)
         ]
         groups = sorted(groups, key=lambda group: -len(group[1]))[:_MAX_FEEDS]
         for left_out in set(links).difference(*(members for _, members in groups)):
