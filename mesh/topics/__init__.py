@@ -2,13 +2,13 @@
 
 `manager.Topics` is the entry point. It owns `publishing/` (one socket that serves all subscribers), `subscribing/` (one
 connection to each publisher) and `storage/` (keepers). `wire.py` lists the frames. Busy topics may take a second path
-to their subscribers, `multicast/`, which does not affect the protocol below.
+to their subscribers, `multicast/`, without affecting the protocol below.
 
 The delivery protocol
 ---------------------
 The protocol guarantees that a subscription gets the messages of a topic and publisher in order and at most once, and
-that every message it does not get is counted. A message has no sequence number. Its publisher's timestamp identifies
-it, because the timestamps of one node strictly increase.
+that every lost message is counted. A message has no sequence number. Its publisher's timestamp identifies it, because
+the timestamps of one node strictly increase.
 
 Session
     A subscriber has one session for each publisher, which outlives their connections. Within it, each subscription has
@@ -26,8 +26,8 @@ Live delivery
 
 Checkpoint
     A MARK frame starts a checkpoint, from which both sides count messages for each topic. After a reconnect, the
-    publisher reports how many it published since then and cannot replay (SINCE). The subscriber subtracts those that it
-    received; the rest were lost.
+    publisher reports how many it has published since then and cannot replay (SINCE). The subscriber subtracts those
+    that it received; the rest were lost.
 
 Duplicates
     Messages can also arrive by a second route: a repeated catch-up, a keeper, or last words. Each subscription's
@@ -35,8 +35,8 @@ Duplicates
 
 Flow control
     A subscription that fills up with `wait=True` messages asks the publisher to wait on its topics (PAUSE, RESUME),
-    while the connection stays open for others. The subscriber answers each SYNC with an ACK. `Node.flush` and leaving
-    wait for that, and it clocks the send window within which `latest` subscriptions get only the newest messages.
+    while the connection stays open for others. The subscriber answers each SYNC with an ACK. `Node.flush` and a leaving
+    node wait for these ACKs, which also clock the send window of `latest` subscriptions.
 
 ::
 

@@ -52,7 +52,7 @@ class TopicHost:
         uuid: identifies the node to publishers and subscribers.
 
     Attributes:
-        multicast: the node's option of that name.
+        multicast: the node's `multicast` option.
         is_protected: whether its traffic must be encrypted.
     """
 
@@ -91,7 +91,7 @@ class TopicHost:
         return None
 
     def local_address(self, endpoint: str) -> str:
-        """Return the address of this node from which it reaches an endpoint."""
+        """Return the source address that this node uses to reach an endpoint."""
         return ""
 
     def transport_to(self, peer: UUID, direct: StreamTransport) -> StreamTransport:
@@ -106,11 +106,11 @@ class TopicHost:
         return uuid.hex()
 
     def wifi_members(self) -> Iterable[tuple[str, str]]:
-        """Return the addresses at which peers use Wi-Fi, each as the peer's name and the address."""
+        """Return the name and address of each peer interface that uses Wi-Fi."""
         return ()
 
     def on_forged_datagram(self, source: str) -> None:
-        """Report a datagram of a multicast feed that its publisher did not send."""
+        """Report a multicast datagram that was not sent by the feed's publisher."""
 
     def node_counters(self) -> NodeCounters:
         """Return the node's counters for traffic reports."""

@@ -1,10 +1,10 @@
 """Converts values to JSON for readers outside Python: MQTT, HTTP, the status page and the commands.
 
-Values come from other nodes, so the conversion is bounded, and no value makes `to_json` or `to_payload` raise:
+Values come from other nodes, so the conversion is bounded, and `to_json` and `to_payload` never raise:
 
 - Arrays become lists. One that is too large becomes a description such as `"array of 1080x1920x3 uint8"`.
 - Complex numbers, and keys that are not strings, become strings. Nested bytes become base64; NaN becomes `null`.
-- Text that escaping would blow up, such as megabytes of NUL, is treated as binary data.
+- Text that would grow too much when escaped, such as megabytes of NUL, is treated as binary data.
 - A value that is invalid or too large becomes `{"error": "no JSON form: REASON"}`.
 """
 
@@ -26,7 +26,7 @@ MAX_ITEMS: Final = 1 << 21
 """Maximum number of numbers, strings and containers in one value. Each becomes a Python object, however few bytes
 encode it."""
 
-# MessagePack's type bytes: the size of a body of fixed length, or of the length field and what else precedes the body.
+# MessagePack's type bytes: the size of a fixed-length body, or of the length field and any other header bytes.
 _FIXED_BODY: Final = {0xCA: 4, 0xCB: 8} | {
     first + power: (1 << power) + extra
     for first, powers, extra in ((0xCC, 4, 0), (0xD0, 4, 0), (0xD4, 5, 1))
@@ -70,7 +70,7 @@ def to_payload(encoding: int, data: bytes) -> bytes:
 
 
 def value_payload(value: object) -> bytes:
-    """Like `to_payload`, for a value that is already decoded, such as the answer of a service."""
+    """Like `to_payload`, for a value that is already decoded, such as a service's response."""
     if isinstance(value, bytes):
         return value
     if isinstance(value, str):
@@ -87,7 +87,7 @@ def compact_json(data: bytes) -> bytes | None:
 
 
 def to_builtins(encoding: int, data: bytes, max_array: int = MAX_ITEMS) -> Any:
-    """Decode a value into the types that JSON has. Binary data stays `bytes`.
+    """Decode a value into JSON-compatible types. Binary data stays `bytes`.
 
     Args:
         encoding: an `Encoding`.
@@ -146,7 +146,7 @@ class _ArrayConverter:
 
 
 def _with_string_keys(value: object) -> object:
-    """Replace keys such as `(0, 1)` or `None` by their JSON."""
+    """Replace keys such as `(0, 1)` or `None` with their JSON encoding."""
     if isinstance(value, dict):
         return {_string_key(key): _with_string_keys(item) for key, item in value.items()}
     return [_with_string_keys(item) for item in value] if isinstance(value, list) else value

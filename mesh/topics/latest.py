@@ -20,11 +20,11 @@ _SLOW_READ_GAP = 0.002
 _QUIET_ITERATIONS = 4
 """Loop iterations without a message after which the sockets count as empty. Reading a message takes up to three."""
 _POLL_INTERVAL = 0.001
-"""Seconds between two checks while a newer message is in flight."""
+"""Seconds between checks while a newer message is in flight."""
 
 
 class LatestSubscription(Subscription[T]):
-    """Keeps one message for each topic until the application takes it.
+    """Keeps one message for each topic until the application reads it.
 
     Args:
         is_replacement_due: returns whether a newer message of the same topic may be in flight.

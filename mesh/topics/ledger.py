@@ -30,7 +30,7 @@ class _State(msgspec.Struct, gc=False):
         sent: its time by our clock, in seconds.
         is_kept: whether it came from a publisher that keeps it, as opposed to a keeper or last words.
         predecessors: publishers whose values on this topic it has replaced, such as earlier runs of the same program.
-        is_gap_known: whether the publisher has said how many messages were lost after this one from a keeper.
+        is_gap_known: for a value from a keeper, whether the publisher has reported how many later messages were lost.
     """
 
     publisher: UUID
@@ -45,9 +45,9 @@ class Replay(NamedTuple):
     """The result of filtering a publisher's catch-up.
 
     Attributes:
-        fresh: those to deliver.
-        superseded: how many the subscription never got, but must not get now because it has a newer one.
-        was_overtaken: whether it got one of them, or a newer one, by another route, and nothing was lost after that.
+        fresh: the messages to deliver.
+        superseded: the number of messages that were never delivered, and are now obsolete because a newer one was.
+        was_overtaken: whether one of the messages, or a newer one, arrived by another route, with no losses after it.
     """
 
     fresh: list[TopicMessage[Any]]
@@ -78,8 +78,8 @@ class Ledger:
         Args:
             messages: one or more messages, in order.
             position: the subscription had the publisher's messages up to this timestamp when the catch-up began.
-            ignore_position: deliver a kept value although it is older than that. It may have been conflated away, or
-                hidden by last words.
+            ignore_position: deliver a kept value even if it is older than `position`. It may have been conflated away,
+                or hidden by last words.
         """
         received_until = self._out_of_order.get(_key(messages[0]), -1)
         after = max(received_until, -1 if ignore_position or not position else position)
@@ -126,7 +126,7 @@ class Ledger:
         return is_new
 
     def admit_will(self, message: TopicMessage[Any]) -> bool:
-        """Return whether to deliver last words. They lapse if another node has replaced their author's value."""
+        """Return whether to deliver last words: not if another node has replaced their author's value."""
         state = self._states.get(hash(message.topic))
         if (
             state is not None
@@ -146,7 +146,7 @@ class Ledger:
         ]
 
     def _is_taken_over(self, state: _State, message: TopicMessage[Any]) -> bool:
-        """Return whether the topic's value is kept by a present node other than a message's publisher."""
+        """Return whether the topic's value is kept by a live node other than the message's publisher."""
         return (
             state.is_kept and state.publisher != message.publisher.uuid and state.publisher in self._present
         )
@@ -166,7 +166,7 @@ class Ledger:
             self._states[key] = _replacing(state, message, is_kept=True)
 
     def note_gap_known(self, topic: str, publisher: UUID) -> None:
-        """Record that a publisher has counted the losses after its message from a keeper."""
+        """Record that a publisher has counted the losses that follow the message delivered by a keeper."""
         state = self._states.get(hash(topic))
         if state is not None and state.publisher == publisher:
             state.is_gap_known = True

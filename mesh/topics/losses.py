@@ -1,4 +1,4 @@
-"""Lost messages that the next message of their topic and publisher will report, in `TopicMessage.missed`."""
+"""Tracks losses until the next message of the same topic and publisher reports them in `TopicMessage.missed`."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from .message import MessageBlock, Messages
 
 _MAX_TOPICS, _MAX_TOPIC_LENGTH = 10_000, 1000
-"""The number and length of topics whose losses are tracked separately. The next message of any topic reports the
-rest."""
+"""Limits on the number and length of topics tracked separately. Other losses are reported by the next message on any
+topic."""
 _ANY = ("", None)
 
 
@@ -18,7 +18,7 @@ class Losses(dict[tuple[str, UUID | None], int]):
     """Counts of lost messages by topic and publisher."""
 
     def add(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
-        """Count lost messages. Without a topic or publisher, the next message of any reports them."""
+        """Count lost messages. Without a topic or publisher, the very next message reports them."""
         key = topic, publisher
         if key not in self and (len(self) >= _MAX_TOPICS or len(topic) > _MAX_TOPIC_LENGTH):
             key = _ANY

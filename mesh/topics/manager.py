@@ -35,12 +35,13 @@ if TYPE_CHECKING:
     from .storage.keeper import Keeper
 
 _LOOKBACK = 2.0
-"""A subscription made within this many seconds of entering also gets what was published as many seconds before the node
+"""A subscription made within this many seconds of entering also gets messages published up to this long before the node
 entered. Programs that start together thus get each other's first messages, even on a busy machine."""
 _FIRST_MESSAGE_GRACE = 1.0
 """Seconds after its first message during which a leaving node waits for subscribers to connect."""
 _CONNECT_TIMEOUT = 5.0
-"""Seconds for which the first `wait=True` messages that exceed the replay buffer wait for subscribers to connect."""
+"""Seconds to wait for subscribers to connect when `wait=True` messages are first about to overflow the replay
+buffer."""
 _MAX_REQUEST_BYTES = 1 << 17
 """Largest frame that a subscriber may send. A pattern is at most half as long."""
 _SUBSCRIBER_QUEUE_LENGTH = 10_000
@@ -68,7 +69,7 @@ class Topics:
         signatures: signs and verifies tombstones; None unless nodes have keys of their own.
         security: protects the publishing socket; None in an open mesh.
         settle: how long new peers may take to subscribe, in seconds.
-        socket_options: further options of the publishing socket.
+        socket_options: additional options of the publishing socket.
 
     Attributes:
         publisher: the socket that subscribers connect to. The node's listener binds and closes it.
@@ -90,7 +91,7 @@ class Topics:
         self._settle = settle
         self._is_publishing = False
         self._first_subscribers: asyncio.Task[None] | None = None
-        """Waits once for all callers, so that one that is cancelled does not restart the timeout."""
+        """Shared by all callers, so that cancelling one of them does not restart the timeout."""
         # Keepers must connect to a node that holds another node's tombstone, even if it publishes nothing.
         tombstones = TombstoneLog(host.uuid, signatures, on_foreign=self.start_publishing)
         self.publisher = TopicPublisher(
@@ -119,7 +120,7 @@ class Topics:
         return self.publisher.table
 
     async def publish_many(self, topic: str, runs: Sequence[tuple[int, list[bytes]]], *, wait: bool) -> int:
-        """Implement `Node.publish_many`; each run is an encoding and the consecutive messages that have it."""
+        """Implement `Node.publish_many`; each run is an encoding and the consecutive messages that use it."""
         table = self.start_publishing()
         if wait:
             await self.wait_for_room(topic, sum(sum(map(len, run)) for _, run in runs))

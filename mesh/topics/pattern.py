@@ -1,4 +1,4 @@
-"""The patterns of subscriptions: a prefix of topics, or a pattern with stars."""
+"""Subscription patterns: a topic prefix, or a pattern with wildcards."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from covey.errors import OptionError
 MAX_TOPIC_BYTES = 0xFFFF
 """The limit for a topic or a prefix."""
 MAX_PATTERN_BYTES = 4096
-"""The limit for a pattern with stars."""
+"""The limit for a pattern with wildcards."""
 _PATTERN_OVERHEAD, _STAR_OVERHEAD = 500, 500
-"""Bytes of memory for a pattern without its text, and for each of its stars."""
+"""Bytes of memory for a pattern without its text, and for each of its wildcards."""
 _Level = Callable[[bytes], bool]
 P = TypeVar("P", bound=Hashable)
 
@@ -21,15 +21,14 @@ P = TypeVar("P", bound=Hashable)
 class TopicPattern:
     """A pattern that is compared with topics level by level. Levels are the parts between slashes.
 
-    `*` matches one level or a part of one, and `**` any number of levels, including none. A pattern without
-    stars is a prefix: `temp/` matches `temp/kitchen`. A match takes at most as many comparisons as the pattern's levels
-    times the topic's.
+    `*` matches one level or a part of one, and `**` any number of levels, including none. A pattern without wildcards
+    is a prefix: `temp/` matches `temp/kitchen`. Matching takes O(pattern levels * topic levels) comparisons.
 
     Attributes:
         text: the pattern as it was given.
-        prefix: the start of every matching topic. Publishers that do not support stars get this instead.
+        prefix: the start of every matching topic. Publishers that do not support wildcards get this instead.
         is_prefix: whether every topic with this prefix matches.
-        size: the approximate memory that it takes, in bytes.
+        size: its approximate memory use in bytes.
 
     Raises:
         OptionError: `**` is not a level of its own, or the pattern is too long.

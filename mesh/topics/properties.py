@@ -1,8 +1,8 @@
 """Message attributes (all metadata besides the value), and their codec.
 
-Two flags in the encoding byte announce them, and the encoded properties precede the data (`docs/wire/topics.md`). Both
-together are called *content* here. Batches, kept values, the replay buffer and keepers' files hold content without
-looking into it. Most messages have no flags, and their content is their data.
+Two flags in the encoding byte announce them, and the encoded properties precede the data (`docs/wire/topics.md`).
+Properties and data together are called *content* here. Batches, kept values, the replay buffer and keepers' files treat
+content as opaque. Most messages have no flags, and their content is their data.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ _HAS_PROPERTIES: Final = 0x80
 FLAGS: Final = KEEP | _HAS_PROPERTIES
 """An encoding without flags is numerically less than either flag."""
 WAITED: Final = 0x100
-"""A flag for `TopicTable` alone: the publisher waited until all queues had room, so the message must not be dropped."""
+"""A flag internal to `TopicTable`: the publisher waited until all queues had room, so the message must not be
+dropped."""
 _RESERVED: Final = "$covey/"
 """Properties with this prefix belong to covey. Applications do not see them."""
 _LENGTH = Struct("!H")
@@ -74,7 +75,7 @@ class Parts(NamedTuple):
 
 
 def join(encoding: int, data: bytes, properties: bytes, *, keep: bool = False) -> tuple[int, bytes]:
-    """Return encoding with flags, and content."""
+    """Return the encoding byte with its flags set, and the content."""
     if keep:
         encoding |= KEEP
     if not properties:

@@ -48,7 +48,7 @@ class _Row(msgspec.Struct, array_like=True, gc=False):
     """A message in a HISTORY frame."""
 
     series: int
-    """The number of its topic and publisher in the frame."""
+    """The ID of its (topic, publisher) pair within the frame."""
     published: int
     sent: int
     encoding: int

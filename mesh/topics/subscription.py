@@ -96,7 +96,7 @@ class Subscription(Generic[T]):
         self.opened_at = self.began = 0.0
         """When it was opened, as monotonic and as Unix time. Older kept values are marked as `kept`."""
         self.lookback = 0.0
-        """It also gets messages from this many seconds earlier, because the node has just entered."""
+        """Seconds before `began` from which it also gets messages, because the node has just entered."""
         self.forgotten: Callable[[str, UUID, int], None] | None = None
         """Called with topic, publisher and timestamp when a publisher deletes its values up to that timestamp, even if
         that happened while this node was away. Set it before opening the subscription."""
@@ -129,7 +129,7 @@ class Subscription(Generic[T]):
         self.wants_stored = True
         self._callback_task: asyncio.Task[None] | None = None
         self._lost_before_new, self._lost_before_queued = Losses(), Losses()
-        """Losses still to be reported: those on the way here, and those dropped from the queue."""
+        """Losses still to be reported: messages lost in transit, and messages dropped from the queue."""
         self._readers = ResumingQueue()
 
     # -- received messages
@@ -224,7 +224,7 @@ class Subscription(Generic[T]):
     def put_replayed(
         self, messages: list[TopicMessage[Any]], position: int, *, ignore_position: bool, waits: bool
     ) -> None:
-        """Queue those messages of a catch-up that the ledger admits; see `Ledger.admit_replayed`."""
+        """Queue the catch-up messages that the ledger admits; see `Ledger.admit_replayed`."""
         replay = self.ledger.admit_replayed(messages, position, ignore_position=ignore_position)
         self.missed += replay.superseded
         if replay.was_overtaken:
@@ -246,7 +246,7 @@ class Subscription(Generic[T]):
             self.put_many([message], waits=True)
 
     def lose(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
-        """Count lost messages. Without a topic or publisher, the next message of any reports them."""
+        """Count lost messages. Without a topic or publisher, the very next message reports them."""
         if count:
             self.missed += count
             self._lost_before_new.add(count, topic, publisher)

@@ -28,7 +28,7 @@ _MAX_EMPTY_ITEMS = 1 << 20
 """Maximum number of empty rows and fields in an array. They cost the sender nothing, but a reader iterates them."""
 _MAX_DIMENSIONS = 64
 _ELEMENTS = re.compile(r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,2}\])?")
-"""Types of array elements that are accepted: numbers, strings, times and bytes of a fixed size, no Python objects.
+"""Accepted array element types: numbers, strings, times and bytes of a fixed size, no Python objects.
 
 A time unit of length zero would crash the process, because numpy divides by it."""
 _PLAIN = (bool, int, float, str, bytes)
@@ -87,7 +87,7 @@ def encode_value(value: object, encoding: str | None = None) -> tuple[int, bytes
 
 
 def text_encoding(text: bytes) -> EncodingName:
-    """Return the encoding of typed text, and of `ANY`: JSON if it is valid, else text if it is UTF-8, else bytes."""
+    """Detect the encoding of user input or `ANY` data: JSON if it is valid, else text if it is UTF-8, else bytes."""
     for encoding in (Encoding.JSON, Encoding.TEXT):
         try:
             decode_value(encoding, text)
@@ -102,7 +102,7 @@ def decode_value(encoding: int, data: bytes, kind: Any = Any) -> Any:
 
     Args:
         encoding: an `Encoding`.
-        data: as it was received.
+        data: the encoded value.
         kind: the expected type: a dataclass, `msgspec.Struct`, `dict[str, float]`, `numpy.ndarray` ...
 
     Raises:

@@ -4,13 +4,13 @@ A *feed* is a stream of numbered datagrams from one publisher to some of its sub
 keeps its connection, which carries keys, repairs and all other frames. It merges both streams into exactly the frames
 that the connection alone would have carried, so sessions, checkpoints and catch-ups know nothing of multicast.
 
-The publisher holds each frame until all members have reported it. A member for which multicast fails gets the rest of
-the feed over its connection. So multicast can delay a message, but not lose it.
+The publisher holds each frame until all members have acknowledged it in a report. A member for which multicast fails
+gets the rest of the feed over its connection. So multicast can delay a message, but not lose it.
 
-| module | job |
+| module | responsibility |
 | --- | --- |
 | `wire.py` | the formats of datagrams and frames |
-| `sealing.py` | encrypts records, and proves their sender |
+| `sealing.py` | encrypts records, and authenticates their sender |
 | `grouping.py` | decides which subscribers share a feed |
 | `sender.py`, `send_queue.py`, `member.py` | the publisher's end: records, repairs, flow control, failure detection |
 | `receiver.py`, `merger.py` | a member's end: reassembly, reports, and the order of both streams |

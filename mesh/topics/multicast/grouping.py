@@ -2,7 +2,7 @@
 
 A message enters a feed only if all members get its topic, and a subscriber is in at most one feed. So nobody receives
 what it did not ask for or may not read, and a feed needs only one key. Each group therefore forms around its heaviest
-topic, and is split for another topic only if both parts are worth a feed.
+topic, and is split for another topic only if both parts are large enough to justify a feed.
 """
 
 from __future__ import annotations

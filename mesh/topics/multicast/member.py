@@ -16,7 +16,7 @@ from typing import Final
 from .wire import MAX_AHEAD, MAX_WINDOW, MIN_WINDOW, Report, Status
 
 TICK: Final = 0.025
-"""Seconds."""
+"""The timer interval in seconds."""
 _POLL_AFTER, _POLL_LATE = 12, 40
 """Ticks after which a member that seems to receive nothing is polled over its connection. The longer time applies if
 the link is congested."""
@@ -33,7 +33,7 @@ _CONGESTION_LOSS, _EXCESSIVE_LOSS, _MAX_LOSSY_ROUNDS = 0.1, 0.25, 3
 
 
 class Failure(enum.Enum):
-    """Why a member must go back to its connection, worded for the log."""
+    """Why a member must fall back to its connection, worded for the log."""
 
     UNREACHED = "multicast does not reach it; check that switches and firewalls pass UDP port 5668"
     CUT = "multicast no longer reaches it"
@@ -59,10 +59,10 @@ class Member:
         id: identifies this membership in frames.
         has_joined, is_reached: whether it has answered the offer, and reported a probe.
         first_frame: the number of its first frame; None until it is admitted.
-        is_started: whether it was sent the number of the datagram at which that begins.
-        received, heard: as in its newest report.
-        after: the frames of the feed for which its connection was last told to wait.
-        holding: the ticks for which others have waited for it, less those for which they have not.
+        is_started: whether it has been sent the number of the datagram in which that frame begins.
+        received, heard: the values from its latest report.
+        after: the frame count in the last AFTER frame on its connection.
+        holding: ticks during which it held up the others, minus ticks during which it did not.
         is_congested: whether its connection or the link has a backlog. The owner updates this before each tick.
         failure: set when it must leave the feed.
     """
@@ -161,8 +161,8 @@ class Member:
         """Advance the timeouts, and return whether to send it POLL.
 
         Args:
-            asked: all members were asked to report the datagrams before this one.
-            holds_others: 0 unless the feed waits for it while others could take more; then the weight of this tick.
+            asked: all members were asked to acknowledge the datagrams before this number.
+            holds_others: the weight of this tick if the member is holding up others that could take more; otherwise 0.
         """
         is_admitted = self.first_frame is not None
         if not self.is_reached:

@@ -1,7 +1,7 @@
 """Merges the frames of a feed with those of the connection, in the order in which the publisher wrote them.
 
-Each stream says where it must wait for the other: AFTER on the connection names a number of the feed's frames, and a
-FENCE in the feed is passed with one GO from the connection.
+Each stream says where it must wait for the other: AFTER on the connection waits for a given number of feed frames, and
+each FENCE in the feed waits for one GO on the connection.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from ..wire import Kind
 from .wire import MEMBER
 
 HIGH_WATER_MARK: Final = 32 << 20
-"""Buffered bytes at which a member stops opening records, or leaves the feed if the connection's frames wait."""
+"""Buffered bytes at which a member stops opening records, or leaves the feed if the buffered frames came from the
+connection."""
 MAX_WAITING: Final = MAX_FRAME_SIZE + 2 * HIGH_WATER_MARK
 """Buffered bytes at which a member closes the connection."""
 _FRAME_OVERHEAD: Final = 64
@@ -36,7 +37,7 @@ class Merger:
     Attributes:
         ready: frames in their final order. The owner takes them.
         fed: the number of frames that were added from the feed.
-        direct_bytes, fed_bytes: the memory that the waiting frames of each stream take.
+        direct_bytes, fed_bytes: the memory used by the buffered frames of each stream.
     """
 
     def __init__(self, member: int) -> None:
@@ -48,18 +49,18 @@ class Merger:
 
     @property
     def waiting(self) -> list[Message]:
-        """The frames that wait for the other stream, without those that only keep the order."""
+        """The frames that are waiting for the other stream, excluding AFTER, GO and FENCE."""
         frames = (*self._direct, *self._fed)
         return [frame for frame in frames if isinstance(frame, list) or frame[0] not in (_AFTER, _GO, _FENCE)]
 
     def add_direct(self, frame: Message) -> None:
-        """Add a frame of the connection. Raises ProtocolError if too much is waiting."""
+        """Add a frame from the connection. Raises ProtocolError if too much is waiting."""
         self._direct.append(frame)
         self.direct_bytes += _cost(frame)
         self._merge()
 
     def add_fed(self, frames: list[Message]) -> None:
-        """Add frames of the feed. Raises ProtocolError if too much is waiting."""
+        """Add frames from the feed. Raises ProtocolError if too much is waiting."""
         self.fed += len(frames)
         if not (self._direct or self._fed):
             for frame in frames:
@@ -77,7 +78,7 @@ class Merger:
         while self._pass_fed():
             self._pass_direct()
         if self.direct_bytes + self.fed_bytes > MAX_WAITING:
-            raise ProtocolError("too many frames wait for their turn between multicast and the connection")
+            raise ProtocolError("too many frames are buffered while merging multicast with the connection")
 
     def _pass_direct(self) -> None:
         direct = self._direct

@@ -41,7 +41,7 @@ def _contains(interface: Interface, host: str) -> bool:
 
 
 def shared_link(pipe: Pipe, interfaces: Sequence[Interface]) -> Interface | None:
-    """Return the interface of a connection if it has multicast, and the peer is another machine on its link."""
+    """Return the interface of a connection if it supports multicast and the peer is another machine on its link."""
     local = pipe.link.local_host if isinstance(pipe.link, StreamLink) else ""
     own, zone, peer = _parse(local), local.partition("%")[2], peer_host(pipe)
     if own is None or any(interface.address == peer for interface in interfaces):
@@ -71,12 +71,12 @@ def _endpoint(link: Interface, feed: int) -> MulticastEndpoint:
 
 
 def open_sender(link: Interface, feed: int, on_drained: Callable[[], None]) -> GroupSender:
-    """Open the publisher's socket. Raises ResourceError if the system refuses."""
+    """Open the publisher's socket. Raises ResourceError on failure."""
     options = StreamOptions(multicast_loop=False, sndbuf=_SEND_BUFFER)
     # A datagram that the interface's queue dropped silently would have to be repaired for every member.
     return GroupSender(_endpoint(link, feed), options, on_drained, reports_drops=True)
 
 
 def open_receiver(link: Interface, feed: int, on_readable: Callable[[socket.socket], None]) -> GroupReceiver:
-    """Open a member's socket. Raises ResourceError if the system refuses."""
+    """Open a member's socket. Raises ResourceError on failure."""
     return GroupReceiver(_endpoint(link, feed), StreamOptions(), on_readable)

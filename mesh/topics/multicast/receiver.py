@@ -2,8 +2,9 @@
 
 The owner passes in datagrams and the frames of the connection. Then it calls `take_frames` and `take_report`.
 
-A record is reported only once it is verified, so the publisher still holds whatever a forged datagram has spoiled.
-Memory is bounded whatever arrives: `MAX_AHEAD` datagrams, one incomplete frame, and the limits of the merger.
+A record is acknowledged only once it is verified, so the publisher can still resend anything that a forged datagram has
+corrupted. Memory is bounded whatever arrives: `MAX_AHEAD` datagrams, one incomplete frame, and the limits of the
+merger.
 """
 
 from __future__ import annotations
@@ -75,13 +76,13 @@ class FeedReceiver:
         offer: the OFFER frame.
 
     Attributes:
-        window: the datagrams that the socket buffer holds. The owner sets it.
-        status: anything but OK means that it has given up on multicast, and waits for the rest of the feed.
+        window: the number of datagrams that fit into the socket buffer. The owner sets it.
+        status: anything but OK means that it has given up on multicast, and is waiting for the rest of the feed.
         is_stopped: whether the membership has ended.
 
     Raises:
-        ProtocolError, struct.error, IndexError, ValueError: here and in all methods, if the publisher sent a frame
-            that is invalid.
+        ProtocolError, struct.error, IndexError, ValueError: here and in all methods, if the publisher sent an invalid
+            frame.
     """
 
     def __init__(self, offer: bytes) -> None:
@@ -100,7 +101,7 @@ class FeedReceiver:
         self._merger = Merger(self.member)
         self._decoder = wire.new_decoder()
         self._epochs: deque[_Epoch] = deque()
-        """The current one, and later ones."""
+        """The current epoch, followed by future ones."""
         self._stored: dict[int, bytes] = {}
         """Datagrams that arrived out of order."""
         self._pieces: list[bytes] = []
@@ -115,17 +116,17 @@ class FeedReceiver:
 
     @property
     def is_in_record(self) -> bool:
-        """Whether a part of a record has arrived."""
+        """Whether a record has been partly received."""
         return bool(self._pieces)
 
     @property
     def is_receiving(self) -> bool:
-        """Whether a part of a message has arrived."""
+        """Whether a message has been partly received."""
         return self.is_in_record or not self._decoder.is_between_messages
 
     @property
     def waiting(self) -> list[Message]:
-        """The frames that have arrived, but wait for earlier ones."""
+        """The frames that have arrived but are waiting for earlier ones."""
         return self._merger.waiting
 
     @property
@@ -140,7 +141,7 @@ class FeedReceiver:
             self.status = self._report_due = status
 
     def stop_listening(self) -> None:
-        """Discard all that is not verified, because the publisher sends the rest of the feed."""
+        """Discard all unverified data, because the publisher will send the rest of the feed."""
         if self.is_listening and self._next:
             self._published = self._completed + self.count_missing()
         self.is_listening, self._report_due = False, None
@@ -151,7 +152,7 @@ class FeedReceiver:
     # -- the connection
 
     def receive_frame(self, frame: Message) -> None:
-        """Handle a frame of the connection."""
+        """Handle a frame from the connection."""
         head = frame if isinstance(frame, bytes) else frame[0]
         kind = head[0]
         if kind == Kind.REPAIR:
@@ -365,7 +366,7 @@ class FeedReceiver:
                     self._prefix = head[: 3 + len(topic)]
 
     def _epoch_of(self, first: int, record: bytes) -> _Epoch | None:
-        """Discard the epochs before a record, and return its own if that was announced."""
+        """Discard the epochs before a record, and return the record's epoch if it has been announced."""
         epochs = self._epochs
         while len(epochs) > 1 and epochs[1].first <= first:
             epochs.popleft()
@@ -383,7 +384,7 @@ class FeedReceiver:
 
     @property
     def has_report(self) -> bool:
-        """Whether `take_report` would return one."""
+        """Whether a report is due."""
         if self._report_due is not None:
             return True
         received, reported = self._received, self._reported
@@ -399,7 +400,7 @@ class FeedReceiver:
         return Report(self.member, status or Status.OK, received, self._heard, self.window, gaps).encode()
 
     def count_missing(self) -> int:
-        """Return how many messages are known to be published, but have not arrived. Call it when no more can."""
+        """Return how many messages are known to be published, but have not arrived. Call it once the feed is down."""
         if self.is_stopped or not self._next:
             return 0
         published = self._published

@@ -7,7 +7,7 @@
 
 All members have the shared key, so any of them could forge the tag. The proof authenticates the publisher. In a small
 feed it is a list of 8-byte MACs, each under a key that only one member has. That is a hundred times faster to check
-than a signature. Short MACs suffice because a member leaves the feed, and gives up the key, at the first wrong one.
+than a signature. Short MACs suffice because a member leaves the feed, and discards the key, on the first invalid MAC.
 In a larger feed the list would outweigh small messages, so the proof is an Ed25519 signature.
 """
 

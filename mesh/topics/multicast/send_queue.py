@@ -50,7 +50,7 @@ class SendQueue:
         return iter(self._entries)
 
     def add(self, frame: Message, messages: int, now: float) -> None:
-        """Append a frame."""
+        """Append a frame that carries or reports `messages` published messages."""
         entry = Entry(self.frames, frame, messages, now)
         self._entries.append(entry)
         self.frames += 1

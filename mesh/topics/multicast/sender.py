@@ -40,9 +40,9 @@ if TYPE_CHECKING:
     from .sealing import Sealer
 
 _REPORT_REQUEST_INTERVAL = 20
-"""Ticks between two requests for reports. Each costs the publisher an acknowledgement per member."""
+"""Ticks between report requests. Each costs the publisher an acknowledgement per member."""
 _TAIL_TICKS, _BURST_TAIL_TICKS, _BURST = 4, 2, 16
-"""A heartbeat reveals that the last datagrams were lost. It follows after that many idle ticks, so that a steady stream
+"""A heartbeat reveals that the last datagrams were lost. It is sent after this many idle ticks, so that a steady stream
 needs no heartbeats, or sooner if at least `_BURST` datagrams were sent within a tick."""
 _KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
 """Maximum lifetime of a key: two minutes, or 6 GB."""
@@ -70,7 +70,7 @@ _FIRST_OF, _END_OF = attrgetter("first"), attrgetter("end")
 
 
 class FeedSender:
-    """Packs frames into datagrams, and holds them until all members have reported them.
+    """Packs frames into datagrams, and holds them until all members have acknowledged them.
 
     Args:
         feed: a random number that identifies the feed and selects its group.
@@ -78,10 +78,10 @@ class FeedSender:
         sealer: None in an open mesh.
 
     Attributes:
-        members: all of them, including those that only have an offer.
-        queue: the frames that are not sent yet.
+        members: all members, including those that have only received an offer.
+        queue: the frames that have not been sent yet.
         output: frames for the members' connections, in order.
-        is_leaving: set by the owner when little time is left, so that the feed waits less for single members.
+        is_leaving: set by the owner when little time is left, so that the feed tolerates slow members for less time.
     """
 
     def __init__(self, feed: int, size: int, sealer: Sealer | None) -> None:
@@ -97,8 +97,8 @@ class FeedSender:
         self._held: list[_Record] = []
         self._epoch = bytes(EPOCH_SIZE)
         self._next = self._asked = self._announced = self._sent_at_tick = self._burst_start = 1
-        """Datagram numbers: the next one, and what it was at the last request, heartbeat, tick and tick without a
-        burst."""
+        """Datagram numbers: the next one to send, and its value at the last report request, the last heartbeat, the
+        last tick, and the start of the current burst."""
         self._limit = self._ask_step = self._announced_messages = self._ask_until = 0
         self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
         self._wants_heartbeat = self._wants_probe = self._has_new_reports = self.is_leaving = False
@@ -117,7 +117,7 @@ class FeedSender:
         self._fenced[member] = None
 
     def dismiss(self, member: Member, *, is_connected: bool = True) -> None:
-        """End a membership. The member gets all frames that it has not reported over its connection."""
+        """End a membership. All frames that the member has not acknowledged are sent over its connection."""
         self.members.remove(member)
         self._fenced.pop(member, None)
         if member.is_started:
@@ -208,7 +208,7 @@ class FeedSender:
 
     @property
     def frames_at_majority(self) -> int:
-        """The number of frames that at least half of the members have reported."""
+        """The number of frames that at least half of the members have acknowledged."""
         positions = sorted(member.received for member in self._started)
         received = positions[len(positions) // 2] if positions else self._next
         lacking = (entry for record in self._held if record.end > received for entry in record.entries)
@@ -235,7 +235,7 @@ class FeedSender:
                 self._start_epoch()
             if self._next + MAX_PIECES <= self._limit:
                 return self._next_record()
-            # If this process is killed now, members know how many messages they lack.
+            # If this process is killed now, members know how many messages they are missing.
             self._wants_heartbeat |= (
                 self._asked < self._next or self._announced_messages < self.queue.published
             )
@@ -243,7 +243,7 @@ class FeedSender:
         return self._heartbeat() if self._wants_heartbeat else None
 
     def _start_epoch(self) -> None:
-        """Start the members whose first frame is next, and change the keys."""
+        """Start the members whose first frame is next, and rotate the keys."""
         started = self._started
         while self._waiting and self._waiting[0].first_frame == self.queue.taken:
             started.append(self._waiting.popleft())
@@ -304,7 +304,7 @@ class FeedSender:
 
     @property
     def ticks_to_sleep(self) -> int:
-        """How long the next `tick` may wait. A steady stream without losses needs few ticks."""
+        """The number of ticks until `tick` must be called again. A steady stream without losses needs few ticks."""
         if self.queue or self.lagging():
             return 1
         return _BURST_TAIL_TICKS if self._next - self._burst_start >= _BURST else _TAIL_TICKS
@@ -329,7 +329,7 @@ class FeedSender:
         return [member for member in lagging if member.failure is not None]
 
     def _check_idle(self, elapsed: int) -> None:
-        """Send a heartbeat after the last datagrams, and eventually ask for reports of them."""
+        """Send a heartbeat after the last datagrams, and eventually request reports for them."""
         self._idle_ticks = self._idle_ticks + elapsed if self._next == self._sent_at_tick else 0
         self._sent_at_tick = self._next
         if not self._idle_ticks:
@@ -349,7 +349,7 @@ class FeedSender:
             self._wants_heartbeat = True
 
     def _holding_others(self) -> list[Member]:
-        """Return the members for which the feed waits unfairly. It keeps the pace of a slow majority."""
+        """Return the members that are holding up the feed. A slow majority sets the pace, and is not blamed."""
         if not self.queue or self._next + MAX_PIECES <= self._limit:
             return []
         full = [member for member in self._started if member.limit < self._next + MAX_PIECES]

@@ -12,7 +12,7 @@
 
     from the publisher, ahead of queued frames
     OFFER   48  member(4) feed(4) size(2)                       join the group; datagrams have up to `size` bytes
-    KEY     50  epoch(2) number(8) completed(8) keys            starts an epoch at that datagram; the first, the feed
+    KEY     50  epoch(2) number(8) completed(8) keys            starts an epoch, or the feed, at that datagram
     REPAIR  51  datagrams
     POLL    52                                                  requests a REPORT
     MUTE    58                                                  stop listening and reporting; REST and STOP follow
@@ -45,7 +45,7 @@ from ...headers import MAX_FRAME_SIZE
 from ..wire import WITH_LONG_NUMBER, Kind, published_in
 
 PORT: Final = 5668
-"""The UDP port of all feeds. On the beacon's port, every node of a member's machine would receive them."""
+"""The UDP port of all feeds. On the beacon's port, every node on a member's machine would receive them."""
 MAX_DATAGRAM_SIZE, MIN_DATAGRAM_SIZE = 1472, 512
 MAX_PIECES: Final = 44
 """Maximum datagrams per record, which Linux sends and receives with one system call."""
@@ -74,7 +74,7 @@ _GAP = Struct("!QH")
 
 
 class Status(enum.IntEnum):
-    """Why a member sends a report. With all but the first two, it asks to leave the feed."""
+    """Why a member sends a report. Any status but OK and POLLED is a request to leave the feed."""
 
     OK = 0
     POLLED = 1
@@ -89,7 +89,7 @@ class Report(NamedTuple):
     Attributes:
         received: the member has verified all datagrams before this one.
         heard: the number after the highest one received by multicast; 0 before the first probe.
-        window: the datagrams that its socket buffer holds.
+        window: the number of datagrams that fit into its socket buffer.
         gaps: the first number and the length of each new run of missing datagrams.
     """
 

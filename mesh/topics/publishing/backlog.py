@@ -37,7 +37,7 @@ class Backlog:
     def __init__(self, pipe: Pipe) -> None:
         self._pipe = pipe
         self._frames: deque[tuple[Message | Iterator[Message], int]] = deque()
-        """Frames and catch-ups, each with its number of live messages."""
+        """Frames and catch-ups, each with the number of live messages in it."""
         self._messages = self.written = 0
         self.is_behind = self._is_feeding = False
 
@@ -48,7 +48,7 @@ class Backlog:
             ProtocolError: there are too many.
         """
         if len(self._frames) + queued > _MAX_WAITING:
-            raise ProtocolError("a subscriber does not read what it asks for")
+            raise ProtocolError("a subscriber sends requests without reading the replies")
 
     def add_catch_up(self, frames: Iterator[Message]) -> None:
         """Queue a catch-up, and start sending."""

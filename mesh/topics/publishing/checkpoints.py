@@ -64,7 +64,7 @@ class Checkpoints(Generic[T]):
         return {topic: topic.messages - count for topic, count in before.items()}
 
     def keep(self, needed: Collection[int]) -> None:
-        """Remove all checkpoints except these."""
+        """Remove all checkpoints except those in `needed`."""
         if not needed:
             self._before.clear()
             self.newest = 0

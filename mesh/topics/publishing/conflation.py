@@ -55,7 +55,7 @@ class Conflator:
         self._min_round_trip = inf
 
     def offer(self, topic: bytes, frame: Message, skipped: int) -> None:
-        """Send a message, or hold it back. `skipped` counts the messages directly before it that were left out."""
+        """Send a message, or hold it back. `skipped` counts the skipped messages immediately before it."""
         held = self._held.get(topic)
         if held is not None:
             self._held[topic] = frame, held[1] + 1 + skipped

@@ -25,11 +25,11 @@ _STABLE_AFTER = 1.0
 """Seconds for which a new connection must last before its traffic counts as progress."""
 _POLL_INTERVAL, _ACK_POLL_INTERVAL = 0.005, 0.001
 _REPORT_STALL_TIMEOUT, _REPORT_TIMEOUT = 0.2, 5.0
-"""Seconds without progress, and in total, for which closing waits until the final loss report is in the kernel."""
+"""The stall timeout and total timeout, in seconds, for passing the final loss report to the kernel on close."""
 _DISCARDABLE = frozenset(
     (Kind.KEPT, Kind.STORED, Kind.HISTORY, Kind.COMPLETE, Kind.COUNTERS, Kind.NODE, Kind.WILL, Kind.SYNC)
 )
-"""Frames that a closing publisher may discard although they hold no message that counts as lost."""
+"""Frames that a closing publisher may discard without counting a lost message."""
 
 
 class Barrier:
@@ -42,7 +42,7 @@ class Barrier:
         self._tokens: dict[TopicSubscriber, int] = {}
 
     def pending(self) -> list[Pipe]:
-        """Return the connections that have not passed the barrier. Those that were made since are included."""
+        """Return the connections that have not passed the barrier, including any made after it was created."""
         self._table.flush()
         pipes = [
             pipe
@@ -146,7 +146,7 @@ async def finish(socket: Socket, table: TopicTable, seconds: float) -> None:
         socket.count_dropped(pipe, lost, "the node left before the subscriber had read them")
         if lost:
             _log.warning(
-                "leaving: a subscriber at %s is too slow, and misses %d messages", pipe.address, lost
+                "leaving: a subscriber at %s is too slow, and will miss %d messages", pipe.address, lost
             )
     for pipe, subscriber in list(table.subscribers.items()):
         if subscriber.has_acks:
@@ -160,7 +160,7 @@ async def finish(socket: Socket, table: TopicTable, seconds: float) -> None:
 
 
 async def _leave_feeds(table: TopicTable, deadline: float) -> None:
-    """Send what is queued for multicast until a loop time. Then hand the rest to the connections."""
+    """Send what is queued for multicast until the deadline (loop time). Then hand the rest to the connections."""
     if (feeds := table.writer.multicast) is None:
         return
     while feeds.wind_down() and asyncio.get_running_loop().time() < deadline:  # noqa: ASYNC110 - it also polls
@@ -204,7 +204,7 @@ def _union(counters: Iterable[Counter[bytes]]) -> Counter[bytes]:
 
 
 async def wait_acknowledged(pipes: Collection[Pipe], deadline: float) -> None:
-    """Wait until the subscribers' machines have acknowledged everything, or until a loop time."""
+    """Wait until the subscribers' machines have acknowledged everything, or until the deadline (loop time)."""
     clock = asyncio.get_running_loop().time
     while any(map(_has_unsent, pipes)) and clock() < deadline:  # noqa: ASYNC110 - the kernel has no such event
         await asyncio.sleep(_ACK_POLL_INTERVAL)

@@ -72,7 +72,7 @@ class Eligibility:
         if candidate.link not in self._interfaces:
             candidate.link = network.shared_link(subscriber.pipe, self._interfaces)
         if candidate.link is None:
-            self.explain(subscriber, "it is on this machine, or not on a link that has multicast")
+            self.explain(subscriber, "it is on this machine, or not on a multicast-capable link")
         return candidate.link
 
     def _wifi_risk(self, link: Interface) -> str:
@@ -80,7 +80,7 @@ class Eligibility:
         if link not in self._is_wifi:
             self._is_wifi[link] = is_wireless(link)
         if self._is_wifi[link] is None:
-            return f"the system does not tell whether {link.name} is Wi-Fi"
+            return f"the system does not report whether {link.name} is Wi-Fi"
         if self._is_wifi[link]:
             return f"{link.name} is Wi-Fi"
         for name, address in self._host.wifi_members():

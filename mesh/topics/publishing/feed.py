@@ -37,7 +37,7 @@ time. Such a loss may have happened in the interface's own queue, which reports 
 
 
 def can_be_offered(subscriber: TopicSubscriber) -> bool:
-    """Return whether a subscriber is free for a feed. An offer may overtake the end of one earlier feed only."""
+    """Return whether a subscriber can be offered a feed. An offer may overtake at most one STOP frame."""
     if subscriber.membership is not None or subscriber.backlog.is_behind or subscriber.pipe is None:
         return False
     return subscriber.pipe.outbox.count(bytes((Kind.STOP,))) <= 1
@@ -51,7 +51,7 @@ class Membership:
         self.member = Member(member_id)
         self.is_connected = True
         self.published_before = 0
-        """The messages that the feed had carried when the subscriber was admitted."""
+        """The number of messages that the feed had carried when the subscriber was admitted."""
         self._urgent_bytes = 0
 
     @property
@@ -69,7 +69,7 @@ class Membership:
         self.feed.conflator.release_all()
 
     def handle_report(self, frame: bytes) -> None:
-        """Handle a REPORT frame. One about an earlier membership is ignored."""
+        """Handle a REPORT frame. Reports for an earlier membership are ignored."""
         report = Report.decode(frame)
         if report.member == self.member.id:
             self.feed.handle_report(self, report)
@@ -107,7 +107,7 @@ class Feed:
         on_room: called when the queue has become shorter.
 
     Raises:
-        ResourceError: the system refuses the socket.
+        ResourceError: the socket cannot be opened.
     """
 
     def __init__(
@@ -133,7 +133,7 @@ class Feed:
         self.sender = FeedSender(feed_id, self._socket.max_datagram_size, sealer)
         self.memberships: dict[Member, Membership] = {}
         self.conflator = Conflator(self)
-        """Holds back messages of topics of which all members want only the newest."""
+        """Holds back messages on topics for which all members want only the newest."""
         self._syncs: deque[tuple[int, int]] = deque()
         """The conflator's unanswered tokens, each with the number of frames before it."""
         self._loop = asyncio.get_running_loop()
@@ -169,7 +169,7 @@ class Feed:
         self._on_change(membership)
 
     def dismiss(self, membership: Membership) -> None:
-        """Return a subscriber to its connection, with all frames that it has not reported."""
+        """Move a subscriber back to its connection, and resend all frames that it has not acknowledged."""
         self.conflator.release_all()
         if membership.member not in self.sender.members:  # Its connection broke while frames were written.
             return
@@ -246,13 +246,13 @@ class Feed:
         return self._is_full
 
     def is_congested(self, weight: int) -> bool:
-        """Return whether a message with `wait=True` must wait. A large one weighs as much as several frames."""
+        """Return whether a message with `wait=True` must wait. A large one counts as several frames."""
         queue = self.sender.queue
         if self.is_full:
             return True
         if queue.size <= _MAX_RELIABLE_BYTES and len(queue) <= _MAX_RELIABLE_FRAMES:
             return False
-        # The allowance keeps a flood on another topic from starving this one.
+        # The overdraft keeps a flood on another topic from starving this one.
         if queue.taken >= self._overdraft_since:
             self._overdraft, self._overdraft_since = 0, queue.frames
         if self._overdraft < _MAX_RELIABLE_FRAMES:
@@ -301,7 +301,7 @@ class Feed:
         self.send()
 
     def close(self) -> None:
-        """Return all members to their connections, and close the socket."""
+        """Move all members back to their connections, and close the socket."""
         self._is_closed = True
         self._socket.close()
         if self._timer is not None:

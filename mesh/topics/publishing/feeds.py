@@ -36,19 +36,20 @@ _MIN_REMAINING = 2
 """Minimum number of members for a feed to continue."""
 _MAX_FEEDS, _MAX_AUDIENCES = 16, 64
 _KERNEL_BACKLOG = 256 << 10
-"""Unsent bytes in the kernel for a subscriber that multicast fails to reach. They cannot be shed later."""
+"""Maximum unsent bytes in the kernel for a subscriber that multicast cannot reach, because they cannot be shed
+later."""
 _LEAVING_GRACE = 0.1
 """Seconds for which a leaving node waits for the last reports, before it sends the rest over the connections."""
 
 _Audience = tuple[tuple[Pipe, ...], tuple[Pipe, ...]]
-"""The connections that get a topic, and those of them that want only its newest message."""
+"""The connections that get a topic, and the subset that wants only its newest message."""
 
 
 class _Route:
     """The feeds and connections that carry messages to one audience.
 
     Attributes:
-        feeds: those whose members all get the messages, each with its members, and whether these conflate them.
+        feeds: the feeds whose members all get the messages, each with its members and whether they want conflation.
         direct: the remaining connections.
         fenced: the memberships of those connections in other feeds.
     """
@@ -75,7 +76,7 @@ class _Route:
 
 class _Load(NamedTuple):
     topic: Topic
-    """One of the topics that cause it. Its current subscribers represent the audience."""
+    """One of the topics that cause the load. Its current subscribers represent the audience."""
     size: int
     until: float
 
@@ -85,8 +86,8 @@ class Feeds:
 
     Args:
         table: the node's topics and subscribers.
-        host: the node's multicast setting, and what it knows of Wi-Fi.
-        min_members: the subscribers that a feed needs to start.
+        host: the node's multicast setting, and which peers use Wi-Fi.
+        min_members: the number of subscribers needed to start a feed.
         count_dropped: called with the topic, connection and number of dropped messages.
         on_room: called when messages with `wait=True` may proceed.
     """
@@ -183,7 +184,7 @@ class Feeds:
         if membership.subscriber.lost and not membership.pipe.full:
             membership.subscriber.report_losses()
 
-    # -- who shares a feed
+    # -- grouping
 
     def _add_load(self, topic: Topic, audience: _Audience, size: int) -> None:
         before = self._loads.get(audience, 0)
@@ -352,7 +353,7 @@ class Feeds:
         return bool(self._feeds)
 
     def close(self) -> None:
-        """Return all members to their connections."""
+        """Move all members back to their connections."""
         self._is_leaving = True
         if self._timer is not None:
             self._timer.cancel()

@@ -22,7 +22,7 @@ _MAX_AGE = 30.0
 
 
 class ReplayBuffer:
-    """Holds frames within limits on number, size and age.
+    """A frame buffer that is bounded by count, size and age.
 
     Args:
         now: returns the current timestamp.
@@ -49,7 +49,7 @@ class ReplayBuffer:
             self._release = self._loop.call_later(_MAX_AGE, self._release_old)
 
     def is_filling(self, size: int) -> bool:
-        """Return whether `size` more bytes would fill over half of the buffer, or frames already do."""
+        """Return whether `size` more bytes would exceed half the size limit, or half the frame limit is exceeded."""
         return 2 * (self._bytes + size) > self._max_bytes or 2 * len(self.frames) > _MAX_FRAMES
 
     def expand(self) -> None:

@@ -9,7 +9,7 @@ _MAX_SAMPLES = 256
 
 
 class SendLog:
-    """The totals of bytes and messages that the kernel had accepted after each of the last writes."""
+    """Running totals of the bytes and messages accepted by the kernel, sampled after each recent write."""
 
     def __init__(self) -> None:
         self._samples: deque[tuple[int, int]] = deque(maxlen=_MAX_SAMPLES)

@@ -1,4 +1,4 @@
-"""Drops the backlog with which subscribers enter a feed, if it would keep the link full for long.
+"""Drops the unicast backlog of subscribers that enter a feed, if it would saturate the link for long.
 
 Copies for each subscriber may have queued up for seconds before multicast begins. They would delay everything behind
 them, and the link's spare capacity might take minutes to clear them. Dropped messages are reported as missed, as if the
@@ -58,7 +58,8 @@ class Shedder:
         count_dropped: called with the topic, connection and number of dropped messages.
 
     Attributes:
-        is_link_full: set by the feed when its socket blocks. Otherwise a backlog is due to a slow reader, and stays.
+        is_link_full: set by the feed when its socket blocks. Otherwise a backlog is due to a slow reader, and is not
+            dropped.
         has_priority: whether the rest of most members' backlogs is being sent. The feed then waits, as they could not
             use its messages yet.
     """

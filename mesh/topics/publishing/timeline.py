@@ -1,7 +1,7 @@
 """Remembers when the latest messages on stored topics were published, for longer than their data is held.
 
-A keeper may give a subscription a message while the publisher is away. Of the messages that the subscription has lost
-when the publisher is back, the next one must report only those after the keeper's. Only the publisher can count them.
+A keeper may give a subscription a message while the publisher is away. When the publisher returns, its next message
+must report only the losses that follow the keeper's message, and only the publisher can count those.
 """
 
 from __future__ import annotations

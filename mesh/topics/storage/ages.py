@@ -11,7 +11,7 @@ from typing import NamedTuple, Self
 
 
 class Moment(NamedTuple):
-    """A timestamp in a keeper's file, by several clocks. All fields are in milliseconds."""
+    """A timestamp in a keeper's file, according to several clocks. All fields are in milliseconds."""
 
     run: int
     """Total running time of the machines that have used the file."""
@@ -26,7 +26,7 @@ class Moment(NamedTuple):
         return cls(run, time.time_ns() // 1_000_000, time.monotonic_ns() // 1_000_000)
 
     def later(self, now: Moment) -> Moment:
-        """Return `now` with its `run` advanced by the time for which the machine has certainly run since this moment.
+        """Return `now` with its `run` advanced by the time that the machine is known to have run since this moment.
 
         After a reboot, that is at most the uptime.
         """

@@ -52,7 +52,7 @@ def translating_errors(path: str) -> Iterator[None]:
 
 
 def open_database(path: str) -> sqlite3.Connection:
-    """Open or create a keeper's database, and make it readable only by its owner.
+    """Open or create a keeper's database, and make it readable by its owner only.
 
     Raises:
         ResourceError: the file cannot be used, or another keeper uses it.

@@ -61,7 +61,8 @@ class FeedReader:
         self._is_connected = True
         self._is_trickling = self._is_report_scheduled = False
         self._reads_due = 0
-        """How many times `merge` must read the socket. It does so itself, because a feed may hold invalid frames."""
+        """How many times `merge` must read the socket. Reading happens there, because a feed may hold invalid
+        frames."""
 
     @property
     def is_receiving(self) -> bool:
@@ -130,7 +131,7 @@ class FeedReader:
         self._receiver = receiver = FeedReceiver(offer)
         try:
             if (link := network.shared_link(self._pipe, interface_addresses())) is None:
-                raise ResourceError(self._pipe.address, "it is not on a link that has multicast")
+                raise ResourceError(self._pipe.address, "it is not on a multicast-capable link")
             self._socket = network.open_receiver(link, receiver.feed, self._on_readable)
         except (ResourceError, OSError) as error:
             _log.info("receiving topics from %s over TCP: %s", self._pipe.address, error)
@@ -198,7 +199,7 @@ class FeedReader:
         return [receiver for receiver in (self._previous, self._receiver) if receiver is not None]
 
     def waiting_notices(self) -> list[Message]:
-        """Return the changes of last words that wait behind a gap in the feed."""
+        """Return the updates to last words that are waiting behind a gap in the feed."""
         waiting = (frame for receiver in self._receivers() for frame in receiver.waiting)
         return [frame for frame in waiting if kind_of(frame) in (Kind.WILL, Kind.FORGOTTEN)]
 
