@@ -242,9 +242,9 @@ class Catalog:
         )
         # Permission to listen to a group is not enough to claim it as a tag.
         tags = tuple(sorted(filter(permissions.may_shout_to, groups)))
-        alive: State = "up" if peer.liveness is Liveness.ALIVE else "silent"
+        live_state: State = "up" if peer.liveness is Liveness.ALIVE else "silent"
         if HEADER_HOST in peer.headers and address:
-            yield Instance("", machine, address, 0, alive, tags, peer.uuid)
+            yield Instance("", machine, address, 0, live_state, tags, peer.uuid)
         for service in peer.services:
             offered = _decode(service)
             if offered is None or not permissions.allow(Action.OFFER, service):
@@ -252,10 +252,12 @@ class Catalog:
             if _is_loopback(offered.address) and not (address and is_local_address(address)):
                 continue  # It would send clients to their own machine.
             own_tags = list(filter(permissions.may_shout_to, offered.tags))
-            if place := offered.address or address:
-                state = alive if offered.is_up else "down"
+            if instance_address := offered.address or address:
+                state = live_state if offered.is_up else "down"
                 all_tags = tuple(sorted({*tags, *own_tags})) if own_tags else tags
-                yield Instance(offered.name, machine, place, offered.port, state, all_tags, peer.uuid)
+                yield Instance(
+                    offered.name, machine, instance_address, offered.port, state, all_tags, peer.uuid
+                )
 
     def _identify(self, peer: Peer) -> tuple[str, Permissions]:
         """Return the name of a node's machine, and its permissions. A certificate overrides the chosen name."""

@@ -61,9 +61,9 @@ class InstanceIndex:
                 self._lost[instance.name, instance.address, instance.port] = lost, now + KEEP_LOST
 
     def _is_also_offered(self, instance: Instance) -> bool:
-        place = instance.address, instance.port
+        endpoint = instance.address, instance.port
         return any(
-            other.node != instance.node and (other.address, other.port) == place
+            other.node != instance.node and (other.address, other.port) == endpoint
             for other in self._by_name[instance.name]
         )
 

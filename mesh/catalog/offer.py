@@ -244,9 +244,9 @@ class Offer:
             if self._settings.check_tags:
                 self._reported_tags = self._tags_in(output)
         except CheckFailed as failure:
-            self._count(str(failure), is_conclusive=failure.is_conclusive)
+            self._record_result(str(failure), is_conclusive=failure.is_conclusive)
         else:
-            self._count("", is_conclusive=not self._was_healthy)
+            self._record_result("", is_conclusive=not self._was_healthy)
 
     def _tags_in(self, output: str) -> tuple[str, ...]:
         """Return the tags that a check printed. Raises CheckFailed if they cannot be announced."""
@@ -258,8 +258,8 @@ class Offer:
             raise CheckFailed(f"its check printed invalid tags: {error}", is_conclusive=True) from None
         return tags
 
-    def _count(self, problem: str, *, is_conclusive: bool) -> None:
-        """Count the result of a check, and change the state if it is confirmed."""
+    def _record_result(self, problem: str, *, is_conclusive: bool) -> None:
+        """Record the result of a check, and change the state if it is confirmed."""
         self._streak = self._streak + 1 if bool(problem) == self.is_healthy else 0
         if self._streak >= (1 if is_conclusive else _THRESHOLD):
             self.is_healthy, self._was_healthy, self._streak = not problem, True, 0
@@ -293,7 +293,7 @@ class Offer:
         elif serving is not None and is_offered:
             serving.rename(service)
         else:
-            self._serving = self._offers.services.serve(service, _explain, 1)
+            self._serving = self._offers.services.serve(service, _reject_call, 1)
             self._serving.start()
         self._announced = state
 
@@ -302,5 +302,5 @@ class Offer:
             self._offers.services.provider.withdraw(self._serving)
 
 
-def _explain(_call: Call) -> bytes:
+def _reject_call(_call: Call) -> bytes:
     raise ServiceError("this is a port of another program; `covey find` prints its address")

@@ -141,7 +141,7 @@ class Caller:
 
     def __init__(
         self,
-        post: Sender,
+        sender: Sender,
         peer_of: Callable[[UUID], Peer | None],
         may_offer: Callable[[Peer, str], bool],
     ) -> None:
@@ -149,7 +149,7 @@ class Caller:
         self.made = self.failed = self.late = 0
         self.is_closed = False
         self.observers: set[Callable[[], None]] = set()
-        self._post = post
+        self._sender = sender
         self._peer_of = peer_of
         self._may_offer = may_offer
         self._numbers = count(1)
@@ -206,10 +206,12 @@ class Caller:
 
     async def _call_provider(self, peer: Peer, request: Request, deadline: asyncio.Timeout) -> Answer:
         self.providers.rotate(peer.uuid, request.service)
-        if not self._post.has_room(peer.uuid):
-            await self._post.wait_for_room(peer.uuid)
-        ends = deadline.when()
-        timeout = max(ends - asyncio.get_running_loop().time(), 0.001) if ends is not None else 0.0
+        if not self._sender.has_room(peer.uuid):
+            await self._sender.wait_for_room(peer.uuid)
+        expires_at = deadline.when()
+        timeout = (
+            max(expires_at - asyncio.get_running_loop().time(), 0.001) if expires_at is not None else 0.0
+        )
         number, answer = self.send(peer, request, timeout)
         try:
             return await answer
@@ -223,7 +225,7 @@ class Caller:
 
     def connect(self, peer: Peer) -> None:
         """Connect to a provider, which then reports its capacities."""
-        self._post.has_room(peer.uuid)
+        self._sender.has_room(peer.uuid)
 
     def send(
         self, peer: Peer, request: Request, timeout: float, on_start: Callable[[], None] | None = None
@@ -237,7 +239,7 @@ class Caller:
             NotStarted: the provider is gone.
         """
         number = next(self._numbers)
-        if not self._post.send(peer.uuid, replace(request, number=number, timeout=timeout)):
+        if not self._sender.send(peer.uuid, replace(request, number=number, timeout=timeout)):
             raise NotStarted(ProviderGone("its provider is gone", request.service, peer.name))
         return number, self.expect(number, peer, request.service, on_start)
 
@@ -255,7 +257,7 @@ class Caller:
 
     def cancel(self, number: int) -> None:
         """Notify a provider that a call was cancelled."""
-        self._post.send(self._waiting[number].peer.uuid, Forget(number))
+        self._sender.send(self._waiting[number].peer.uuid, Forget(number))
 
     def end(self, number: int) -> None:
         """Forget a call."""

@@ -44,12 +44,12 @@ class ServiceDispatcher:
         self._links = links
         self._tasks = tasks
         self._hub = hub
-        self._post = post = Sender(links)
+        self._sender = sender = Sender(links)
         self._permits = permits
         self._may_offer = may_offer
-        self.caller = Caller(post, links.peer, self._may_offer)
+        self.caller = Caller(sender, links.peer, self._may_offer)
         self.provider = Provider(
-            post,
+            sender,
             self._spawn,
             lambda peer, service: permits(peer, Request, service),
             authorize,
@@ -149,7 +149,7 @@ class ServiceDispatcher:
             frames = encode(self.provider.offers)
             for peer in self._links.core.peers():
                 if HEADER_MESH in peer.headers:
-                    self._post.whisper(peer.uuid, frames)
+                    self._sender.whisper(peer.uuid, frames)
 
     def heard(self, event: Whisper) -> None:
         """Handle a peer's message about services."""

@@ -138,9 +138,11 @@ def encode(message: ServiceMessage) -> list[bytes]:
                 data,
             ]
         case Failure(number=number, code=code, reason=reason):
-            whole = reason.encode("utf-8", "replace")
-            head = _FAILURE_HEAD.pack(_FAILURE, number, code) + _with_length(_truncated(whole, _MAX_TEXT))
-            rest = [_truncated(whole, _MAX_REASON)] if len(whole) > _MAX_TEXT else []
+            encoded_reason = reason.encode("utf-8", "replace")
+            head = _FAILURE_HEAD.pack(_FAILURE, number, code) + _with_length(
+                _truncated(encoded_reason, _MAX_TEXT)
+            )
+            rest = [_truncated(encoded_reason, _MAX_REASON)] if len(encoded_reason) > _MAX_TEXT else []
             return [SERVICE_PREFIX, head, *rest]
         case Forget(number=number):
             return [SERVICE_PREFIX, _KIND_AND_ID.pack(_FORGET, number)]

@@ -347,27 +347,27 @@ class AuthorityTrust(KeyTrust):
                 keys.add(found.curve_key)
             else:
                 self._warn_once(data, "%s contains %s, which is ignored", name, found.refusal.value)
-        gone, self.guests = self.guests - keys, frozenset(keys)
+        removed, self.guests = self.guests - keys, frozenset(keys)
         self.generation += 1
-        for key in gone:
+        for key in removed:
             self._registry.forget(key)
             self._expel(key, "no guest any more")
 
     def _renew(self, documents: MemberDocuments) -> None:
         """Switch to this node's renewed certificate; if it is not valid yet, retry in a few seconds."""
-        fresh = documents.membership.certificate
-        if fresh == self.certificate:
+        renewed = documents.membership.certificate
+        if renewed == self.certificate:
             return
         if self._registry.authority not in (documents.authority, documents.membership.authority):
             _log.warning("%s is now from another authority; restart the node", self._authority.directory)
             return
         now = self._now()
-        found = self._registry.verify_certificate(fresh.encode(), self.keys.public_bytes, now)
-        if isinstance(found, Rejection) or found != fresh:
+        found = self._registry.verify_certificate(renewed.encode(), self.keys.public_bytes, now)
+        if isinstance(found, Rejection) or found != renewed:
             reason = found.refusal.value if isinstance(found, Rejection) else "a replaced certificate"
             text = "%s contains %s; covey continues with the old one"
-            self._warn_once(fresh.signature, text, self._authority.directory, reason)
-            if fresh.not_before - CLOCK_SKEW > now:
+            self._warn_once(renewed.signature, text, self._authority.directory, reason)
+            if renewed.not_before - CLOCK_SKEW > now:
                 asyncio.get_running_loop().call_later(self._timings.certificate_check, self._has_changes.set)
             return
         self._documents = documents

@@ -71,12 +71,12 @@ class PinnedTrust(KeyTrust):
             if read_error != self._read_error:  # A missing folder is polled twice a second; log it once.
                 _log.warning("%s; no node is accepted", read_error)
         self._read_error = read_error
-        gone = [key for key in self._pins if key not in pins and key != self.keys.public_bytes]
-        has_more = not pins.keys() <= self._pins.keys()
+        removed = [key for key in self._pins if key not in pins and key != self.keys.public_bytes]
+        has_new_keys = not pins.keys() <= self._pins.keys()
         self._apply_pins(pins, faults)
-        if has_more:
+        if has_new_keys:
             self.added()
-        for key in gone:
+        for key in removed:
             expel(key, "unpinned")
 
     def _apply_pins(self, pins: dict[bytes, Pin], faults: list[str]) -> None:
