@@ -50,7 +50,7 @@ _MAX_MESH_BYTES = 4096
 
 DEFAULT_MESH = "covey"
 TEST_PORT = "COVEY_TEST_PORT"
-"""The environment variable by which `covey.testing` isolates nodes: the UDP port of their beacons."""
+"""The environment variable with the beacon port that `covey.testing` uses to isolate nodes."""
 
 
 class NodeOptions(TypedDict, total=False):
@@ -130,11 +130,11 @@ class NodeConfig(Value):
     """Seconds that new peers have to subscribe before messages are no longer held for them."""
     discover: Discover
     media: tuple[Medium, ...] | None
-    """None to use those in `discover`."""
+    """Custom discovery backends; None to use those in `discover`."""
     relay: bool = True
     """Whether connections may go through hubs, and whether this node relays for others if it is a hub."""
     multicast: bool | None = None
-    """Whether busy topics may be sent by multicast; None for links without Wi-Fi."""
+    """Whether busy topics may be sent by multicast; None means only on links without Wi-Fi."""
     test_port: int = 0
     """The UDP port of beacons in a network of `covey.testing`; 0 elsewhere."""
 
@@ -259,7 +259,7 @@ def checked_headers(headers: Mapping[str, str] | None) -> dict[str, str]:
 
     Raises:
         TypeError: a name or a value is not a str.
-        OptionError: a name is too long, or there are too many or too long headers; other nodes would ignore this node.
+        OptionError: a name is too long, or the headers are too many or too large; other nodes would ignore this node.
     """
     checked = dict(headers or {})
     size = 0
@@ -316,7 +316,7 @@ def checked_pattern(pattern: str) -> str:
 def _warn_about_mqtt_filter(pattern: str) -> None:
     if (suggestion := without_mqtt(pattern)) != pattern:
         _log.warning(
-            "the pattern %r has no stars: + and # are ordinary characters; did you mean %r?",
+            "the pattern %r has no wildcards: + and # are ordinary characters; did you mean %r?",
             pattern,
             suggestion,
         )
@@ -327,7 +327,7 @@ def frames(data: Payload | Sequence[Payload]) -> list[bytes]:
 
     Raises:
         TypeError: it is neither bytes-like nor a sequence of such objects.
-        MessageTooLarge: a frame has more than `MAX_FRAME_SIZE` bytes.
+        MessageTooLarge: a frame is larger than `MAX_FRAME_SIZE` bytes.
     """
     if isinstance(data, (bytes, bytearray, memoryview)):
         return [content(data)]
@@ -342,7 +342,7 @@ def content(data: Payload) -> bytes:
 
     Raises:
         TypeError: it is not bytes-like.
-        MessageTooLarge: it has more than `MAX_FRAME_SIZE` bytes.
+        MessageTooLarge: it is larger than `MAX_FRAME_SIZE` bytes.
     """
     if not isinstance(data, (bytes, bytearray, memoryview)):
         raise TypeError(f"data must be bytes-like, not {type(data).__name__}")

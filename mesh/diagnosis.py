@@ -96,7 +96,7 @@ class Diagnosis:
             self._foreign_datagrams.append((asyncio.get_running_loop().time(), datagram, source))
 
     def explain(self) -> str:
-        """Return one line on why there are no peers and what to do; empty if there are peers or no cause is known."""
+        """Explain in one line why there are no peers and what to do; empty if it has peers or the cause is unknown."""
         if self._has_peers():
             return ""
         return (
@@ -190,15 +190,13 @@ def why_unreached(endpoint: str, failure: OSError | None, *, has_hub: bool) -> s
             respond.
         has_hub: whether this node is connected to a seed or hub.
     """
-    seed = "" if has_hub else "; name a seed that both reach: --seed HOST"
+    seed = "" if has_hub else "; use a seed that both can reach: --seed HOST"
     if failure is None:
-        return (
-            f"cannot connect to this node; a firewall or a NAT in front of this machine is in between{seed}"
-        )
+        return f"cannot connect to this node; a firewall or NAT in front of this machine is in the way{seed}"
     if failure.errno == errno.ECONNREFUSED:
         return REFUSED
     if failure.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EADDRNOTAVAIL):
         if endpoint.startswith("tcp://["):
             return f"has only an IPv6 address, which this machine cannot reach{seed}"
-        return f"is in a network to which this machine has no route{seed}"
-    return f"does not answer; a firewall, a NAT or a Wi-Fi that isolates its clients is in between{seed}"
+        return f"is on a network to which this machine has no route{seed}"
+    return f"does not answer; a firewall, NAT or Wi-Fi client isolation is in the way{seed}"

@@ -171,7 +171,7 @@ def read_trust(
             names = [f"--{key.replace('_', '-')}" if has_argument else VARIABLES[key] for key in present]
             selector = "--trust" if has_argument else VARIABLES["mode"]
             raise OptionError(
-                "trust", f"{' and '.join(names)} exclude each other; give one of them, or {selector}"
+                "trust", f"{' and '.join(names)} are mutually exclusive; give one of them, or {selector}"
             )
         if not present and keys is not None:
             raise OptionError(

@@ -39,7 +39,7 @@ class Evasive(Value):
 
 
 class Recovered(Value):
-    """An evasive peer was heard again. It is internal, because programs rely on the set of public events."""
+    """An evasive peer is responding again. Kept internal, because programs rely on the set of public events."""
 
     peer: Peer
 

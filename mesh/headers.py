@@ -38,7 +38,7 @@ SERVICE_PREFIX = b"\0covey services 1"
 
 
 def size_of(headers: Mapping[str, str]) -> int:
-    """Return the number of characters in headers."""
+    """Return the total number of characters in all header names and values."""
     return sum(len(name) + len(value) for name, value in headers.items())
 
 

@@ -130,7 +130,7 @@ class SocketNames:
         self._notify_if_unused()
 
     def _server_security(self, trust: Trust, service: str) -> Security:
-        """Return the node's security, which accepts only members that may call a service."""
+        """Return server security that accepts only the members that may call a service."""
         security = trust.server_security()
         authenticator = security.authenticator
         assert authenticator is not None

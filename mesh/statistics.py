@@ -1,4 +1,4 @@
-"""Counters of one node."""
+"""The counters that `Node.statistics` returns."""
 
 from __future__ import annotations
 

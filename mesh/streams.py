@@ -114,7 +114,7 @@ class EventStream:
         self._queue.set_max_bytes(_MAX_BYTES)
 
     def put(self, event: Event) -> None:
-        """Queue an event."""
+        """Queue an event, and count any that it evicts as missed."""
         if isinstance(event, (Whisper, Shout)):
             size = sum(map(len, event.frames))
         else:

@@ -1,7 +1,7 @@
 """The security mode interface: which nodes may join a protected mesh, and under which identity.
 
-A mode creates the security of all connections and the codecs of all announcements, and decides whether a key is
-accepted. Only modes know the mechanism that protects connections.
+A mode provides the security settings for all connections and the codecs for all announcements, and decides whether a
+key is accepted. Only modes know the mechanism that protects connections.
 """
 
 from __future__ import annotations
@@ -88,11 +88,11 @@ class Trust(MediaCodecs, ABC):
 
     @abstractmethod
     def server_security(self) -> Security:
-        """Return the security of listening sockets."""
+        """Return the security settings for listening sockets."""
 
     @abstractmethod
     def client_security(self, server_key: bytes) -> Security:
-        """Return the security of a socket that connects to the member with this key."""
+        """Return the security settings for a socket that connects to the member with this key."""
 
     @property
     def announces(self) -> bool:

@@ -1,7 +1,7 @@
-"""Ports of other programs by name: offers with health checks, and the catalog of all offers in a mesh.
+"""Service discovery for other programs' ports: offers with health checks, and the catalog of all offers in a mesh.
 
 The catalog has no wire format of its own. An offered port is a service (`wire.py`), a tag is a group, and a machine is
-a node with the header `X-COVEY-HOST`. So offers obey certificates, and end with their node.
+a node with the header `X-COVEY-HOST`. Offers are therefore subject to certificate permissions, and end with their node.
 """
 
 # These defaults are defined here so that `Node.offer` can use them without importing the catalog's modules.

@@ -30,7 +30,7 @@ from .instance import Instance, State, checked_tags, dns_label, healthy
 DISCOVERY_TIME = 2.0
 """Seconds after a node's start before an empty result is trusted. This outlasts a lost announcement."""
 _ADDRESS_INTERVAL = 1.0
-"""Seconds between two checks for changed addresses and routes, which cause no events."""
+"""Seconds between checks for changed addresses and routes, which cause no events."""
 _LOSSES = frozenset({"expired", "link lost", "not responding", "messages lost", "out of reach"})
 """The exit reasons of nodes that vanished, as opposed to those that left or were expelled."""
 _INTERNAL_GROUPS = ("$covey/", "sealed/")
@@ -76,7 +76,7 @@ class Catalog:
         self._update()
 
     def start(self, tasks: asyncio.TaskGroup, wait_settled: Callable[[], Awaitable[None]]) -> None:
-        """Wait for the node to meet its peers, and then follow addresses, until `close`."""
+        """Start a task that waits for discovery and then tracks address changes, until `close`."""
         self._task = tasks.create_task(self._run(wait_settled), name="the catalog")
 
     async def _run(self, wait_settled: Callable[[], Awaitable[None]]) -> None:
@@ -90,7 +90,7 @@ class Catalog:
         await keep_running("the addresses in the catalog", self._follow_addresses)
 
     def close(self) -> None:
-        """End all queries that wait."""
+        """End all pending queries."""
         self._is_closed = True
         self._task.cancel()
         self._hub.remove_interceptor(self._on_event)
@@ -99,7 +99,7 @@ class Catalog:
     # -- queries
 
     def can_answer(self, *, is_empty: bool) -> bool:
-        """Whether a result may be reported. A new node waits for its peers, and longer if the result is empty."""
+        """Whether a result may be reported. A new node waits for discovery, and for longer if the result is empty."""
         return self._is_settled and not (is_empty and self._complete_at)
 
     async def find(
@@ -315,7 +315,7 @@ class InstanceWatch:
         """Return the instances once they differ from the previous result. Cancel: no change is lost."""
         catalog = self._catalog
         while True:
-            # Silent instances stay, so that a short outage of the network does not reload every load balancer.
+            # Silent instances stay, so that a brief network outage does not reload every load balancer.
             found = [
                 instance
                 for instance in catalog.index.named(self._name, self._tags)

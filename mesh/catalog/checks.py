@@ -1,4 +1,4 @@
-"""Health checks of offered ports. They run on the offering machine, and never come from a peer."""
+"""Health checks of offered ports. They run on the offering machine; a peer can never supply one."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class CheckFailed(Exception):
     """A failed check, with the reason.
 
     Attributes:
-        is_conclusive: whether this result needs no confirmation by a second one.
+        is_conclusive: whether the failure counts without a second check to confirm it.
     """
 
     def __init__(self, reason: str, *, is_conclusive: bool = False) -> None:
@@ -39,7 +39,7 @@ class CheckFailed(Exception):
 
 
 def checked_check(check: str | Sequence[str]) -> Check:
-    """Return a check. Raises OptionError if it is invalid."""
+    """Validate and return a check. Raises OptionError if it is invalid."""
     if isinstance(check, str):
         if check in _NAMED or re.fullmatch(r"/[!-~]*", check):
             return check
@@ -72,7 +72,8 @@ class Checker:
             return ""
         try:
             if check == "listens" and is_local and sys.platform == "linux":
-                # The node itself listens, so an empty list means that the kernel cannot tell. Then connect.
+                # The node itself listens, so an empty list means that the kernel does not report listeners. Fall back
+                # to connecting.
                 with suppress(OSError):
                     if listening := await self._listening():
                         _require_listener(listening, target)
@@ -86,13 +87,13 @@ class Checker:
             # A second timeout would keep a frozen server in DNS for too long.
             raise CheckFailed(f"no result within {timeout:g} s", is_conclusive=True) from None
         except ConnectionRefusedError:
-            raise CheckFailed(f"nothing listens at {target}", is_conclusive=True) from None
+            raise CheckFailed(f"nothing is listening on {target}", is_conclusive=True) from None
         except OSError as error:
             subject = check[0] if isinstance(check, tuple) else target
             raise CheckFailed(f"{subject}: {error.strerror or error}") from None
 
     async def _listening(self) -> dict[int, set[str]]:
-        """Return the listening ports. Servers log connections without a request, and MySQL blocks their source."""
+        """Return the listening ports. Connecting instead would fill server logs, and make MySQL block this host."""
         loop = asyncio.get_running_loop()
         if self._snapshot is None or (
             self._snapshot.done() and loop.time() > self._snapshot_at + _SNAPSHOT_AGE
@@ -104,9 +105,9 @@ class Checker:
 def _require_listener(listening: dict[int, set[str]], target: TcpAddress) -> None:
     found = listening.get(target.port)
     if not found:
-        raise CheckFailed(f"nothing listens at port {target.port}", is_conclusive=True)
+        raise CheckFailed(f"nothing is listening on port {target.port}", is_conclusive=True)
     if not (target.host in found or "::" in found or ("0.0.0.0" in found and ":" not in target.host)):
-        reason = f"it listens only at {', '.join(sorted(found))}, but clients connect to {target.host}"
+        reason = f"it listens only on {', '.join(sorted(found))}, but clients connect to {target.host}"
         raise CheckFailed(reason, is_conclusive=True)
 
 
@@ -140,5 +141,5 @@ async def _run_program(program: Sequence[str]) -> str:
         while chunk := await process.stdout.read(_MAX_OUTPUT):
             output += chunk[: _MAX_OUTPUT - len(output)]
         if status := await process.wait():
-            raise CheckFailed(f"{program[0]} ended with status {status}")
+            raise CheckFailed(f"{program[0]} exited with status {status}")
     return output.decode(errors="replace")

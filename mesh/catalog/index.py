@@ -1,4 +1,4 @@
-"""The instances of a mesh by name. It does no I/O; an update costs as much as the instances of one node."""
+"""An index of a mesh's instances by name. It does no I/O, and an update is linear in one node's instances."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ class InstanceIndex:
 
 
 def _merged(instances: Iterable[Instance]) -> list[Instance]:
-    """Sort instances, and merge those that several nodes of one machine report; the best state counts."""
+    """Sort instances, and merge those that several nodes of one machine report; the healthiest state wins."""
     merged: dict[tuple[str, str, str, int], Instance] = {}
     for entry in sorted(
         instances, key=lambda instance: (_RANKS[instance.state], instance.node.int, instance.tags)

@@ -97,7 +97,7 @@ def offer_settings(
 
 
 def require_permission(permissions: Permissions, service: str = "", tags: Iterable[str] = ()) -> None:
-    """Raise PermissionDenied unless a certificate permits a service, if one is given, and some tags."""
+    """Raise PermissionDenied unless a certificate permits the service, if one is given, and the tags."""
     if service and not permissions.allow(Action.OFFER, service):
         raise PermissionDenied("offer", service, str(permissions.offer))
     for tag in tags:
@@ -131,7 +131,7 @@ class OwnOffers:
 
 
 class Offer:
-    """A port, which is offered and checked inside its `async with`.
+    """A port that is offered and health-checked for the duration of an `async with` block.
 
     Attributes:
         is_healthy: whether the port is up.
@@ -162,10 +162,10 @@ class Offer:
         return self._all_tags(self._reported_tags)
 
     async def set_tags(self, tags: str | Iterable[str]) -> None:
-        """Replace the port's own tags in one step. Those that its check sets remain.
+        """Replace the port's own tags in one step. Tags set by its check are kept.
 
         Raises:
-            OptionError: a tag is invalid, or they are too long.
+            OptionError: a tag is invalid, or the tags are too long in total.
             PermissionDenied: the node's certificate does not permit one.
         """
         self.reconfigure(replace(self._settings, tags=checked_tags(tags)))
@@ -182,7 +182,7 @@ class Offer:
         """Check the port once, and offer it with that result.
 
         Raises:
-            StateError: this node offers the port under this name already.
+            StateError: this node already offers the port under this name.
             OptionError: the node has the maximum number of services.
         """
         self._was_entered, self._was_healthy = True, False
@@ -208,7 +208,7 @@ class Offer:
         await self.stop_checks()
 
     async def stop_checks(self) -> None:
-        """Stop checking, and end a check program that is running."""
+        """Stop checking, and terminate any running check program."""
         task, self._task = self._task, None
         if task is not None:
             await stop_task(task)
@@ -224,7 +224,7 @@ class Offer:
     async def _check_periodically(self) -> None:
         clock = asyncio.get_running_loop().time
         while True:
-            # All offers wake up together, so that they share one reading of the listening ports.
+            # All offers wake up together, so that they share one snapshot of the listening ports.
             interval = self._settings.check_interval
             due = clock() // interval * interval + interval
             while interval == self._settings.check_interval and (left := due - clock()) > 0:  # noqa: ASYNC110
@@ -235,7 +235,7 @@ class Offer:
 
     async def _check(self) -> None:
         settings, offers = self._settings, self._offers
-        # Not the loopback, because a server that listens only there is of no use to other machines.
+        # Avoid the loopback address, because a server that listens only there is of no use to other machines.
         target = TcpAddress(settings.address or offers.catalog.address, settings.port)
         try:
             output = await offers.checker.run(

@@ -61,7 +61,7 @@ def decode(service: str) -> OfferedPort | None:
 
 
 def checked_name(name: str) -> str:
-    """Return the name of an offer. Raises OptionError unless it can be a name in DNS."""
+    """Validate and return the name of an offer. Raises OptionError unless it is usable as a DNS label."""
     if not re.fullmatch(_NAME, name):
         raise OptionError(
             "name", f"an offer's name has up to 62 lowercase letters, digits and hyphens; got {name!r:.80}"

@@ -49,13 +49,13 @@ _ERRORS: dict[int, type[CallFailed]] = {
 
 
 class Sender:
-    """Sends messages about services to peers."""
+    """Sends service messages to peers."""
 
     def __init__(self, links: Links) -> None:
         self._links = links
 
     def has_room(self, uuid: UUID) -> bool:
-        """Connect to a peer if necessary; return whether its queue has room, so that there is nothing to wait for."""
+        """Connect to a peer if necessary; return whether its send queue has room."""
         self._links.reach(uuid)
         return self._links.outgoing.has_room(uuid)
 
@@ -73,7 +73,7 @@ class Sender:
 
 
 class Providers:
-    """The providers of each service, in the order of their next turn."""
+    """The providers of each service, in round-robin order."""
 
     def __init__(self) -> None:
         self._by_service: dict[str, dict[UUID, None]] = {}
@@ -98,7 +98,7 @@ class Providers:
             self.withdrew(uuid, service)
 
     def of(self, service: str) -> tuple[UUID, ...]:
-        """Return the providers of a service, in the order of their next turn."""
+        """Return the providers of a service in round-robin order."""
         return tuple(self._by_service.get(service, ()))
 
     def services(self) -> tuple[str, ...]:
@@ -106,7 +106,7 @@ class Providers:
         return tuple(sorted(self._by_service))
 
     def rotate(self, uuid: UUID, service: str) -> None:
-        """Move a provider to the end of the order."""
+        """Move a provider to the end of the round-robin order."""
         offering = self._by_service.get(service, {})
         if uuid in offering:
             offering[uuid] = offering.pop(uuid)
@@ -135,7 +135,7 @@ class Caller:
     Attributes:
         made: number of calls.
         failed: number of calls without an answer.
-        late: number of answers that came after their call had ended.
+        late: number of answers that arrived after their call had ended.
         observers: functions to call when a peer has reported its capacities, and on `close`.
     """
 
@@ -158,7 +158,7 @@ class Caller:
     async def call(
         self, service: str, data: bytes, peer: Peer | None, timeout: float | None, encoding: int = 0
     ) -> Answer:
-        """Call a service of `peer`, or of the provider whose turn it is, and return the answer.
+        """Call a service of `peer`, or of the next provider in round-robin order, and return the answer.
 
         Without `peer`, providers that are busy or no longer offer the service are skipped.
 
@@ -221,7 +221,7 @@ class Caller:
         finally:
             self.end(number)
             if answer.done() and not answer.cancelled():
-                answer.exception()  # An error that came during a cancellation must not be logged as unread.
+                answer.exception()  # An error that arrived during cancellation must not be logged as unretrieved.
 
     def connect(self, peer: Peer) -> None:
         """Connect to a provider, which then reports its capacities."""
@@ -303,7 +303,7 @@ class Caller:
         self._fail(lambda call: call.peer.uuid == uuid, ProviderGone, "its provider left before it answered")
 
     def recheck_permissions(self, peer: Peer) -> None:
-        """End the calls of services that a peer may no longer offer."""
+        """Fail the calls to services that a peer may no longer offer."""
         self._fail(
             lambda call: call.peer.uuid == peer.uuid and not self._may_offer(peer, call.service),
             CallRefused,
@@ -311,7 +311,7 @@ class Caller:
         )
 
     def fail_all_but(self, may_call: Callable[[str], bool]) -> None:
-        """End the calls of services that this node may no longer call."""
+        """Fail the calls to services that this node may no longer call."""
         reason = "this node's certificate does not permit it any more"
         self._fail(lambda call: not may_call(call.service), CallRefused, reason)
 
@@ -321,7 +321,7 @@ class Caller:
                 waiting.answer.set_exception(kind(reason, waiting.service, waiting.peer.name))
 
     def close(self) -> None:
-        """End all calls."""
+        """Fail all pending calls."""
         self.is_closed = True
         for callback in self.observers:
             callback()

@@ -1,4 +1,4 @@
-"""Connects a node with its services and its calls of other services. Created on first use."""
+"""Dispatches a node's incoming and outgoing service calls. Created on first use."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .server import Handler, Provider, Serving
 
 
 class ServiceDispatcher:
-    """Handles calls of the application and messages of peers.
+    """Handles calls from the application and service messages from peers.
 
     Args:
         permits: returns whether a peer may send a kind of message about a service; a refusal is reported.
@@ -62,7 +62,7 @@ class ServiceDispatcher:
                 self.caller.providers.offered(peer.uuid, service)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        return self._tasks.create_task(work, name="a call of a service")
+        return self._tasks.create_task(work, name="service call")
 
     def _has_calls(self, uuid: UUID) -> bool:
         return self.caller.is_calling(uuid) or self.provider.is_serving(uuid)
@@ -91,7 +91,7 @@ class ServiceDispatcher:
         return await self.caller.call(service, data, peer, timeout, encoding)
 
     async def _settle(self, service: str) -> None:
-        """While peers are new, wait for a provider of a service."""
+        """Wait for a provider of a service for as long as discovery is still settling."""
         loop = asyncio.get_running_loop()
         while not self.caller.providers.of(service) and (left := self._links.settled_at - loop.time()) > 0:
             try:
@@ -105,10 +105,10 @@ class ServiceDispatcher:
         found = (self._links.peer(uuid) for uuid in self.caller.providers.of(service))
         return tuple(peer for peer in found if peer is not None and self._may_offer(peer, service))
 
-    # -- events and messages of peers
+    # -- events and messages from peers
 
     def handle_event(self, event: Event) -> None:
-        """Handle an event of a peer."""
+        """Track the services that peers offer, and clean up after peers that exit."""
         if isinstance(event, Offered):
             self.caller.providers.offered(event.peer.uuid, event.service)
         elif isinstance(event, Withdrew):
@@ -128,7 +128,7 @@ class ServiceDispatcher:
         self.caller.recheck_permissions(peer)
 
     def restrict_to(self, may_offer: Callable[[str], bool], may_call: Callable[[str], bool]) -> None:
-        """Withdraw the services, and end the calls, that are no longer permitted to this node."""
+        """Withdraw the services and fail the calls for which this node no longer has permission."""
         self.provider.withdraw_all_but(may_offer)
         self.caller.fail_all_but(may_call)
 
@@ -152,7 +152,7 @@ class ServiceDispatcher:
                     self._sender.whisper(peer.uuid, frames)
 
     def heard(self, event: Whisper) -> None:
-        """Handle a peer's message about services."""
+        """Handle a service message from a peer."""
         peer, core = event.peer, self._links.core
         try:
             message = decode(event.frames)

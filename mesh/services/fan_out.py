@@ -23,10 +23,10 @@ def recipients(
     tags: Collection[str],
     authority: Trust | None = None,
 ) -> list[Peer]:
-    """Return the peers to call: all providers, or with tags all peers that have them, even without the service.
+    """Return the peers to call: all providers or, given tags, all peers that have them, providers or not.
 
     The tags of an agent also apply to the other providers on its machine, such as `covey serve`, which then answer in
-    its place. With certificates they must be the same member, which is the one that was permitted the tags.
+    its place. With certificates, they must use the agent's key, because the tags were granted to that member.
     """
     wanted = frozenset(tags)
     if not wanted:
@@ -56,9 +56,9 @@ def _is_on_agent_host(provider: Peer, agent: Peer) -> bool:
 
 
 class Answers(Generic[R]):
-    """The results of `Node.call_all` as they come: `async for result in node.call_all(...)`.
+    """The results of `Node.call_all` as they arrive: `async for result in node.call_all(...)`.
 
-    The calls start with the first request for a result. Leaving its `async with` cancels those that are running.
+    The calls start when iteration begins. Leaving the `async with` block cancels any that are still running.
     """
 
     __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]

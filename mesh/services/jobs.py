@@ -1,4 +1,4 @@
-"""Distributes jobs over all nodes that offer a service, and returns the results as they come.
+"""Distributes jobs over all nodes that offer a service, and returns the results as they complete.
 
 ::
 
@@ -47,7 +47,7 @@ else:
 _log = logging.getLogger(__name__)
 DEFAULT_ATTEMPTS: Final = 3
 _POLL_INTERVAL = 0.1
-"""Seconds between two checks of workers that are silent, have refused a job, or have not sent their capacity."""
+"""Seconds between checks of workers that are silent, have refused a job, or have not sent their capacity."""
 _OFFERS_TIMEOUT = 3.0
 """Seconds after which a worker that has not reported its capacity gets one job anyway."""
 _RAMP_UP = 1.0
@@ -116,7 +116,7 @@ class _Worker:
 
     Attributes:
         offered: the capacity in its offers; None before they arrive, and for older nodes.
-        capacity: the latest one that it reported, in its offers or in an answer.
+        capacity: the latest capacity that it reported, in its offers or in an answer.
         running: the attempts that occupy its slots.
         paused_until: loop time before which it gets no jobs.
         alive_at: the last loop time at which it was known to be alive.
@@ -133,7 +133,7 @@ class _Worker:
         self._offers_due = now + _OFFERS_TIMEOUT
 
     def update(self, peer: Peer, capacities: dict[str, int] | None, service: str) -> None:
-        """Update this from the node's current state."""
+        """Refresh the peer snapshot and its offered capacity."""
         self.peer = peer
         if capacities is not None:
             self._offers_due = 0.0
@@ -150,9 +150,9 @@ class _Worker:
 
 
 class Jobs(Generic[J, R]):
-    """The results of `Node.map` as they come: `async for result in node.map(...)`.
+    """The results of `Node.map` as they complete: `async for result in node.map(...)`.
 
-    The jobs start with the first request for a result. Leaving its `async with` cancels those that are running.
+    The jobs start when iteration begins. Leaving the `async with` block cancels any that are still running.
     """
 
     __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # `R` may be omitted.
@@ -210,7 +210,7 @@ class Jobs(Generic[J, R]):
 
         Raises:
             StateError: the node has left the mesh.
-            Exception: what the source of the jobs raised, after the results of the jobs before that.
+            Exception: whatever the job source raised, once the results of all earlier jobs have been returned.
         """
         if not (self._is_started or self._is_closed):
             self._start()
@@ -265,7 +265,7 @@ class Jobs(Generic[J, R]):
     # -- the source
 
     def _read_ahead(self) -> None:
-        """Queue as many jobs as are wanted, now or by the reader task."""
+        """Fill the queue to its target length, either directly or through the reader task."""
         if self._reader is not None:
             self._has_demand.set()
             return
@@ -328,7 +328,7 @@ class Jobs(Generic[J, R]):
             self._soon = self._loop.call_soon(self._dispatch)
 
     def _dispatch(self) -> None:
-        """Fill the free slots of all workers, unless the application is behind with the results."""
+        """Fill the free slots of all workers, unless the application is reading results too slowly."""
         self._soon = None
         if self._poll is not None:
             self._poll.cancel()
@@ -346,7 +346,7 @@ class Jobs(Generic[J, R]):
         self._is_paused = len(self._results) > sum(worker.capacity for worker in available)
         if self._is_paused:
             return
-        self._wanted = _free_slots(available) + 1  # The extra one finds the end of the source early.
+        self._wanted = _free_slots(available) + 1  # The extra job detects the end of the source early.
         self._read_ahead()
         share = 1 if self._is_ramping_up(now) else inf
         while self._fill(available, share, now):
@@ -394,7 +394,7 @@ class Jobs(Generic[J, R]):
             self._warn_at = now + _WARN_AFTER
         elif now >= self._warn_at:
             self._warn_at = inf
-            _log.warning("no node offers the service %r; its jobs wait for one", self._service)
+            _log.warning("no node offers the service %r; its jobs are waiting for one", self._service)
 
     def _handle_silence(self, worker: _Worker, seconds: float) -> None:
         """Requeue or fail the jobs that a silent worker has not started; their timeouts would never expire there."""
@@ -489,7 +489,7 @@ class Jobs(Generic[J, R]):
         if error is None:
             self._handle_answer(attempt, answer.result())
         elif attempt.is_replaced:
-            return  # The attempt that replaced this one decides.
+            return  # The attempt that replaced this one determines the result.
         elif isinstance(error, NotStarted):
             self._refused(job, worker)
         elif isinstance(error, ProviderGone):

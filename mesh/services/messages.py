@@ -3,7 +3,7 @@
 ::
 
     frame 1   SERVICE_PREFIX
-    frame 2   kind(1), and by kind
+    frame 2   kind(1), followed by
                 offers   1   count(2) names: each length(1) UTF-8   [flags(1) capacities: each (2)]
                 call     2   id(8) timeout(4) name   [encoding(1) [flags(1)]]
                 answer   3   id(8)   [encoding(1) capacity(2)]
@@ -12,8 +12,8 @@
                 started  6   id(8)
     frame 3   call and answer: the data; failure: the whole reason if frame 2 has only its start
 
-Numbers are in network order; the timeout is in milliseconds, 0 for none. Encodings are those of topics. Older nodes
-omit the fields in brackets.
+Numbers are in network byte order; the timeout is in milliseconds, 0 for none. Encodings are those of topics. Older
+nodes omit the fields in brackets.
 """
 
 from __future__ import annotations
@@ -154,9 +154,9 @@ def decode(frames: Sequence[bytes]) -> ServiceMessage:
     """Return the message in a whisper that begins with `SERVICE_PREFIX`; data after its fields is ignored.
 
     Raises:
-        ProtocolError: it ends too early, or its kind is unknown.
+        ProtocolError: it is truncated, or its kind is unknown.
     """
-    head = Fields(bytes(frames[1]) if len(frames) > 1 else b"", "a whisper about services")
+    head = Fields(bytes(frames[1]) if len(frames) > 1 else b"", "a service message")
     data = bytes(frames[2]) if len(frames) > 2 else b""
     kind = head.number(1)
     if kind == _OFFERS:
@@ -164,7 +164,7 @@ def decode(frames: Sequence[bytes]) -> ServiceMessage:
         has_capacities = _flags(head) & _HAS_CAPACITIES
         return Offers(services, tuple([head.number(2) for _ in services]) if has_capacities else ())
     if not _OFFERS < kind <= _STARTED:
-        raise ProtocolError(f"a message about services of unknown kind {kind}")
+        raise ProtocolError(f"a service message of unknown kind {kind}")
     number = head.number(8)
     if kind == _CALL:
         timeout, service = head.number(4) / 1000, head.text()

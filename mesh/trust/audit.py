@@ -16,7 +16,7 @@ from covey.discovery.announce.precautions import RateLimits, TokenBucket
 from ..events import Offence, Refused
 
 _REPORT_INTERVAL = 10.0
-"""Seconds between two reports of the same refusal."""
+"""Minimum seconds between reports of the same refusal."""
 _MAX_TRACKED = 1024
 """Maximum distinct refusals tracked; beyond that, the least recently reported one is evicted."""
 _MAX_COUNTERS = 200
@@ -31,7 +31,7 @@ _SOURCE_LIMIT = 1.0, 10.0
 
 
 class Audit:
-    """Counts refusals, and calls `report` with those to report."""
+    """Counts refusals, and passes those that are not rate-limited to `report`."""
 
     def __init__(self, report: Callable[[Refused], None]) -> None:
         self._report = report

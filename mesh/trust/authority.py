@@ -219,7 +219,9 @@ class AuthorityTrust(KeyTrust):
         reason: str = refusal.value
         if refusal is not Refusal.EXPIRED:
             return reason
-        return f"{reason} (valid until {_date(self.certificate.not_after)}, which is past by this machine's clock)"
+        return (
+            f"{reason} (valid until {_date(self.certificate.not_after)}, in the past by this machine's clock)"
+        )
 
     def name_of(self, public_key: bytes) -> str:
         """Return the certified name for a key; empty for a non-member."""
@@ -382,7 +384,7 @@ class AuthorityTrust(KeyTrust):
             try:
                 await asyncio.to_thread(self._authority.save_revocations, self.list_data, self.rotation)
             except KeyFileError as error:
-                _log.warning("the revocation list cannot be saved: %s", error)
+                _log.warning("cannot save the revocation list: %s", error)
 
     async def _change_secret(self) -> None:
         while True:
@@ -446,7 +448,7 @@ class AuthorityTrust(KeyTrust):
     def _warn_expired(self) -> None:
         self._warn_once(
             self.certificate.signature,
-            "this node's certificate has expired by this machine's clock; if that is right, the members of mesh %r "
+            "this node's certificate has expired by this machine's clock; if the clock is right, members of mesh %r "
             "refuse it until %s contains a new one: covey authority renew %s, then covey join accept",
             self._mesh,
             self._authority.directory,

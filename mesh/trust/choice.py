@@ -108,7 +108,7 @@ def _is_valid_seed(seed: str, mesh: str) -> bool:
     try:
         seed_endpoint(seed)
     except EndpointError as error:
-        _log.warning("ignoring a seed that is stored in %s: %s", member_files.member_folder(mesh), error)
+        _log.warning("ignoring a seed stored in %s: %s", member_files.member_folder(mesh), error)
         return False
     return True
 

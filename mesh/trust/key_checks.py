@@ -91,4 +91,4 @@ def explain_exclusion(own: bytes | None, members: int, peers: Iterable[Peer]) ->
     if not members or any(peer.public_key != own for peer in peers):
         return ""
     who = "1 member nearby does" if members == 1 else f"{members} members nearby do"
-    return f"{who} not answer this machine: its key was probably revoked, or removed from the pinned ones"
+    return f"{who} not answer this machine: its key was probably revoked, or removed from the pinned keys"

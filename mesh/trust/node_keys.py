@@ -166,7 +166,7 @@ class KeyTrust(Trust):
     def announcer(
         self, uuid: UUID, listener: AnnouncementListener, sequence: int, refused: Callable[[str, str], None]
     ) -> Announcer:
-        """Return the announcer, which announces this node again when more keys are trusted."""
+        """Return the announcer, which announces this node again whenever more keys become trusted."""
         sealing = self.announcements()
         announcer = MemberAnnouncer(uuid, sealing, listener, sequence, os.urandom, refused=refused)
         self.added = announcer.repeat

@@ -111,7 +111,7 @@ _MAX_CACHED = 4096
 
 
 class PermissionChecks:
-    """Authorizes the actions of this node and its peers, given as a `Peer` or by endpoint, name and key.
+    """Authorizes the actions of this node and its peers. A peer is given as a `Peer`, or by endpoint, name and key.
 
     Args:
         note: called with kind, source, name and reason of each refusal.

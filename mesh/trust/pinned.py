@@ -30,7 +30,7 @@ class PinnedTrust(KeyTrust):
         self._pins: dict[bytes, Pin] = {}
         self._faults: list[str] = []
         self._read_error = ""
-        """The last logged error from reading the directory, during which no node is accepted."""
+        """The last logged error from reading the directory. No node is accepted while it persists."""
         self._apply_pins(pinned.pins, pinned.faults)
 
     def admits(self, public_key: bytes) -> bool:

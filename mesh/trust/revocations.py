@@ -71,7 +71,7 @@ class RevocationExchange:
             self._known[uuid] = max(floor, _number_in(headers))
 
     def exited(self, uuid: UUID) -> None:
-        """Forget a peer."""
+        """Discard the state of a peer that has exited."""
         self._known.pop(uuid, None)
         self._legacy_peers.discard(uuid)
         self._sent_rotation.discard(uuid)

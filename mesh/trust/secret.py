@@ -37,7 +37,7 @@ _TAG_SIZE = _NAME_SIZE = 16
 
 
 class SecretTrust(MeshTrust, Trust):
-    """Accepts nodes that have the secret, each only with the uuid that belongs to its key."""
+    """Accepts nodes that have the secret, provided that their uuid matches their key."""
 
     has_ordered_numbers = False
 
@@ -161,7 +161,7 @@ class SecretTrust(MeshTrust, Trust):
             self._secret.save(self._secret.path, overwrite=True)
         except KeyFileError as error:
             _log.warning(
-                "the next secret of mesh %r cannot be saved (%s); copy the new file here before the old secret ends",
+                "the next secret of mesh %r cannot be saved (%s); copy the new file here before the old secret expires",
                 self._mesh,
                 error,
             )

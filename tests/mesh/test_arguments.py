@@ -64,5 +64,5 @@ async def test_an_mqtt_filter_logs_the_equivalent_pattern(
         async with node.subscribe("home/#"), node.subscribe("home/**"), node.subscribe("c++"):
             pass
     assert [record.getMessage() for record in caplog.records if "did you mean" in record.getMessage()] == [
-        "the pattern 'home/#' has no stars: + and # are ordinary characters; did you mean 'home/**'?"
+        "the pattern 'home/#' has no wildcards: + and # are ordinary characters; did you mean 'home/**'?"
     ]

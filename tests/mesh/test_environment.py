@@ -159,7 +159,10 @@ def test_all_readers_agree(monkeypatch, read, variables, expected):
 @pytest.mark.parametrize(
     ("variables", "message"),
     [
-        ({"SECRET_FILE": "a", "AUTHORITY": "b"}, "COVEY_SECRET_FILE and COVEY_AUTHORITY exclude each other"),
+        (
+            {"SECRET_FILE": "a", "AUTHORITY": "b"},
+            "COVEY_SECRET_FILE and COVEY_AUTHORITY are mutually exclusive",
+        ),
         ({"KEYS": "keys/me"}, "needs --pinned"),
         ({"TRUST": "Secret"}, "COVEY_TRUST must be"),
         ({"TRUST": "pinned"}, "needs --pinned"),

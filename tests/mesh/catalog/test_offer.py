@@ -54,7 +54,7 @@ async def http_server(port, responses):
 async def test_a_port_is_up_while_its_server_runs(node, check):
     async with node.offer("web", port := free_port(), check=check, **FAST) as offer:
         assert (node.own_services, offer.is_healthy) == ({f"port://web {port} down"}, False)
-        assert "nothing listens" in offer.problem
+        assert "nothing is listening" in offer.problem
         async with http_server(port, [b"HTTP/1.1 204 No Content\r\n\r\n"]) as requests:
             await until(lambda: offer.is_healthy)
             assert (node.own_services, offer.problem) == ({f"port://web {port} up"}, "")
@@ -89,7 +89,7 @@ async def test_only_a_successful_response_is_healthy(node, response, problem):
 async def test_a_server_at_another_address_is_down_with_an_explanation(node):
     with socket.create_server(("127.0.0.2", 0)) as server:
         async with node.offer("web", server.getsockname()[1]) as offer:
-            assert offer.problem == "it listens only at 127.0.0.2, but clients connect to 127.0.0.1"
+            assert offer.problem == "it listens only on 127.0.0.2, but clients connect to 127.0.0.1"
 
 
 @pytest.mark.integration
@@ -128,7 +128,7 @@ async def test_a_program_sets_only_the_tags_that_it_may(node, tmp_path):
         say("role=" + "x" * 240)
         await until(lambda: "invalid tags" in offer.problem)
         (tmp_path / "role").unlink()
-        await until(lambda: offer.problem == "cat ended with status 1")
+        await until(lambda: offer.problem == "cat exited with status 1")
 
 
 @pytest.mark.integration

@@ -156,7 +156,7 @@ async def test_a_caller_sees_only_the_intended_details_of_a_handlers_error(
         with pytest.raises(ServiceError, match="cannot be published"):
             await a.call("text")
         assert serving.failed == 3
-    assert "failed on a call of 'a'" in caplog.text
+    assert "failed on a call from 'a'" in caplog.text
     assert b.statistics().served_failed == a.statistics().calls_failed == 4
 
 
@@ -260,7 +260,7 @@ async def test_providers_take_turns_and_busy_ones_are_skipped(
             async with asyncio.timeout(60):
                 await stuck.called.wait()
             assert [await a.call("who") for _ in range(4)] == [b"c"] * 4
-            with pytest.raises(CallRefused, match="too many calls wait"):
+            with pytest.raises(CallRefused, match="too many calls are waiting"):
                 await a.call("who", peer="b")
             assert serving.refused >= 1
             stuck.go.set()
