@@ -55,10 +55,10 @@ def source_towards(target: SocketAddress) -> str:
 
     Looks up the route by connecting a UDP socket, which sends nothing.
     """
-    family, where = target
+    family, address = target
     try:
         with open_socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect(where)
+            probe.connect(address)
             return str(probe.getsockname()[0]).partition("%")[0]
     except OSError:
         return ""

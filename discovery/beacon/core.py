@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 _MAX_REORDERING = 16
 """How many of a sender's beacons may be overtaken by a newer one that arrives on another interface."""
 _UNKNOWN_NODE_BURST = 500.0
-_ADDRESSES = 256
-"""Burst of unknown nodes that one address may report, and the number of addresses that are tracked."""
+_MAX_TRACKED_ADDRESSES = 256
+"""The burst limit for unknown nodes from one address, and the number of addresses tracked."""
 _GLOBAL_UNKNOWN_NODE_LIMIT = (200.0, 2000.0)
 """Rate per second and burst of unknown nodes that all addresses together may report."""
 _DUE_FRACTION = 0.9
@@ -81,7 +81,7 @@ class BeaconCore:
         self._replay: ReplayGuard | None = None
         self._audience = Audience(settings.known)
         self._unknown_nodes = RateLimits(
-            settings.strangers, _UNKNOWN_NODE_BURST, _ADDRESSES, _GLOBAL_UNKNOWN_NODE_LIMIT
+            settings.strangers, _UNKNOWN_NODE_BURST, _MAX_TRACKED_ADDRESSES, _GLOBAL_UNKNOWN_NODE_LIMIT
         )
         self._routes: tuple[Route, ...] = ()
         self._turn = -1

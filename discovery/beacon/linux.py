@@ -92,20 +92,20 @@ class LinuxSocket(UdpSocket):
         """Send to all nodes on a route, from its interface's address."""
         index, address, to = route.interface.index, route.interface.address, (route.destination, self._port)
         if self._is_ipv6:
-            where = _PKTINFO6.pack(socket.inet_pton(socket.AF_INET6, address), index)
-            pktinfo = (socket.IPPROTO_IPV6, _IPV6_PKTINFO, where)
+            packed_info = _PKTINFO6.pack(socket.inet_pton(socket.AF_INET6, address), index)
+            pktinfo = (socket.IPPROTO_IPV6, _IPV6_PKTINFO, packed_info)
             self._socket.sendmsg([datagram], [pktinfo], 0, (*to, 0, index))
         else:
-            where = _PKTINFO.pack(index, socket.inet_aton(address), bytes(4))
-            self._socket.sendmsg([datagram], [(socket.IPPROTO_IP, _IP_PKTINFO, where)], 0, to)
+            packed_info = _PKTINFO.pack(index, socket.inet_aton(address), bytes(4))
+            self._socket.sendmsg([datagram], [(socket.IPPROTO_IP, _IP_PKTINFO, packed_info)], 0, to)
 
     def send_to(self, datagram: bytes, host: str, port: int, index: int) -> None:
         """Send to one address through the interface with this index."""
         if self._is_ipv6:
             super().send_to(datagram, host, port, index)
         else:
-            where = _PKTINFO.pack(index, bytes(4), bytes(4))
-            self._socket.sendmsg([datagram], [(socket.IPPROTO_IP, _IP_PKTINFO, where)], 0, (host, port))
+            packed_info = _PKTINFO.pack(index, bytes(4), bytes(4))
+            self._socket.sendmsg([datagram], [(socket.IPPROTO_IP, _IP_PKTINFO, packed_info)], 0, (host, port))
 
     def receive(self) -> Datagram | None:
         """Return the next datagram, or None if there is none now."""

@@ -259,7 +259,7 @@ class BeaconService:
             InterfaceError: an interface is unknown or unusable, and `may_raise` is set.
         """
         routes: tuple[Route, ...] = ()
-        why = ""
+        reason = ""
         try:
             routes = self._plan()
             if not routes or (not self._pins and routes[0].interface.has(Flag.LOOPBACK)):
@@ -267,12 +267,14 @@ class BeaconService:
         except InterfaceError as error:
             if may_raise and not isinstance(error, InterfaceUnavailable):
                 raise
-            why = str(error)
-        if why and not self._has_no_network:
+            reason = str(error)
+        if reason and not self._has_no_network:
             # At startup, the node itself explains this if it finds no peers.
             level = logging.INFO if may_raise else logging.WARNING
-            _logger.log(level, "%s: %s", "only this machine's nodes are found" if routes else "waiting", why)
-        self._has_no_network = bool(why)
+            _logger.log(
+                level, "%s: %s", "only this machine's nodes are found" if routes else "waiting", reason
+            )
+        self._has_no_network = bool(reason)
         return routes
 
     def _changed(self) -> None:

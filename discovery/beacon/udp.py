@@ -185,6 +185,6 @@ class UdpSocket:
         except BlockingIOError:
             return None
         if self._is_ipv6:
-            where = (address[0].partition("%")[0], address[1])
-            return Datagram(data, where, address[3], Mode.MULTICAST_V6)
+            source = (address[0].partition("%")[0], address[1])
+            return Datagram(data, source, address[3], Mode.MULTICAST_V6)
         return Datagram(data, address, 0, Mode.BROADCAST)

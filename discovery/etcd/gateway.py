@@ -227,10 +227,10 @@ class Gateway:
 
     async def _authenticate(self) -> None:
         assert self._session is not None
-        name = {"name": self._store.user, "password": self._store.password}
+        credentials = {"name": self._store.user, "password": self._store.password}
         self._session.headers.pop("Authorization", None)  # An expired token would make the login fail.
         try:
-            token = (await self.call(AUTHENTICATE, name)).get("token")
+            token = (await self.call(AUTHENTICATE, credentials)).get("token")
         except PeerRefused as error:
             if "not enabled" in error.reason:
                 return

@@ -263,13 +263,13 @@ def newer_list(directory: str, path: str, text: str) -> RevocationList | None:
     files = read_existing(membership_path, list_path)
     membership = read_document(membership_path, MEMBERSHIP_TITLE, Membership.decode)
     keys = _keys(membership, rotation_in({**files, f"{path} (new)": text}, membership))
-    fresh = _signed_list(path, text, membership.revocations.mesh, keys)
-    if not fresh.is_issued_by(keys[-1]):
+    candidate = _signed_list(path, text, membership.revocations.mesh, keys)
+    if not candidate.is_issued_by(keys[-1]):
         raise KeyFileError(path, _REPLACED)
     current = membership.revocations
     with contextlib.suppress(KeyFileError):  # missing or damaged
         current = _later_list(current, list_path, files.get(list_path, ""), keys)
-    return current if current != fresh and _later_list(current, path, text, keys) is current else None
+    return current if current != candidate and _later_list(current, path, text, keys) is current else None
 
 
 def rotation_in(files: Mapping[str, str], membership: Membership) -> Rotation | None:

@@ -224,42 +224,42 @@ class Issuer:
         """Append an entry to the journal, apply it, and check the result."""
         assert self._journal is not None, "the folder must be locked"
         current = self.revocations()
-        fresh = None
+        new_list = None
         if entry.number > current.number:  # may fail, so do this before anything is written
-            fresh = self._next_list(entry, current.revoked | entry.revoked)
+            new_list = self._next_list(entry, current.revoked | entry.revoked)
         if entry.time < current.issued:
             self.notices.append(
                 "the last revocation list has a time in the future: check the clock of this machine"
             )
         self._journal.add(entry, self._signer)
-        self._apply(entry, fresh)
+        self._apply(entry, new_list)
         if not entry.revoked <= self.revocations().revoked:
             raise KeyFileError(
                 self.revocations_path, "was changed by another program at the same time; try again"
             )
 
-    def _apply(self, entry: Entry, fresh: RevocationList | None) -> None:
+    def _apply(self, entry: Entry, new_list: RevocationList | None) -> None:
         files = self._files
         for member in filter(files.is_newer, entry.members()):
             files.write_member(member)
-        if fresh is not None:
-            files.write_list(fresh)
+        if new_list is not None:
+            files.write_list(new_list)
 
     def _next_list(self, entry: Entry, revoked: frozenset[bytes]) -> RevocationList:
         """Return the signed list for an entry, with a new secret for the remaining members."""
         files = self._files
-        fresh = RevocationList(self.mesh, entry.number, entry.time, revoked)
+        new_list = RevocationList(self.mesh, entry.number, entry.time, revoked)
         members = {member.curve_key: member for member in (*self.members(), *entry.members())}
         remaining = [
             member.curve_key
             for member in members.values()
             if member.signing_key not in files.public_keys  # a guest sends no announcements
             and member.not_after >= entry.time
-            and not fresh.revokes_key(member.curve_key)
+            and not new_list.revokes_key(member.curve_key)
             and files.trusts(member)
         ]
         key_block = make_key_block(self._secret_of(entry.number), remaining)
-        return replace(fresh, key_block=key_block).signed(self._signer)
+        return replace(new_list, key_block=key_block).signed(self._signer)
 
     # -- members
 

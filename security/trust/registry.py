@@ -166,15 +166,19 @@ class MemberRegistry:
 
         Raises ProtocolError if it is malformed, or this authority did not sign it for this mesh.
         """
-        fresh = RevocationList.decode(data)
-        if fresh == self.revocations:
+        received = RevocationList.decode(data)
+        if received == self.revocations:
             return None
-        if fresh.mesh == self.mesh and fresh.number <= self.revocations.number and not self._is_outdated:
+        if (
+            received.mesh == self.mesh
+            and received.number <= self.revocations.number
+            and not self._is_outdated
+        ):
             return None  # checked first, because verifying the signature takes longer
-        if fresh.mesh != self.mesh or not fresh.is_issued_by(self.authority):
+        if received.mesh != self.mesh or not received.is_issued_by(self.authority):
             raise ProtocolError("a revocation list that this authority did not sign")
-        self.revocations, self._is_outdated = fresh, False
-        return tuple(key for key in self._certificates if fresh.revokes_key(key))
+        self.revocations, self._is_outdated = received, False
+        return tuple(key for key in self._certificates if received.revokes_key(key))
 
     def replaced(self) -> tuple[bytes, ...]:
         """Return the public keys whose newest certificate is revoked."""
