@@ -118,7 +118,7 @@ class Directory:
         """Handle a sighting; return the changes."""
         endpoint = sighting.endpoint
         if endpoint is None:
-            record = self._connected.get(sighting.uuid)  # the owner decides about connected nodes
+            record = self._connected.get(sighting.uuid)  # only the owner removes connected nodes
             return (
                 self.node_departed(sighting.uuid) if record is None else [Change(ChangeKind.DEPARTED, record)]
             )

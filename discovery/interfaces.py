@@ -62,7 +62,7 @@ class Candidate(Value):
     interface: Interface
     is_used: bool
     reason: str
-    """Completes the sentence that starts with its name: `is down`."""
+    """A phrase that follows the interface's name, such as `is down`."""
 
 
 def as_pins(interfaces: str | Sequence[str]) -> tuple[str, ...]:
@@ -106,7 +106,7 @@ def current_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) ->
 
 
 def routable_addresses(pins: Sequence[str] = ()) -> tuple[list[str], list[str]]:
-    """Return the addresses at which other hosts can reach this one, and those that they probably cannot reach.
+    """Return the addresses at which other hosts can reach this one, and the addresses that they probably cannot reach.
 
     The latter belong to containers, tunnels and the like. Link-local IPv6 addresses are left out, as they are useless
     without the name of an interface. IPv4 comes first.

@@ -112,7 +112,7 @@ def _verb(nodes: Collection[NearbyNode], singular: str, plural: str) -> str:
 
 
 def format_addresses(nodes: Iterable[NearbyNode]) -> str:
-    """Return the first few addresses in brackets."""
+    """Return the first few addresses in parentheses."""
     addresses = sorted({node.address for node in nodes})
     return f" ({', '.join(addresses[:_MAX_LISTED])}{', ...' if len(addresses) > _MAX_LISTED else ''})"
 
@@ -138,7 +138,7 @@ class NearbyNodes:
         self.senders: set[tuple[str, str]] = set()
         """Address and interface of each sender."""
         self.heard: Counter[str] = Counter()
-        """Number of datagrams by the address of a recorded node."""
+        """Datagram counts by source address, for recorded nodes."""
         self.modes: Counter[str] = Counter()
         """Datagram counts by broadcast or multicast. Only covey nodes count, because Zyre never multicasts."""
 

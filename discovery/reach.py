@@ -36,7 +36,7 @@ async def address_towards(endpoint: str, pins: Sequence[str] = ()) -> str:
 
 
 def own_address(pins: Sequence[str] = (), towards: Iterable[SocketAddress] = ()) -> str:
-    """Return our address that others can reach; the loopback's if there is no other.
+    """Return an address at which others can reach us, or the loopback address if there is none.
 
     Args:
         pins: names or addresses of interfaces to choose from; empty for all.

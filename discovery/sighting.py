@@ -24,7 +24,7 @@ class Place:
     Attributes:
         host: numeric address, without zone.
         port: UDP port.
-        interface: name of the interface that leads there; empty if the kernel selects it.
+        interface: name of the interface through which it is reached; empty if the kernel selects it.
         index: the interface index; 0 if it is unknown.
         relay: the hub that forwarded it, in which case it has no address; None for a UDP datagram.
     """
@@ -44,7 +44,7 @@ class Place:
         return cls("", 0, "", 0, hub)
 
     def endpoint(self, port: int) -> str:
-        """Return the TCP endpoint of a port there; a link-local address includes its interface."""
+        """Return the TCP endpoint of a port on that host; a link-local address includes its interface."""
         if ":" in self.host:
             zone = ""
             if self.host.startswith("fe80:"):

@@ -1,4 +1,4 @@
-"""Detects that the machine was suspended, by comparing two clocks of which only one advances during suspend."""
+"""Detects that the machine was suspended, by comparing two clocks, only one of which advances during suspend."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class SleepDetector:
         self._gap = self._difference()
 
     def slept(self) -> float:
-        """Return for how many seconds the machine was suspended since the last call."""
+        """Return the seconds that the machine has spent suspended since the last call."""
         gap, self._gap = self._gap, self._difference()
         sleep = self._gap - gap
         return sleep if sleep >= _MIN_SUSPEND else 0.0

@@ -1,7 +1,7 @@
 """One port for members (NOISE) and guests (CURVE): the client's greeting selects the mechanism.
 
-The server waits for the mechanism in the client's greeting, and then names the same one. It offers CURVE only while
-there are guests, so that an attacker on the network cannot downgrade members to it.
+The server waits for the mechanism in the client's greeting, and then replies with the same one. It offers CURVE only
+while there are guests, so that an attacker on the network cannot downgrade members to it.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class MechanismChoice(Mechanism):
         return self._choose(name)
 
     def next_command(self) -> None:
-        """Return None: no command is sent before the choice."""
+        """Return None, because no command is sent until a mechanism is chosen."""
         return
 
     def receive_command(self, body: bytes) -> NoReturn:
@@ -50,7 +50,7 @@ class MechanismChoice(Mechanism):
 
 
 class ServerChoice:
-    """Accepts clients over either of two mechanisms, at the client's choice.
+    """Accepts clients over either of two mechanisms, whichever the client chooses.
 
     The second is offered only while `offers_second` returns true. Both use the same authenticator.
     """

@@ -4,8 +4,8 @@ Each side sends a 32-byte share derived from the code. A man in the middle learn
 one guess per run.
 
 The draft maps a hash to a point of Curve25519. libsodium has this map, followed by a multiplication by 8, for the
-equivalent curve edwards25519. Dividing by 8 afterwards gives the draft's point up to a summand of small order, which
-disappears as X25519's scalars are multiples of 8. So the shares and keys are the draft's.
+equivalent curve edwards25519. Dividing by 8 afterwards gives the draft's point up to a small-order component, which
+vanishes because X25519's scalars are multiples of 8. The shares and keys therefore match the draft's.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ _Handler = Callable[[bytes], None]
 
 
 class CommandHandshake(Mechanism):
-    """A mechanism that awaits at most one thing at a time: a certain command, or the authenticator's verdict.
+    """A mechanism that awaits at most one thing at a time: a specific command, or the authenticator's verdict.
 
     Subclasses set the next command with `_expect`, queue bodies with `_send`, request a verdict with `_request_verdict`
     and end with `_become_ready`.

@@ -76,7 +76,7 @@ def _read_all(file: FileIO, limit: int) -> bytes:
 
 
 def text_of(name: str, content: bytes, limit: int) -> str:
-    """Return the text of a key file: UTF-8, Latin-1, or UTF-16 with a byte order mark, as Windows writes copies.
+    """Return the text of a key file: UTF-8, Latin-1, or UTF-16 with a byte order mark, which Windows tools write.
 
     Raises:
         KeyFileError: it is longer than `limit` bytes, or not text.
@@ -124,7 +124,7 @@ def write_key_file(path: str | os.PathLike[str], text: str, *, secret: bool, ove
 
 
 def remove_leftovers(folder: str) -> None:
-    """Remove temporary files that `write_key_file` left after a power failure. The folder must have no other writer."""
+    """Remove temporary files left by an interrupted `write_key_file`. The folder must have no other writer."""
     with contextlib.suppress(OSError):
         for name in filter(_LEFTOVER.fullmatch, os.listdir(folder)):
             os.unlink(os.path.join(folder, name))
@@ -160,7 +160,7 @@ STATE_VARIABLE = "COVEY_STATE_DIR"
 def state_path(*names: str) -> str:
     """Return the path of a file in this user's state folder.
 
-    The folder is the first that is set of `COVEY_STATE_DIR`, systemd's `StateDirectory=` and `$XDG_STATE_HOME/covey`.
+    The folder is `COVEY_STATE_DIR`, systemd's `StateDirectory=` or `$XDG_STATE_HOME/covey`, whichever is set first.
     The default is `%LOCALAPPDATA%\\covey` on Windows and `~/.local/state/covey` elsewhere.
     """
     folder = os.environ.get(STATE_VARIABLE) or os.environ.get("STATE_DIRECTORY", "").partition(":")[0]

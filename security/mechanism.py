@@ -3,7 +3,7 @@
 ZMTP frames the commands of a mechanism. The mechanism itself takes and returns only *bodies*,
 `name_length(1) name data`, so it can be tested with vectors alone and imports no transport.
 
-Life of a mechanism::
+A mechanism's lifecycle::
 
     EXCHANGING ◄──► AUTHENTICATING
          ├────────────────┴───────► READY

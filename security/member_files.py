@@ -60,7 +60,7 @@ def stored_modes(mesh: str) -> tuple[str, ...]:
     The files are not read, so a damaged membership counts too, and fails when it is loaded.
 
     Raises:
-        KeyFileError: the folder cannot be examined, so there may be a membership.
+        KeyFileError: the folder cannot be read, so it is unknown whether there is a membership.
     """
     if not is_folder_name(mesh):
         return ()

@@ -139,16 +139,16 @@ class AnnouncementSealer(_Sealer):
 
 
 BEACON_MAGIC: Final = b"CVY\x01"
-"""Marks and versions the datagram. Zyre, czmq and pyre read only what begins with `ZRE`."""
+"""The datagram's magic number and version. Zyre, czmq and pyre read only what begins with `ZRE`."""
 _BEACON = Struct("!16s32sQHB5x")
 BEACON_SIZE: Final = _BEACON.size
-"""The content of every sealed beacon has 64 bytes."""
+"""Size of a sealed beacon's content, 64 bytes."""
 SEALED_BEACON_SIZE: Final = SEAL_OVERHEAD + BEACON_SIZE
 """Size of the datagram, 108 bytes."""
 
 
 class BeaconSealer(_Sealer):
-    """Seals the beacons of one mesh, all of one size (`docs/wire/protected-mesh.md`)."""
+    """Seals the fixed-size beacons of one mesh (`docs/wire/protected-mesh.md`)."""
 
     def __init__(self, secret: Secret, mesh: str, random: RandomBytes = os.urandom) -> None:
         super().__init__(BEACON_MAGIC, KeysInUse(secret, "beacon", mesh), random)

@@ -42,11 +42,11 @@ class MeshTrust:
         return self._psks[1]
 
     def server_security(self) -> NoiseServer:
-        """Return the security of sockets that accept members."""
+        """Return the security settings for sockets that accept members."""
         return NoiseServer(self.keys, self, psk=self.psks()[0], psks=self.psks)
 
     def client_security(self, server_key: bytes) -> NoiseClient:
-        """Return the security of a socket that connects to the member with `server_key` (32 bytes).
+        """Return the security settings for a socket that connects to the member with `server_key` (32 bytes).
 
         Raises:
             OptionError: `server_key` is not an X25519 public key.

@@ -1,4 +1,4 @@
-"""Secrets in the operating system's key store, where the `keyring` package is installed."""
+"""Secrets in the operating system's key store, if the `keyring` package is installed."""
 
 from __future__ import annotations
 

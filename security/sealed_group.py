@@ -97,7 +97,7 @@ class SealedGroup:
         return self.outgoing()
 
     def dismiss(self, member: str, now: float) -> list[KeyDelivery]:
-        """Remove a member: it can read nothing sent later than a second from now, and we accept nothing more from it.
+        """Remove a member: its messages are refused at once, and it loses access to ours within a second.
 
         Args:
             member: its name, as given to `welcome`.

@@ -49,9 +49,9 @@ class Successor(Value):
     value: bytes
     """32 bytes."""
     begins: int
-    """Unix time from which members send with it instead of the old secret."""
+    """Unix time at which members start to encrypt with it instead of the old secret."""
     ends: int
-    """Unix time from which the old secret is no longer accepted."""
+    """Unix time at which the old secret expires."""
     advance: int = 0
     """Seconds by which `begins` precedes `rank`."""
 
@@ -61,7 +61,7 @@ class Successor(Value):
         return self.begins + self.advance
 
     def is_due(self, now: float) -> bool:
-        """Whether its times are within the limits that members accept."""
+        """Whether its start and end times are within the limits that members accept."""
         return (
             self.begins >= 0 and self.rank <= now + MAX_OVERLAP and 0 <= self.ends - self.begins <= _MAX_GRACE
         )
@@ -104,7 +104,7 @@ class Secret:
         """The path of its file, if it came from one."""
         self.successor: Successor | None = None
         self.in_use: tuple[Secret, ...] = (self,)
-        """The secrets that members accept; they send with the first."""
+        """The secrets that members accept; they encrypt with the first."""
 
     def turn(self, now: float) -> None:
         """Advance the rotation to Unix time `now`: set `in_use` to this secret, its successor, or both."""
@@ -197,7 +197,7 @@ class Secret:
     @classmethod
     @scrub_traceback
     def read(cls, text: str, source: str) -> Self:
-        """Return the secret in the text of a file; `source` is for errors.
+        """Return the secret in the text of a file; `source` names the file in error messages.
 
         Raises:
             KeyFileError: the text has no secret.
@@ -234,7 +234,7 @@ class Secret:
         write_key_file(path, self.text(), secret=True, overwrite=overwrite)
 
     def text(self) -> str:
-        """Return the text of its file."""
+        """Return the contents of the secret's file."""
         text = f"{_COMMENT}\n{_TAG} {self._value.hex()}\n"
         if self.successor is not None:
             successor = self.successor

@@ -18,7 +18,7 @@ _TAG_SIZE: Final = 16
 
 
 def bind(*functions: str) -> tuple[Any, Any] | None:
-    """Return PyNaCl's (ffi, lib) for libsodium, or None if this PyNaCl does not have them with these functions.
+    """Return PyNaCl's (ffi, lib) for libsodium, or None if they are missing or lack any of these functions.
 
     PyNaCl's module for that is private and may change, so callers need a fallback.
 

@@ -6,7 +6,7 @@
     | "ZRE" | v |  uuid (16)     | port  | public key (32), v = 3 |
 
 `v` is 1 without and 3 with a key. The port is in network byte order; zero means goodbye. Source: RFC 36, "UDP Beacon
-Framing and Protocol"; the key as Zyre appends it.
+Framing and Protocol"; the key is Zyre's extension.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ MULTICAST_V4 = "239.255.56.70"
 """Group for IPv4 multicast, with site-local scope (RFC 2365); sent with TTL 1.
 czmq joins it if ZSYS_IPV4_MCAST_ADDRESS is set to it."""
 MULTICAST_V6 = "ff02::1"
-"""All nodes of the link; czmq uses this address over IPv6."""
+"""The link-local all-nodes group; czmq uses this address over IPv6."""
 PREFIX = b"ZRE"
 """Prefix of every open beacon."""
 VERSION_OPEN = 1

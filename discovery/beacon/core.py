@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from .replay import ReplayGuard
 
 _MAX_REORDERING = 16
-"""How many of a sender's beacons may be overtaken by a newer one that arrives on another interface."""
+"""The number of a sender's beacons that may be overtaken by a newer one that arrives on another interface."""
 _UNKNOWN_NODE_BURST = 500.0
 _MAX_TRACKED_ADDRESSES = 256
 """The burst limit for unknown nodes from one address, and the number of addresses tracked."""
@@ -89,7 +89,7 @@ class BeaconCore:
         self._unanswered: set[Mode] = set()
         self._outgoing: list[tuple[Route, bytes]] = []
         self.stale = 0
-        """Replayed beacons that are too old to have merely been overtaken."""
+        """The number of replayed beacons that are too old to be explained by reordering."""
         self._counts: Counter[str] = Counter()
         """Counters, keyed by their names in the statistics."""
 
@@ -140,7 +140,7 @@ class BeaconCore:
         return [encode(self._announcement, departing=True) for _ in range(number)]
 
     def handle_timeout(self, now: float) -> None:
-        """Queue the datagrams that are due: answers in the new node's mode, others rotating through the modes."""
+        """Queue the datagrams that are due. Answers use the new node's mode; others rotate through the modes."""
         if now < self._pace.next_timeout():
             return
         self._forget_silent(now)
@@ -217,7 +217,7 @@ class BeaconCore:
         return not self._unknown_nodes.take(source, now)
 
     def _is_new(self, uuid: UUID, sequence: int) -> bool:
-        """Whether a sealed beacon is newer than all earlier ones of its sender."""
+        """Whether a sealed beacon is newer than all earlier ones from its sender."""
         if self._replay is None:
             from .replay import ReplayGuard
 

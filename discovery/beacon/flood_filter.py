@@ -1,10 +1,10 @@
 """Detects addresses that flood a socket, and builds the kernel filter that drops most of their datagrams.
 
-A flood consumes CPU time and fills the buffer so that datagrams from other nodes are lost. So while more arrive than
-are read, datagrams are counted by source address. If an address sends thousands per second, the kernel drops all but
-one in 64 of its datagrams for a few seconds, before they are queued and wake the process. Some are let through because
-other nodes may share that address. Sockets that are not flooded still receive everything, so known nodes keep contact
-even if the flood forges their address.
+A flood consumes CPU time and fills the buffer so that datagrams from other nodes are lost. So whenever datagrams arrive
+faster than they are read, they are counted by source address. If an address sends thousands per second, the kernel
+drops all but one in 64 of its datagrams for a few seconds, before they are queued and wake the process. Some are let
+through because other nodes may share that address. Sockets that are not flooded still receive everything, so known
+nodes keep contact even if the flood forges their address.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class FloodFilter:
         return found
 
     def _over_limit(self, sources: Iterable[str]) -> list[str]:
-        """Return those addresses that are estimated to have reached the limit in this window."""
+        """Return the addresses that are estimated to have reached the limit in this window."""
         read = self._counts.total()
         if read + self._dropped < _FLOOD_THRESHOLD:
             return []
@@ -93,7 +93,7 @@ class FloodFilter:
 
 
 def build_filter(sources: Sequence[str], family: int) -> bytes:
-    """Return a classic BPF program that drops all but one in 64 datagrams of these addresses."""
+    """Return a classic BPF program that drops all but one in 64 datagrams from these addresses."""
     instructions: list[tuple[int, int, int, int]] = []
     for number, source in enumerate(sources):
         words = _words(source, family)

@@ -32,7 +32,7 @@ _INSTRUCTION = 8
 """Size of a BPF instruction, in bytes."""
 _IP_PKTINFO = 8
 _IP_MULTICAST_ALL = 49
-"""On by default: a socket then receives the groups that any program of the host joined."""
+"""On by default: a socket then receives the groups that any program on the host has joined."""
 _PKTINFO = struct.Struct("@i4s4s")
 _IPV6_RECVPKTINFO = 49
 _IPV6_PKTINFO = 50
@@ -77,7 +77,7 @@ class LinuxSocket(UdpSocket):
         attach_filter(self._socket, build_filter(sources, 6 if self._is_ipv6 else 4) if sources else b"")
 
     def is_congested(self) -> bool:
-        """Whether more than half of the send buffer is in use, which is when Linux calls a socket unwritable."""
+        """Whether more than half of the send buffer is in use, which is when Linux reports a socket as not writable."""
         poller = select.poll()
         poller.register(self._socket, select.POLLOUT)
         return not poller.poll(0)

@@ -1,7 +1,7 @@
 """Schedules beacons: the initial burst, the regular ones, and answers to new nodes. The schedule depends on the number
 of recently heard nodes, which this module also tracks.
 
-Thanks to the answers, two nodes find each other within a round trip. Answers are broadcasts, because the nodes of a
+Thanks to the answers, two nodes find each other within a round trip. Answers are broadcasts, because the nodes on a
 host share the port and cannot be addressed separately. One answer therefore serves all recent newcomers: N nodes that
 start together send a few beacons each, not N.
 
@@ -65,7 +65,7 @@ class BeaconSettings(Value):
 
 
 class Pace:
-    """Deadlines of one sender; all times are monotonic seconds.
+    """The send schedule of one node; all times are monotonic seconds.
 
     Args:
         phase: this sender's position within a shared pause, in [0, 1).
@@ -94,7 +94,7 @@ class Pace:
         self._phase = phase
         self._last_pause = settings.interval
         self._backoff = inf
-        """The next pause in rounds, a round being the time in which all nodes can answer once."""
+        """The next pause, in rounds. A round is the time that it takes all nodes to answer once."""
         self.nodes_known(0, 0)
         self._last_sent = -inf
         self._last_answer = -inf
@@ -137,7 +137,7 @@ class Pace:
             self._backoff = 1.0
 
     def shorten(self, now: float) -> None:
-        """Apply an interval that has shrunk to the beacon that is already scheduled."""
+        """Bring the next scheduled beacon forward after the interval has shrunk."""
         if now + self.interval < self._regular < inf:
             self._regular = now + self._phase * self.interval
 
@@ -175,7 +175,7 @@ class Pace:
         """Return the time until the next regular beacon.
 
         That is an interval, or a fraction of one just after the pause has grown, which spreads the nodes out. The long
-        intervals of a ring are approached gradually, so that a lost beacon is soon made up for.
+        intervals of a ring are approached gradually, so that a lost beacon is soon followed by another.
         """
         interval, previous = self.interval, self._last_pause
         if self._is_on_ring and (pause := self._backoff * self._round()) * _GROWTH < interval:
@@ -186,7 +186,7 @@ class Pace:
         return interval if interval <= _GROWTH * previous else interval * (1 - self._phase)
 
     def _pop_due_burst(self, now: float) -> bool:
-        """Remove due beacons of the burst; return whether to send one, unless another was sent just now."""
+        """Remove the burst beacons that are due. Return whether to send one: not if a beacon was just sent."""
         due = False
         while self._burst and self._burst[0] <= now:
             due |= self._last_sent < self._burst.pop(0) - self._settings.answer_gap

@@ -22,7 +22,7 @@ class ReplayGuard(BoundedTable[UUID, int]):
         """Return whether a sequence is higher than all earlier ones of `sender`, and store it.
 
         Args:
-            again: whether to accept the highest one repeatedly, as needed for records that are cached.
+            again: whether to accept a repeat of the highest one, which cached records need.
         """
         if sequence < self.get(sender, -1) + (not again):
             return False

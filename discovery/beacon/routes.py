@@ -13,14 +13,14 @@ from .codec import MULTICAST_V4, MULTICAST_V6
 
 
 class Mode(enum.Enum):
-    """How a beacon reaches all nodes of a link."""
+    """How a beacon reaches all nodes on a link."""
 
     BROADCAST = "broadcast"
     """IPv4, the directed broadcast address of the interface's network, as in Zyre and pyre."""
     MULTICAST_V4 = "multicast4"
     """IPv4, covey's own group, limited to the link (TTL 1)."""
     MULTICAST_V6 = "multicast6"
-    """IPv6, the group of all nodes of the link, sent from the link-local address."""
+    """IPv6, the link-local all-nodes group, sent from the link-local address."""
 
 
 class Route(Value):

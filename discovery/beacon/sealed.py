@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
 
 class SealedBeacons:
-    """Seals each datagram separately, with a sequence one higher than the last.
+    """Seals each datagram separately, with consecutive sequence numbers.
 
     Args:
-        first_sequence: the wall clock in microseconds, so that a uuid that is reused continues above its earlier
-            sequences.
+        first_sequence: the wall clock in microseconds, so that a reused uuid continues above its earlier sequence
+            numbers.
     """
 
     def __init__(self, sealer: BeaconSealer | SignedSealer, first_sequence: int) -> None:
@@ -80,6 +80,7 @@ class SignedBeacons(SealedBeacons):
             return Beacon(beacon.uuid, beacon.port, beacon.public_key, beacon.sequence)
         if beacon.is_departure:
             return Discard.FOREIGN
-        # Increasing, since a node may be reported again, but below all real sequences, which start at the wall clock.
+        # Increasing, since a node may be reported again, but below all real sequence numbers, which start at the wall
+        # clock.
         self._unproven += 1
         return Beacon(beacon.uuid, beacon.port, beacon.public_key, self._unproven)

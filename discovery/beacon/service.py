@@ -99,7 +99,7 @@ class BeaconService:
         self.replayed: Callable[[str], None] | None = None
         """Called with the source of a replayed beacon."""
         self.overheard: Callable[[Datagram, Place], None] | None = None
-        """Called with every datagram that arrives, of any mesh."""
+        """Called with every datagram that arrives, from any mesh."""
         self.is_only_backend = True
         """Whether beacons are the only backend. If not, an interface that cannot carry them is not an error."""
         self._core = BeaconCore(announcement, codec or OpenBeacons(), settings)
@@ -233,7 +233,7 @@ class BeaconService:
                 self._announcer.relocated()
 
     def _add_listen_routes(self) -> None:
-        """Also receive beacons of nodes without IPv4, and in containers of this host, unless interfaces are pinned."""
+        """Also listen for IPv6-only nodes and for nodes in this host's containers, unless interfaces are pinned."""
         if self._pins or self._modes is not None:
             return
         candidates = choose(list_interfaces(), ipv6=True)
@@ -326,7 +326,7 @@ class BeaconService:
     def _on_timer(self) -> None:
         self._timer = None
         now = asyncio.get_running_loop().time()
-        with contained("the timer of beacons"):
+        with contained("the beacon timer"):
             if self._sleep is not None and self._sleep.slept():
                 self._use_routes(self._plan_or_wait())
             else:

@@ -43,12 +43,13 @@ class BeaconSockets:
         after_batch: called after the datagrams of one wake-up.
         own_port: send from this port, or from another one if it is taken, and receive answers there; None to send
             from the shared port.
-        anywhere: accept answers also on interfaces without a route: nodes beyond the link may answer through a
+        anywhere: also accept answers on interfaces without a route: nodes beyond the link may answer through a
             tunnel, for example.
         read_delay: called when all datagrams have been read; returns how many seconds broadcasts may now wait in the
             kernel, so that several are read at a time. Answers to us never wait.
         full_wakeups: rate per second and burst of wake-ups that may hit the read limit without a pause.
-        flood_pause: seconds to stop reading after each further one, so that a flood cannot use all the CPU time.
+        flood_pause: seconds to stop reading after each full wake-up beyond that limit, so that a flood cannot use all
+            the CPU time.
     """
 
     def __init__(
@@ -272,7 +273,7 @@ class BeaconSockets:
 
             self._flood_filters[udp] = FloodFilter()
         for source in self._flood_filters[udp].count_read(sources, loop.time(), udp.overrun):
-            _logger.warning("beacon: %s floods the port; most of its datagrams are dropped", source)
+            _logger.warning("beacon: %s is flooding the port; dropping most of its datagrams", source)
             self._block_flooders(udp)
 
     def _block_flooders(self, udp: UdpSocket) -> None:

@@ -24,7 +24,7 @@ _RECEIVE_BUFFER = 1 << 20
 milliseconds.
 """
 _SEND_BUFFER = 1 << 20
-"""Size of the send buffer in bytes, which also holds the datagrams that wait for ARP."""
+"""Size of the send buffer in bytes, which also holds the datagrams that are waiting for ARP."""
 _SHARING = tuple(getattr(socket, name) for name in ("SO_REUSEADDR", "SO_REUSEPORT") if hasattr(socket, name))
 
 
@@ -87,7 +87,7 @@ def bind_shared(
 
 
 class UdpSocket:
-    """A socket for the modes of one address family.
+    """A socket for all beacon modes of one address family.
 
     The system selects the interface of a broadcast from its address. The interface on which an IPv4 datagram arrives is
     not reported.

@@ -98,8 +98,8 @@ def _url(text: str, *, tls: bool) -> str:
 
 
 _NAME_MISMATCH, _NOT_VALID_NOW = (62, 63, 64), (9, 10)
-"""OpenSSL's codes for certificates of another host, e-mail or IP address, and for those that are expired or not yet
-valid.
+"""OpenSSL's codes for certificates issued to another host, e-mail or IP address, and for those that are expired or not
+yet valid.
 """
 _REQUEST_TIMEOUT = 5.0
 """Request timeout in seconds."""
@@ -111,7 +111,7 @@ _HAS_LEADER = {"Grpc-Metadata-hasleader": "true"}
 """Header that makes a server end a watch if it loses quorum and so stops receiving changes."""
 _KEEPALIVE = {"idle": 5, "interval": 2, "count": 3}
 """TCP keepalive: idle seconds, interval in seconds, number of probes. A watch may be silent for hours, so only these
-detect that the server's machine is gone."""
+probes detect that the server's machine is gone."""
 
 
 class ResponseTooLarge(ProtocolError):

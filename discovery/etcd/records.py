@@ -148,6 +148,7 @@ class SignedRecords(SealedRecords):
             return record
         if record.endpoint is None:
             return Discard.FOREIGN
-        # Increasing, since the record may be rewritten, but below all real sequences, which start at the wall clock.
+        # Increasing, since the record may be rewritten, but below all real sequence numbers, which start at the wall
+        # clock.
         self._unproven += 1
         return replace(record, sequence=self._unproven)

@@ -63,7 +63,7 @@ class EtcdSource:
 
     Args:
         codec: the record format, by default open records of the mesh `covey`.
-        interfaces: names or addresses, of which the first is announced; empty for the one that leads to the store.
+        interfaces: names or addresses, of which the first is announced; empty for the one on the route to the store.
         host: name or address at which others reach this node; empty to detect it.
         farewell: timeout in seconds for the goodbye, since closing a node should take less than a second.
 
@@ -143,7 +143,7 @@ class EtcdSource:
         return self._farewell if self.registered.is_set() else 0.0
 
     async def wait_started(self) -> None:
-        """Wait until this node is registered and watches the others."""
+        """Wait until this node is registered and is watching the others."""
         await self.registered.wait()
         await self.following.wait()
 

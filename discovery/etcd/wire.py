@@ -39,7 +39,7 @@ MAX_VALUE_SIZE = 4096
 MAX_RESPONSE_SIZE = 16 << 20
 """Maximum size in bytes of a response, or of one line of a watch."""
 REPEAT_INTERVAL = 30.0
-"""Seconds after which the sighting of a node is repeated, as it may be reachable by now."""
+"""Seconds after which the sighting of a node is repeated, in case it has become reachable."""
 
 _Response = TypeVar("_Response")
 
@@ -57,7 +57,7 @@ class _Header(Value):
 
 
 class RecordPage(Value):
-    """Some of the entries under a prefix."""
+    """One page of the entries under a prefix."""
 
     entries: tuple[KeyValue, ...] = msgspec.field(name="kvs", default=())
     has_more: bool = msgspec.field(name="more", default=False)
@@ -170,7 +170,7 @@ def decode_lease(response: Mapping[str, Any]) -> int:
 
 
 def decode_ttl(line: Mapping[str, Any]) -> int:
-    """Return for how many seconds a lease was renewed; 0 if it has expired."""
+    """Return the renewed lease's TTL in seconds; 0 if it has expired."""
     if "result" not in line:
         raise ProtocolError(f"etcd: {_reason(line)}")
     return _read(line["result"], _Lease).TTL

@@ -65,7 +65,7 @@ class SealedText:
     """Records of a secret mesh: `txtvers=1`, `sealed=BASE64` of one sealed beacon, 144 characters; SRV has port 0.
 
     Args:
-        beacons: the sealed codec of the mesh; share it with the beacon, so that sequences keep increasing.
+        beacons: the sealed codec of the mesh; share it with the beacon, so that sequence numbers keep increasing.
     """
 
     hides_names = True
@@ -117,9 +117,9 @@ class MdnsSource:
     Args:
         name: a readable name; ignored if the codec hides names.
         interfaces: names or addresses to use; empty for all suitable ones.
-        flood: rate per second and burst of records of any kind, set above what a large office produces.
-        flood_pause: seconds to suspend mDNS after that, since a datagram full of records costs as much as twenty
-            beacons.
+        flood: the rate limit for records of any kind (per second, and burst), set above what a large office produces.
+        flood_pause: seconds to suspend mDNS once that limit is exceeded, since a datagram full of records costs as much
+            as twenty beacons.
 
     Attributes:
         name: the final name of the instance.

@@ -37,8 +37,8 @@ _CONFLICT_WINDOW = 0.4
 _CACHE_FLUSH_DELAY = 1.1
 """Seconds after which an announcement flushes other hosts' records from caches (RFC 6762, section 10.2)."""
 _START_TIMEOUT = 300.0
-"""Seconds to wait for zeroconf to start. Its own limit of 9 s can expire on an overloaded machine, and then it never
-works."""
+"""Seconds to wait for zeroconf to start. Its own limit of 9 s can expire on an overloaded machine, and it does not
+recover from that."""
 _LINK_DOWN = frozenset((errno.ENETDOWN, errno.ENETUNREACH, errno.ENODEV, errno.ENXIO, errno.EADDRNOTAVAIL))
 """The errors of sending on an interface that is down, has been removed, or has lost its address."""
 
@@ -146,10 +146,10 @@ class Zone:
         self.zeroconf.async_add_listener(Listener(), None)
 
     async def register(self, service: Service, *, is_unique: bool = False) -> Service:
-        """Announce a service of this host, and return it as announced: if the name is taken, with a number after it.
+        """Announce a service of this host, and return it as announced. If the name is taken, a number is appended.
 
         Args:
-            is_unique: the name cannot be taken; without the check, registering takes a second less.
+            is_unique: whether the name is known to be unique. Skipping the check saves a second.
 
         Raises:
             OptionError: no free name was found, or the name is not valid in DNS-SD.
@@ -322,7 +322,7 @@ class AdvertisedService:
 
 
 def without_dots(name: str) -> str:
-    """Return a name that looks the same, and that the zeroconf package can announce."""
+    """Replace dots with a look-alike character, so that the zeroconf package can announce the name."""
     return name.replace(".", _DOT)
 
 

@@ -1,13 +1,13 @@
 """The sans-I/O core of discovery over TIPC.
 
-The kernel's topology service reports immediately who binds an instance of the mesh's service, where, and when that
-ends. An instance has only 32 bits, so each node sends an introduction to the socket of every other one: a beacon, open
-or sealed, with its uuid and, in a protected mesh, its public key. An introduction that is not answered is repeated. It
-counts only if its uuid belongs to the instance that its sender binds.
+The kernel's topology service reports immediately when a socket binds or releases an instance of the mesh's service, and
+on which node. An instance has only 32 bits, so each node sends an introduction to the socket of every other one: a
+beacon, open or sealed, with its uuid and, in a protected mesh, its public key. An introduction that is not answered is
+repeated. It counts only if its uuid belongs to the instance that its sender binds.
 
-The topology service says nothing about nodes that stay, so this module repeats their sightings. A node has left when
-the last of its sockets is withdrawn; replayed introductions therefore cannot say goodbye for others. If a whole TIPC
-node is unreachable, its covey nodes may still be alive and reachable by other backends.
+The topology service does not report nodes that remain bound, so this module repeats their sightings. A node has left
+when the last of its sockets is withdrawn; replayed introductions therefore cannot say goodbye for others. If a whole
+TIPC node is unreachable, its covey nodes may still be alive and reachable by other backends.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _TOPICS = 2
 
 
 class ServiceNames(Value):
-    """The services of one mesh: four consecutive service types, and a node binds one instance of each.
+    """The services of one mesh: four consecutive service types. A node binds one instance of each.
 
     ::
 
@@ -69,7 +69,7 @@ class ServiceNames(Value):
 
     @staticmethod
     def instance(uuid: UUID) -> int:
-        """Return the instance that a node binds of each service; two nodes may share one."""
+        """Return the instance that a node binds in each service; two nodes may share one."""
         return int.from_bytes(uuid.bytes[:4], "big")
 
     def announced(self, uuid: UUID) -> ServiceRange:
@@ -78,7 +78,7 @@ class ServiceNames(Value):
         return ServiceRange(self.base, instance, instance)
 
     def mailbox(self, uuid: UUID, node: int = 0) -> str:
-        """Return the endpoint of a node's ROUTER: to bind it, or with the TIPC node to connect to it."""
+        """Return the endpoint of a node's ROUTER, for binding or, given its TIPC node, for connecting."""
         return str(ServiceAddress(self.base + _MAILBOX, self.instance(uuid), node))
 
     def topics(self, uuid: UUID, node: int = 0) -> str:

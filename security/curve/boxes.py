@@ -41,7 +41,7 @@ def shared_key(public: bytes, secret: bytes) -> bytes:
     compute the result.
     """
     if not is_canonical_key(public):
-        raise HandshakeFailed("CURVE: a public key in an encoding that is not accepted")
+        raise HandshakeFailed("CURVE: a public key with a non-canonical encoding")
     try:
         return crypto_box_beforenm(public, secret)
     except CryptoError as error:
@@ -127,5 +127,5 @@ _open: Any = getattr(_lib, "crypto_box_open_afternm", None)
 
 
 def new_box(key: bytes) -> CheckedBox:
-    """Return the fastest box available."""
+    """Return the fastest available box implementation."""
     return CheckedBox(key) if _ffi is None else BufferedBox(key)

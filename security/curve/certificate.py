@@ -1,4 +1,4 @@
-"""The certificate files of CURVE keys, which czmq and pyzmq read and write too.
+"""CURVE certificate files, compatible with czmq and pyzmq.
 
 covey's extensions to the format are in `protection.py`.
 """
@@ -23,7 +23,7 @@ _PUBLIC_PATH = "curve/public-key"
 """The paths of the keys in a certificate."""
 SECRET_PATH = "curve/secret-key"
 PROTECTED_PATH = "curve/kept-secret"
-"""Replaces the secret key if that is locked with a passphrase, or in the system's key store."""
+"""Replaces the secret key if the key is locked with a passphrase, or in the system's key store."""
 _MARK = "-key"
 """A string that occurs in every certificate with a key."""
 

@@ -30,7 +30,7 @@ class CurveKeys:
         secret: Z85 text (40 characters) or 32 bytes.
 
     Raises:
-        OptionError: a key is malformed, or the keys do not belong together.
+        OptionError: a key is malformed, or the keys do not match.
     """
 
     __slots__ = ("public_bytes", "secret_bytes")
@@ -51,7 +51,7 @@ class CurveKeys:
     @classmethod
     def generate(cls) -> Self:
         """Return a new key pair from the system's random source."""
-        keys = cls.__new__(cls)  # skips the check that the keys belong together
+        keys = cls.__new__(cls)  # skips the check that the keys match
         keys.public_bytes, keys.secret_bytes = new_key_pair()
         return keys
 
@@ -76,7 +76,7 @@ class CurveKeys:
             passphrase: called if the secret key is locked with a passphrase; with None, such a file is an error.
 
         Raises:
-            KeyFileError: the file is missing, malformed, without a secret key, or accessible to other users.
+            KeyFileError: the file is missing, malformed or accessible to other users, or has no secret key.
             WrongPassphrase: the passphrase does not unlock the secret key.
         """
         name = os.fspath(path)

@@ -220,8 +220,8 @@ class CurveServerMechanism(CurveMechanism):
     """The server side. It proves its identity to clients that know its public key, and verifies theirs.
 
     Between WELCOME and INITIATE, it stores nothing about the client except the cookie key. With
-    `uses_authenticator`, an authenticator decides on the client's key. With `pending`, most HELLOs are shed while
-    many handshakes fail.
+    `uses_authenticator`, an authenticator accepts or rejects the client's key. With `pending`, most HELLOs are shed
+    while many handshakes fail.
     """
 
     _prefixes = (b"CurveZMQMESSAGES", b"CurveZMQMESSAGEC")
@@ -249,9 +249,7 @@ class CurveServerMechanism(CurveMechanism):
             raise HandshakeFailed(f"CURVE: a malformed HELLO of {len(data)} bytes")
         if self._pending is not None:
             if self._pending.should_shed():
-                raise HandshakeFailed(
-                    "CURVE: too many handshakes were not completed; the client must try again"
-                )
+                raise HandshakeFailed("CURVE: too many incomplete handshakes; the client must try again")
             self._pending.count_welcome()
         proof_at = len(_HELLO_START) + KEY_SIZE
         client_key = data[len(_HELLO_START) : proof_at]

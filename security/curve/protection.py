@@ -1,4 +1,4 @@
-"""Certificate files with metadata. The secret key is unencrypted, under a passphrase or in the system's key store."""
+"""Certificate files with metadata. The secret key is in the clear, passphrase-protected, or in the key store."""
 
 from __future__ import annotations
 
@@ -66,11 +66,11 @@ def save_keys(
 ) -> None:
     """Write both certificates: the public one to `path`, and `path` + `_secret`, which only the owner can read.
 
-    Both contain the metadata, such as `name`. The secret key is unencrypted, under a passphrase, or in the system's
-    key store.
+    Both contain the metadata, such as `name`. The secret key is stored in the clear, encrypted with a passphrase, or in
+    the system's key store.
 
-    Raises KeyFileError if a file exists, or cannot be written. Raises OptionError if the metadata does not fit into
-    ZPL, the passphrase is empty, or there is no key store.
+    Raises KeyFileError if a file exists, or cannot be written. Raises OptionError if the metadata cannot be represented
+    in ZPL, the passphrase is empty, or there is no key store.
     """
     name = os.fspath(path)
     if not overwrite and os.path.lexists(name):
@@ -90,7 +90,7 @@ def save_keys(
 
 
 def public_text(public_key: bytes, metadata: Mapping[str, str]) -> str:
-    """Return the public certificate. Raises OptionError if the metadata does not fit into ZPL."""
+    """Return the public certificate. Raises OptionError if the metadata cannot be represented in ZPL."""
     return _BANNER.format("Public", _PUBLIC_ADVICE) + _body(public_key, metadata)
 
 

@@ -1,4 +1,4 @@
-"""The keys of one generation of sealed multicast. Its chain value yields the keys and the next generation."""
+"""The keys of one generation of sealed multicast. A chain value derives both them and the next generation."""
 
 from __future__ import annotations
 

@@ -57,13 +57,13 @@ def unpack(content: bytes) -> list[Message]:
             group_end = position + 1 + content[position]
             begin = group_end + _LENGTH_SIZE
             if begin > end:
-                raise ProtocolError("a sealed record that ends within a message")
+                raise ProtocolError("a sealed record with a truncated message")
             group = content[position + 1 : group_end]
             size = int.from_bytes(content[group_end:begin], "big")
             header = content[position:begin]
         position = begin + size
         if position > end:
-            raise ProtocolError("a sealed record that ends within a message")
+            raise ProtocolError("a sealed record with a truncated message")
         messages.append([group, content[begin:position]])
     return messages
 

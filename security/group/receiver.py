@@ -113,8 +113,8 @@ class GroupReceiver:
         self._group = group
         self._verify = verify
         self._by_id: dict[bytes, tuple[_Epoch, ...]] = {}
-        """A key id maps to several epochs if a member passes off another's keys as its own, which must not block the
-        other's records.
+        """A key id maps to several epochs if a member presents another's keys as its own. That must not block the real
+        owner's records.
         """
         self._epochs: dict[str, list[_Epoch]] = {}
         self._waiting: deque[tuple[float, bytes]] = deque()
@@ -304,7 +304,7 @@ class GroupReceiver:
 
 
 def _was_accepted(number: int, epoch: _Epoch, epochs: tuple[_Epoch, ...]) -> bool:
-    """Whether another epoch with the same verifying key, or also without one, has accepted this record."""
+    """Whether another epoch with the same verifying key, possibly empty, has accepted this record."""
     return any(
         other.verifying_key == epoch.verifying_key and other.window.is_past(number)
         for other in epochs

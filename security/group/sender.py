@@ -133,7 +133,7 @@ class GroupSender:
     # -- members
 
     def welcome(self, member: str) -> None:
-        """Add a member and send it the keys; if it is a member already, send them again.
+        """Add a member and send it the keys; if it is already a member, resend them.
 
         The keys never decrypt earlier records: after a restart, a member could not distinguish those from replays.
         """

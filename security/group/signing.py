@@ -1,4 +1,4 @@
-"""The senders' signatures: Ed25519, from the package `cryptography`."""
+"""The senders' signatures: Ed25519, from the `cryptography` package."""
 
 from __future__ import annotations
 

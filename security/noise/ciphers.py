@@ -1,4 +1,4 @@
-"""Ciphers and hash functions of Noise (sections 4 and 12), and the sizes of NOISE (`docs/wire/noise.md`)."""
+"""Ciphers and hash functions of Noise (sections 4 and 12), and NOISE's size constants (`docs/wire/noise.md`)."""
 
 from __future__ import annotations
 
@@ -195,7 +195,7 @@ def new_aegis(key: bytes) -> Aead:
 
 
 def _check_sizes(nonce: bytes, room: int, wanted: int) -> None:
-    """Check sizes, because C code reads and writes as many bytes as it expects."""
+    """Check the sizes, because the C code does no bounds checking."""
     if len(nonce) != _NONCE_SIZE or room != wanted:
         raise ValueError(f"a nonce of {len(nonce)} bytes, or a buffer of {room} bytes for {wanted}")
 

@@ -35,7 +35,7 @@ class CipherState:
         return self._cipher.tag_size
 
     def begin_records(self, records: Cipher | None = None) -> None:
-        """Continue with the cipher for records, by default the suite's; if it is another one, with a new key.
+        """Switch to the record cipher, by default the suite's. If it differs from the current one, also rekey.
 
         The counter is not reset.
         """
@@ -312,7 +312,7 @@ def is_public_key(key: bytes) -> bool:
 
 def _shared(secret: X25519PrivateKey, public: bytes) -> bytes:
     if not is_canonical_key(public):
-        raise HandshakeFailed("NOISE: a public key in an encoding that is not accepted")
+        raise HandshakeFailed("NOISE: a public key with a non-canonical encoding")
     try:
         return secret.exchange(X25519PublicKey.from_public_bytes(public))
     except ValueError as error:  # a key of low order

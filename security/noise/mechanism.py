@@ -36,8 +36,8 @@ _DIGEST = "sha256"
 def gate_key(psk: bytes, server_key: bytes) -> bytes:
     """Return the 32-byte key of the gate, a cheap tag in HELLO (like WireGuard's mac1) that is checked first.
 
-    It is derived from the psk or else the server's public key, one of which a client must have. Other clients cost the
-    server one hash and get no answer. In XX both are empty, and the gate only detects a damaged HELLO.
+    It is derived from the psk or, without one, from the server's public key, so a client must know one of them. Other
+    clients cost the server one hash and get no answer. In XX both are empty, and the gate only detects a damaged HELLO.
     """
     return hmac.digest(psk or server_key, _LABEL, _DIGEST)
 
@@ -218,7 +218,7 @@ class ServerPlan:
 class NoiseServerMechanism(NoiseMechanism):
     """The server side, which accepts a client once its last message proves that the handshake is not a replay.
 
-    With `uses_authenticator`, an authenticator decides on the client's key.
+    With `uses_authenticator`, an authenticator accepts or rejects the client's key.
     """
 
     def __init__(

@@ -86,7 +86,7 @@ class NoiseSealer:
 
 
 def _contents(buffers: Sequence[bytes]) -> Iterator[bytes | memoryview]:
-    """Split the joined buffers into contents of records; a piece that fills a record alone is not copied."""
+    """Split the joined buffers into record payloads; a piece that fills a record alone is not copied."""
     pieces: list[memoryview] = []
     room = MAX_RECORD_CONTENT
     for buffer in buffers:

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from .mechanism import NoiseClientMechanism, NoiseServerMechanism
 
 _HASH = "SHA256"
-"""Section 14 of Noise requires one hash for each key, so it is the same on every machine. Older versions of covey used
-BLAKE2s on some boards."""
+"""Section 14 of Noise requires each key to be used with a single hash, so all machines use the same one. Older versions
+of covey used BLAKE2s on some boards."""
 _PSK_SIZE = 32
 
 
@@ -107,7 +107,7 @@ class NoiseServer:
 
     Args:
         keys: our key pair (X25519, the same kind as CURVE's).
-        psk: the pre-shared key, 32 bytes. With it, only the pattern XXpsk3 is accepted, without it XX and IK.
+        psk: the pre-shared key, 32 bytes. With a psk, only the XXpsk3 pattern is accepted; without one, XX and IK.
         authenticator: accepts or rejects a client by its public key (the request's one credential, 32 bytes). With
             None, every client that has the psk is accepted, or, without a psk, every client.
         psks: returns the pre-shared keys that are valid now instead of `psk`, if they can change.

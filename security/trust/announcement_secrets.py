@@ -4,9 +4,10 @@
 
     secret of list n = SHA-256("covey epoch 1" 00, secret of list n + 1)
 
-Only the authority can compute later secrets, but every member can compute earlier ones. So a new member can read a
-member that was offline for years, and a revoked one can read no member that has the new list. The nonce of a datagram
-carries the number of its secret's list, masked so that outsiders cannot read it (`docs/wire/protected-mesh.md`)::
+Only the authority can compute later secrets, but every member can compute earlier ones. So a new member can decrypt the
+announcements of one that was offline for years, while a revoked member cannot decrypt those of any member that has the
+new list. The nonce of a datagram carries the number of its secret's list, masked so that outsiders cannot read it
+(`docs/wire/protected-mesh.md`)::
 
     0              2               24
     | number XOR m | random bytes |      m = BLAKE2s(random bytes, key of the first secret), 2 bytes
@@ -44,7 +45,7 @@ _CHAIN_LABEL = b"covey epoch 1\0"
 _MAX_UNREADABLE = 32
 """How many recent datagrams sealed with the secret of an unknown list are remembered."""
 _MAX_LISTS_AHEAD, _MIN_SIGHTINGS = 64, 3
-"""A missed list is inferred if it is not too far ahead of ours, and enough of those datagrams name it."""
+"""A missed list is inferred if it is not too far ahead of ours, and enough of those datagrams refer to it."""
 _NUMBER_SIZE = 2
 _RANDOM_SIZE = 22
 
@@ -89,7 +90,7 @@ class EpochKeys:
         self.sealing_number = secret.number
         """The number of the list whose secret we seal with."""
         self._unreadable: BoundedTable[bytes, int] = BoundedTable(_MAX_UNREADABLE)
-        """The numbers of lists that we lack, keyed by the nonces of the latest datagrams that name them."""
+        """The numbers of lists that we lack, keyed by the nonces of the latest datagrams that refer to them."""
 
     @property
     def newest(self) -> int:

@@ -253,7 +253,7 @@ def _explain_missing_membership(directory: str) -> str:
 
 
 def newer_list(directory: str, path: str, text: str) -> RevocationList | None:
-    """Return the list in a member's folder unless the one in `text` replaces it; `path` is for errors.
+    """Return the list in a member's folder unless the one in `text` replaces it; `path` is for error messages.
 
     Raises KeyFileError if the folder has no membership, or its authority did not sign `text` with its current key.
     """
@@ -300,8 +300,8 @@ def _keys(membership: Membership, rotation: Rotation | None) -> Sequence[bytes]:
 def _later_list(current: RevocationList, path: str, text: str, keys: Sequence[bytes]) -> RevocationList:
     """Return the list in a file if it supersedes `current`, and otherwise `current`.
 
-    Lists of the current key, the last in `keys`, replace those of old keys, whatever their numbers, and never the other
-    way round: someone else may have an old key.
+    A list signed with the current key (the last in `keys`) replaces one signed with an old key, regardless of their
+    numbers. The reverse never happens, because an old key may be compromised.
     """
     found = _signed_list(path, text, current.mesh, keys)
     if not found.is_issued_by(keys[-1]):
@@ -321,7 +321,7 @@ def _signed_list(path: str, text: str, mesh: str, keys: Sequence[bytes]) -> Revo
 
 
 def read_existing(*paths: str) -> dict[str, str]:
-    """Return the texts of those files that exist. Raises KeyFileError if one cannot be read."""
+    """Return the contents of the files that exist, by path. Raises KeyFileError if one cannot be read."""
     return {path: _read(path) for path in paths if os.path.lexists(path)}
 
 

@@ -49,7 +49,7 @@ _MAX_ROTATION_SIZE = 512 + _MAX_STEPS * 96 + _MAX_CERTIFICATES * ID_SIZE + SIGNA
 
 
 class Certificate(Document):
-    """The authority's signed statement about one member."""
+    """A member's name, keys, validity period and permissions, signed by the authority."""
 
     purpose: ClassVar = "certificate 1"
     mesh: str
@@ -123,7 +123,7 @@ def key_id(curve_key: bytes) -> bytes:
 
 
 def permits_more(previous: Certificate, certificate: Certificate) -> bool:
-    """Whether an old certificate is still valid, and permits more than its replacement or has another name."""
+    """Whether an old certificate is still valid, and grants more than its replacement or has a different name."""
     return previous.not_after >= certificate.not_before and (
         previous.not_after > certificate.not_after
         or previous.name != certificate.name
@@ -140,8 +140,8 @@ def certificate_id(certificate: Certificate) -> bytes:
 class RevocationList(Document):
     """The keys and certificates that the authority has revoked. A list replaces all lists with smaller numbers.
 
-    A revoked key excludes a stolen machine, whichever of its certificates it uses. Single certificates are revoked when
-    they are replaced by one that permits less.
+    A revoked key excludes a stolen machine, whichever of its certificates it uses. An individual certificate is revoked
+    when a more restrictive one replaces it.
     """
 
     purpose: ClassVar = "revocations 2"
@@ -183,7 +183,7 @@ class RevocationList(Document):
         return key_id(curve_key) in self.revoked
 
     def revokes_certificate(self, certificate: Certificate) -> bool:
-        """Whether this certificate itself is revoked, apart from its key."""
+        """Whether this specific certificate is revoked, regardless of its key."""
         return certificate_id(certificate) in self.revoked
 
 

@@ -274,9 +274,9 @@ class Issuer:
     def certify(self, certificate: Certificate, now: int = 0) -> Certificate:
         """Sign and store a certificate; without a membership, its owner is a guest.
 
-        The journal records the time `now` (Unix seconds), by default that at which the certificate begins. Raises
-        OptionError if the certificate is for another mesh, has invalid fields, or its key is revoked or another
-        member's.
+        The journal records the time `now` (Unix seconds), by default the start of the certificate's validity. Raises
+        OptionError if the certificate is for another mesh, has invalid fields, or its key is revoked or belongs to
+        another member.
         """
         if certificate.mesh != self.mesh:
             raise OptionError("mesh", f"this is the authority of {self.mesh!r}")
@@ -296,7 +296,7 @@ class Issuer:
                         f"belongs to {previous.name}; to change this, make new keys on the member's machine",
                     )
                 if certificate.not_before <= previous.not_before:
-                    # The newer certificate must begin later, whatever our clock shows.
+                    # The newer certificate must start later, regardless of our clock.
                     begins = previous.not_before + 1
                     end = max(begins, certificate.not_after)
                     certificate = replace(certificate, not_before=begins, not_after=end)

@@ -3,7 +3,7 @@
 ::
 
     FOLDER/authority             public key and mesh, which everyone may see
-    FOLDER/authority_secret      signing seed and announcement secret; owner-only, best under a passphrase
+    FOLDER/authority_secret      signing seed and announcement secret; owner-only, ideally encrypted
     FOLDER/members/KEY-ID        the newest certificate of each member
     FOLDER/revocations           the newest revocation list
     FOLDER/journal               what was approved and revoked (`journal.py`)

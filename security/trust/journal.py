@@ -1,12 +1,12 @@
-"""The journal of an authority's changes: an append-only file. Each line is signed together with the one before.
+"""The journal of an authority's changes: an append-only file. Each line's signature chains to the previous one.
 
 ::
 
     JSON TAB signature of 128 hexadecimal digits
 
 A command writes its line first and then changes the other files. So the next command can complete an interrupted one
-from its line. Without the authority's key, nobody can change, remove or insert a line unnoticed. Lines missing at the
-end are noticed if the other files have later changes (`docs/wire/key-files.md`).
+from its line. Without the authority's key, nobody can change, remove or insert a line undetected. Lines missing at the
+end are detected if the other files have later changes (`docs/wire/key-files.md`).
 """
 
 from __future__ import annotations

@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from ..noise.mechanism import NoiseClientMechanism, NoiseServerMechanism, Verdict
 
 CERTIFICATE_PROPERTY = "X-Covey-Certificate"
-"""Metadata property with the sender's certificate, sealed like all metadata of NOISE."""
+"""Metadata property with the sender's certificate, encrypted like all NOISE metadata."""
 
 Properties: TypeAlias = Callable[[], Mapping[str, bytes]]
-"""Returns the metadata that we add now, such as our certificate."""
+"""Returns our current extra metadata, such as our certificate."""
 
 
 class KeyNoiseServer(NoiseServer):

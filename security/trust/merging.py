@@ -15,9 +15,9 @@ from .signing import read_document
 
 
 class OtherCopy:
-    """The certificates and revocation lists in a copy of an authority's folder, a member's folder, or a list's file.
+    """The certificates and revocation lists in a copy of an authority's folder, a member's folder, or a list file.
 
-    Anything that a retired key signed is left out, because someone else may have that key.
+    Anything signed by a retired key is skipped, because that key may be compromised.
 
     Raises:
         KeyFileError: `path` is none of these, or the authority did not sign its documents.
@@ -58,7 +58,7 @@ class OtherCopy:
         return found
 
     def notices(self, current: RevocationList) -> list[str]:
-        """Describe what the documents that are left out would have changed."""
+        """Describe what the skipped documents would have changed."""
         approved = [member.name for member in self._retired_members if self._ours.is_newer(member)]
         ids = _revoked_in(self._retired_lists) - current.revoked
         revoked = [member.name for member in self._ours.members() if key_id(member.curve_key) in ids]

@@ -20,7 +20,7 @@ _SILENT_VERSION = 0x40
 
 
 def make_id(curve_key: bytes, random: bytes, *, announces: bool = True) -> UUID:
-    """Return an id for the owner of `curve_key`, from 9 random bytes; its version shows if the node `announces`."""
+    """Return an id for the owner of `curve_key`, from 9 random bytes. The UUID version encodes `announces`."""
     raw = bytearray(random[:9] + _key_hash(curve_key))
     raw[6] = raw[6] & 0x0F | (_VERSION if announces else _SILENT_VERSION)
     raw[8] = raw[8] & 0x3F | _VARIANT

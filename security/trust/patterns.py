@@ -2,7 +2,7 @@
 
 `*` matches any run of bytes except `/`, `**` matches any run of bytes, and everything else matches itself. All patterns
 of a list are matched in parallel: one integer has a bit for each token of each pattern, which is set while the pattern
-matches up to there. So matching takes one step for each byte of the text, regardless of the patterns.
+matches up to that token. So matching takes one step for each byte of the text, regardless of the patterns.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Announcements that only members can read, and that prove their sender (`docs/wire/protected-mesh.md`).
+"""Authenticated announcements that only members can read (`docs/wire/protected-mesh.md`).
 
 ::
 

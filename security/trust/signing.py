@@ -38,7 +38,7 @@ _CONTEXT = b"covey "
 
 
 class Signer:
-    """A signing key pair, derived from a seed of 32 random bytes. Raises OptionError if the seed has another size."""
+    """A signing key pair, derived from a seed of 32 random bytes. Raises OptionError if the seed has the wrong size."""
 
     __hash__ = None  # type: ignore[assignment]
 
@@ -84,7 +84,7 @@ def is_signed(public_key: bytes, signature: bytes, purpose: str, message: bytes)
 
     try:
         crypto_sign_open(signature + _signed_bytes(purpose, message), public_key)
-    except (CryptoError, ValueError):  # PyNaCl raises ValueError for keys of a wrong size
+    except (CryptoError, ValueError):  # PyNaCl raises ValueError for keys of the wrong size
         return False
     return len(signature) == SIGNATURE_SIZE
 
@@ -109,7 +109,7 @@ def text8(name: str, text: str) -> bytes:
 class Reader:
     """Reads the fields of a signed document in order. All methods raise ProtocolError if the document is malformed.
 
-    The document begins with `magic` and has at most `max_size` bytes; errors call it `what`.
+    The document begins with `magic` and has at most `max_size` bytes; `what` names it in error messages.
     """
 
     def __init__(self, data: bytes, what: str, magic: bytes, max_size: int) -> None:
@@ -125,7 +125,7 @@ class Reader:
         """Return the next `size` bytes."""
         end = self._at + size
         if end > len(self._data):
-            raise ProtocolError(f"{self._what} ends too early")
+            raise ProtocolError(f"{self._what} is truncated")
         taken = self._data[self._at : end]
         self._at = end
         return taken
