@@ -17,12 +17,12 @@ def _dataclass_fields(cls: type[msgspec.Struct]) -> dict[str, dataclasses.Field[
     import dataclasses  # rarely needed, and takes a millisecond to import
 
     names, defaults = cls.__struct_fields__, cls.__struct_defaults__
-    described: list[Any] = [(name, object) for name in names[: len(names) - len(defaults)]]
-    for name, default in zip(names[len(described) :], defaults, strict=True):
+    specs: list[Any] = [(name, object) for name in names[: len(names) - len(defaults)]]
+    for name, default in zip(names[len(specs) :], defaults, strict=True):
         factory = getattr(default, "factory", None)  # msgspec wraps factories
         options = {"default": default} if factory is None else {"default_factory": factory}
-        described.append((name, object, dataclasses.field(**options)))
-    equivalent: Any = dataclasses.make_dataclass(cls.__name__, described)
+        specs.append((name, object, dataclasses.field(**options)))
+    equivalent: Any = dataclasses.make_dataclass(cls.__name__, specs)
     return dict(equivalent.__dataclass_fields__)
 
 

@@ -54,7 +54,7 @@ class Blocking:
 
     _inner: Any
     _program: Program
-    _kept: object = None
+    _keep_alive: object = None
     """A reference to an object that must live as long as this one."""
     _is_entered = False
     _label: tuple[object, ...] | None = None
@@ -66,9 +66,9 @@ class Blocking:
 
     __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]
 
-    def _hold(self, inner: Any, kept: object) -> Self:
+    def _attach(self, inner: Any, keep_alive: object) -> Self:
         self._program = program()
-        self._kept = kept
+        self._keep_alive = keep_alive
         self._unclaimed: dict[str, deque[Any]] = {}
         self._inner = inner
         if isinstance(inner, Socket):
@@ -82,10 +82,10 @@ class Blocking:
     def _call(self, name: str, arguments: Iterable[Any], options: dict[str, Any]) -> Any:
         """Call a method of the asynchronous object that does not wait."""
         self._settle()
-        method, given, named = getattr(self._inner, name), *_asynchronous_all(arguments, options)
-        result = self._wrap(self._program.call(lambda: method(*given, **named)))
+        method, args, kwargs = getattr(self._inner, name), *_unwrap_all(arguments, options)
+        result = self._wrap(self._program.call(lambda: method(*args, **kwargs)))
         if isinstance(result, Blocking) and result is not self:
-            result._label = name, id(self._inner), _name_in(given, named)
+            result._label = name, id(self._inner), _name_in(args, kwargs)
         return result
 
     def _wait(
@@ -93,12 +93,12 @@ class Blocking:
     ) -> Any:
         """Call a coroutine method of the asynchronous object, and wait for its result."""
         self._settle(timeout if name.startswith("send") else 0)
-        method, given, named = getattr(self._inner, name), *_asynchronous_all(arguments, options)
+        method, args, kwargs = getattr(self._inner, name), *_unwrap_all(arguments, options)
         if name == "close" and self._fast is not None:
             method = self._fast.close_now
         if name.startswith("recv"):
-            return self._receive(name, lambda: method(*given, **named), timeout)
-        result = self._wrap(self._program.wait_for(lambda: method(*given, **named), timeout))
+            return self._receive(name, lambda: method(*args, **kwargs), timeout)
+        result = self._wrap(self._program.wait_for(lambda: method(*args, **kwargs), timeout))
         if name == "aclose":
             self._drop_waiting()
         return result
@@ -194,7 +194,7 @@ class Blocking:
         if name.startswith("_") or "_inner" not in self.__dict__:
             object.__setattr__(self, name, value)
         else:
-            self._program.call(functools.partial(setattr, self._inner, name, _asynchronous(value)))
+            self._program.call(functools.partial(setattr, self._inner, name, _unwrap(value)))
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(f"a {type(self).__name__} cannot be copied or pickled")
@@ -213,7 +213,7 @@ class Blocking:
             close: Any = self._fast.close_now
         elif not self._is_entered or hasattr(inner, "__anext__"):
             close = getattr(inner, "aclose", None)
-        elif self._label is not None and self._program.is_patched(self._label, inner):
+        elif self._label is not None and self._program.has_successor(self._label, inner):
             close = functools.partial(inner.__aexit__, None, None, None)
         else:
             return
@@ -247,7 +247,7 @@ class _Attribute:
         return instance._wrap(instance._program.call(functools.partial(getattr, instance._inner, self._name)))
 
     def __set__(self, instance: Blocking, value: Any) -> None:
-        instance._program.call(functools.partial(setattr, instance._inner, self._name, _asynchronous(value)))
+        instance._program.call(functools.partial(setattr, instance._inner, self._name, _unwrap(value)))
 
 
 def _is_plain(value: Any) -> bool:
@@ -266,7 +266,7 @@ def _is_asynchronous(kind: type) -> bool:
     )
 
 
-def _wrapped(value: Any, kept: object) -> Any:
+def _wrapped(value: Any, keep_alive: object) -> Any:
     """Return a result with its blocking wrapper, if it needs one."""
     kind: Any = type(value)
     if isinstance(value, Blocking) or not _is_asynchronous(kind):
@@ -274,13 +274,13 @@ def _wrapped(value: Any, kept: object) -> Any:
     if hasattr(kind, "__aiter__"):
         program().call(value.__aiter__)  # a subscription gets messages from now on, not from the first `next`
     wrapper = _blocking_class(kind)
-    return wrapper.__new__(wrapper)._hold(value, kept)
+    return wrapper.__new__(wrapper)._attach(value, keep_alive)
 
 
-def _asynchronous_all(arguments: Iterable[Any], options: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
-    """Convert all arguments for asynchronous methods."""
-    return [_asynchronous(argument) for argument in arguments], {
-        key: _asynchronous(value) for key, value in options.items()
+def _unwrap_all(arguments: Iterable[Any], options: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
+    """Apply `_unwrap` to all arguments of a call."""
+    return [_unwrap(argument) for argument in arguments], {
+        key: _unwrap(value) for key, value in options.items()
     }
 
 
@@ -290,8 +290,8 @@ def _name_in(arguments: list[Any], options: dict[str, Any]) -> str | None:
     return None if name is None else repr(name)
 
 
-def _asynchronous(value: Any) -> Any:
-    """Convert an argument for asynchronous methods."""
+def _unwrap(value: Any) -> Any:
+    """Return an argument in the form that the asynchronous API expects."""
     if isinstance(value, Blocking):
         return value._inner
     if not type(value).__module__.startswith("covey.security."):
@@ -301,12 +301,12 @@ def _asynchronous(value: Any) -> Any:
         if not inspect.iscoroutinefunction(authenticator.function):
             asking = Asking(in_threads(authenticator.function, _AUTHENTICATIONS))
             return with_authenticator(value, asking)
-    elif callable(authenticator) and not _is_quick(authenticator):
+    elif callable(authenticator) and not _is_non_blocking(authenticator):
         return with_authenticator(value, in_threads(authenticator, _AUTHENTICATIONS))
     return value
 
 
-def _is_quick(authenticator: Any) -> bool:
+def _is_non_blocking(authenticator: Any) -> bool:
     """Return whether an authenticator never blocks the loop, like the built-in ones and coroutine functions."""
     is_ours = type(authenticator).__module__.startswith("covey.")
     return is_ours or inspect.iscoroutinefunction(authenticator)
@@ -355,8 +355,8 @@ def _factory(method: Callable[..., Any]) -> Callable[..., Any]:
 
     @functools.wraps(method)
     def make(*arguments: Any, **options: Any) -> Any:
-        given, named = _asynchronous_all(arguments, options)
-        return _wrapped(program().call(lambda: method(*given, **named)), (arguments, options))
+        args, kwargs = _unwrap_all(arguments, options)
+        return _wrapped(program().call(lambda: method(*args, **kwargs)), (arguments, options))
 
     return make
 
@@ -365,10 +365,10 @@ def _constructor(kind: type) -> Callable[..., None]:
     @functools.wraps(kind.__init__)  # type: ignore[misc]
     def __init__(self: Blocking, *arguments: Any, **options: Any) -> None:
         running = program()
-        given, named = _asynchronous_all(arguments, options)
+        args, kwargs = _unwrap_all(arguments, options)
 
-        self._hold(running.call(lambda: kind(*given, **named)), (arguments, options))
-        self._label = kind.__name__, _name_in(given, named)
+        self._attach(running.call(lambda: kind(*args, **kwargs)), (arguments, options))
+        self._label = kind.__name__, _name_in(args, kwargs)
 
     return __init__
 
@@ -380,7 +380,7 @@ def _method(original: Callable[..., Any]) -> Callable[..., Any]:
     adds_timeout = can_wait and "timeout" not in signature.parameters
     if original.__qualname__ in FAST_PATHS:
         fast = functools.wraps(original)(FAST_PATHS[original.__qualname__]())
-        return _described(fast, original, signature, adds_timeout=True)
+        return _copy_signature(fast, original, signature, adds_timeout=True)
 
     adapt = _ADAPTERS.get(original.__qualname__)
 
@@ -393,7 +393,7 @@ def _method(original: Callable[..., Any]) -> Callable[..., Any]:
             return self._wait(name, arguments, options, timeout)
         return self._call(name, arguments, options)
 
-    return _described(method, original, signature, adds_timeout=adds_timeout)
+    return _copy_signature(method, original, signature, adds_timeout=adds_timeout)
 
 
 def _adapted(
@@ -437,20 +437,20 @@ def _blocking_function(original: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(original)
     def function(*arguments: Any, **options: Any) -> Any:
         timeout = options.pop("timeout", None) if adds_timeout else None
-        given, named = _asynchronous_all(arguments, options)
+        args, kwargs = _unwrap_all(arguments, options)
         if can_wait:
-            result = program().wait_for(lambda: original(*given, **named), timeout)
+            result = program().wait_for(lambda: original(*args, **kwargs), timeout)
         else:
-            result = program().call(lambda: original(*given, **named))
+            result = program().call(lambda: original(*args, **kwargs))
         wrapper = _wrapped(result, (arguments, options))
         if isinstance(wrapper, Blocking):
-            wrapper._label = original.__name__, _name_in(given, named)
+            wrapper._label = original.__name__, _name_in(args, kwargs)
         return wrapper
 
-    return _described(function, original, signature, adds_timeout=adds_timeout)
+    return _copy_signature(function, original, signature, adds_timeout=adds_timeout)
 
 
-def _described(
+def _copy_signature(
     wrapper: Callable[..., Any],
     original: Callable[..., Any],
     signature: inspect.Signature,
@@ -547,7 +547,7 @@ def _open(self: Blocking, *, timeout: float | None = None) -> Blocking:
     try:
         self._enter(timeout)
     except (ResourceError, StateError):
-        if label is None or not running.close_former(label):
+        if label is None or not running.close_previous(label):
             raise
         self._enter(timeout)
     if label is not None:

@@ -83,7 +83,7 @@ class Loop(asyncio.SelectorEventLoop):
         self.can_wait = False
         self.pollers = 0
         self.observer: Callable[[], None] | None = None
-        self._is_over = False
+        self._should_close = False
         self._selecting = Selector(self._select)
         super().__init__(self._selecting)
         self._descriptor: int = self.fileno()
@@ -177,7 +177,7 @@ class Loop(asyncio.SelectorEventLoop):
         """Undo `begin_poll`."""
         with self.lock:
             self.pollers -= 1
-            self._close_if_over()
+            self._close_if_requested()
         self.hand_to_helper()
 
     def poll(self, poller: Any, descriptor: int, timeout: float | None) -> bool:
@@ -228,8 +228,8 @@ class Loop(asyncio.SelectorEventLoop):
             helper().schedule_check(self)
 
     def end(self) -> None:
-        """Close the loop as soon as no thread runs it. Call it in the loop."""
-        self._is_over = True
+        """Close the loop as soon as no thread is running it. Must be called from within the loop."""
+        self._should_close = True
 
     def wait(self, is_done: Callable[[], object], timeout: float | None = None) -> bool:
         """Wait until `is_done()`, which is called with the loop's lock held; return False after a timeout.
@@ -359,7 +359,7 @@ class Loop(asyncio.SelectorEventLoop):
         """Make waiting threads recheck their conditions. Does not acquire the lock."""
         if not self._is_woken:
             self._is_woken = True
-            self.call_soon_threadsafe(_nothing)
+            self.call_soon_threadsafe(_noop)
 
     def run_in_executor(
         self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
@@ -397,12 +397,12 @@ class Loop(asyncio.SelectorEventLoop):
             self._is_woken = False
             _resume_outer_loop(outer)
             self._wake_done()
-            self._close_if_over()
+            self._close_if_requested()
 
-    def _close_if_over(self) -> None:
-        if self._is_over and self.pollers:
+    def _close_if_requested(self) -> None:
+        if self._should_close and self.pollers:
             self.wake()  # the last of them closes the loop
-        elif self._is_over and not self._leader:
+        elif self._should_close and not self._leader:
             self.close()
 
     def _hand_over(self) -> None:
@@ -488,5 +488,5 @@ def _resume_outer_loop(outer: _Outer) -> None:
         asyncio.tasks._enter_task(loop, task)
 
 
-def _nothing() -> None:
+def _noop() -> None:
     pass

@@ -18,7 +18,7 @@ T = TypeVar("T")
 _BATCH_LIMIT = MAX_BATCH - 1
 
 
-def _sends() -> Callable[..., None]:
+def _make_send() -> Callable[..., None]:
     def send(self: Any, data: Any, *, timeout: float | None = None) -> None:
         fast = self._fast
         if fast.is_streaming and type(data) is bytes and len(data) < SMALL and len(fast.batch) < _BATCH_LIMIT:
@@ -37,7 +37,7 @@ def _sends() -> Callable[..., None]:
     return send
 
 
-def _receives() -> Callable[..., bytes]:
+def _make_recv() -> Callable[..., bytes]:
     def recv(self: Any, *, timeout: float | None = None) -> bytes:
         fast = self._fast
         if fast.is_lockstep and timeout is None and (body := fast.exchange_receive()) is not None:
@@ -58,7 +58,7 @@ def _receives() -> Callable[..., bytes]:
     return recv
 
 
-def _receives_frames() -> Callable[..., list[bytes]]:
+def _make_recv_multipart() -> Callable[..., list[bytes]]:
     def recv_multipart(self: Any, *, timeout: float | None = None) -> list[bytes]:
         if not self._received and self._inner.wraps_entries():
             return self._wait("recv_multipart", (), {}, timeout)  # type: ignore[no-any-return]
@@ -104,7 +104,7 @@ def _call_socket(self: Any, function: Callable[[], T], timeout: float | None) ->
         self._program.check()
 
 
-def _publishes() -> Callable[..., int]:
+def _make_publish() -> Callable[..., int]:
     from covey.mesh.topics.values import encode_value  # programs with only sockets do not need it
 
     def publish(
@@ -122,15 +122,15 @@ def _publishes() -> Callable[..., int]:
 
 
 FAST_PATHS = {
-    "BalancedSender.send": _sends,
-    "Node.publish": _publishes,
-    "Receiver.recv": _receives,
-    "Receiver.recv_multipart": _receives_frames,
-    "_Lockstep.recv": _receives,
-    "Rep.recv_multipart": _receives_frames,
-    "Rep.send": _sends,
-    "Req.recv": _receives,
-    "Req.recv_multipart": _receives_frames,
-    "Req.send": _sends,
+    "BalancedSender.send": _make_send,
+    "Node.publish": _make_publish,
+    "Receiver.recv": _make_recv,
+    "Receiver.recv_multipart": _make_recv_multipart,
+    "_Lockstep.recv": _make_recv,
+    "Rep.recv_multipart": _make_recv_multipart,
+    "Rep.send": _make_send,
+    "Req.recv": _make_recv,
+    "Req.recv_multipart": _make_recv_multipart,
+    "Req.send": _make_send,
 }
 """Functions that create the fast paths, by the names of the asynchronous methods."""

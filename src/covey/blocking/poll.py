@@ -48,9 +48,9 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
         for socket, _ in sockets:
             socket.loop.begin_poll()
         try:
-            is_news = any(socket.state & wanted or socket.interruption for socket, wanted in sockets)
+            has_news = any(socket.state & wanted or socket.interruption for socket, wanted in sockets)
             due = min((socket.loop.due for socket, _ in sockets), default=until) - monotonic()
-            pause = 0.0 if is_news else max(0.0, min(left, due))
+            pause = 0.0 if has_news else max(0.0, min(left, due))
             events = dict(poller.poll(None if pause == float("inf") else pause * 1000 + (pause > 0)))
         finally:
             for socket, _ in sockets:
@@ -58,7 +58,7 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
         found = ready_sockets + [
             (item, _bits(events[item])) for item, _ in items if isinstance(item, int) and item in events
         ]
-        if found or (left <= 0 and not is_news):
+        if found or (left <= 0 and not has_news):
             return found
 
 

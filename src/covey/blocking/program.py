@@ -53,8 +53,8 @@ class Program(Loop):
         """Open objects that are no longer referenced, by label."""
         self._tasks: set[asyncio.Task[Any]] = set()
         self._has_posts = False
-        self._called = 0.0
-        self._run_of_calls = 0
+        self._last_call_at = 0.0
+        self._burst_length = 0
         self.hand_to_helper()  # other event loops may use it before any thread does
         threading.Thread(target=self._watch_main_thread, name="covey's end", daemon=True).start()
 
@@ -124,10 +124,10 @@ class Program(Loop):
     def replace(self, label: tuple[object, ...], value: Any) -> None:
         """Record the newest object with a label, and close earlier ones that are no longer referenced."""
         self._newest[label] = value
-        for former in self._forgotten.pop(label, ()):
-            self.call_next(partial(self._close_one, former))
+        for previous in self._forgotten.pop(label, ()):
+            self.call_next(partial(self._close_one, previous))
 
-    def is_patched(self, label: tuple[object, ...], value: Any) -> bool:
+    def has_successor(self, label: tuple[object, ...], value: Any) -> bool:
         """Return whether an unreferenced object has a successor. If not, remember it until there is one."""
         if self._newest.get(label, value) is not value:
             return True
@@ -135,13 +135,13 @@ class Program(Loop):
             self._forgotten.setdefault(label, []).append(value)
         return False
 
-    def close_former(self, label: tuple[object, ...]) -> bool:
+    def close_previous(self, label: tuple[object, ...]) -> bool:
         """Close the newest object with a label; return whether there was one."""
-        former = self._newest.pop(label, None)
-        if id(former) not in self._open:
+        previous = self._newest.pop(label, None)
+        if id(previous) not in self._open:
             return False
-        self.closed(former)
-        self.wait_for(lambda: former.__aexit__(None, None, None))
+        self.closed(previous)
+        self.wait_for(lambda: previous.__aexit__(None, None, None))
         return True
 
     def _close_one(self, value: Any) -> None:
@@ -205,11 +205,11 @@ class Program(Loop):
         makes many such calls without a pause, their messages are sent in batches.
         """
         self.check()
-        has_paused = monotonic() > self._called + _MAX_BURST_GAP
-        self._run_of_calls = self._run_of_calls // 2 if has_paused else self._run_of_calls + 1
+        has_paused = monotonic() > self._last_call_at + _MAX_BURST_GAP
+        self._burst_length = self._burst_length // 2 if has_paused else self._burst_length + 1
         try:
             with self:
-                self.can_wait = self._run_of_calls > _MIN_BURST_LENGTH
+                self.can_wait = self._burst_length > _MIN_BURST_LENGTH
                 coroutine = function()
                 try:
                     awaited = coroutine.send(None)
@@ -217,11 +217,11 @@ class Program(Loop):
                     return ended.value
             return self.wait_for(lambda: _resume(coroutine, awaited), timeout)
         finally:
-            self._called = monotonic()
+            self._last_call_at = monotonic()
 
     def continue_run(self) -> None:
         """Exclude a wait from the gap between calls, so that replying to each message at once counts as a burst."""
-        self._called = monotonic()
+        self._last_call_at = monotonic()
 
     def call_without_loop(
         self, function: Callable[[*_Arguments], _Result], *arguments: *_Arguments
@@ -231,7 +231,7 @@ class Program(Loop):
         with self.lock:
             self.uses += 1
             self.waits += 1
-            self._called = monotonic()
+            self._last_call_at = monotonic()
             return function(*arguments)
 
     def check(self) -> None:

@@ -12,8 +12,8 @@ from .native import native
 
 _MAX_SOCKETS: Final = 500
 """Maximum number of sockets for one `select`; Python's limit on Windows is 512."""
-_PAUSE: Final = 0.01
-"""Seconds to wait for each chunk of sockets if there are more."""
+_CHUNK_TIMEOUT: Final = 0.01
+"""Seconds to wait on each chunk of sockets if there are more than `_MAX_SOCKETS`."""
 
 Ready = list[tuple[selectors.SelectorKey, int]]
 
@@ -47,7 +47,7 @@ class Selector(_default()):  # type: ignore[misc]
         while True:
             keys = [*self.get_map().values()]
             left = max(0.0, until - monotonic())
-            pause = left if len(keys) <= _MAX_SOCKETS else min(left, _PAUSE)
+            pause = left if len(keys) <= _MAX_SOCKETS else min(left, _CHUNK_TIMEOUT)
             for first in range(0, len(keys), _MAX_SOCKETS):
                 if found := _ready(keys[first : first + _MAX_SOCKETS], pause):
                     return found

@@ -20,21 +20,21 @@ from .native import is_patched, native
 
 T = TypeVar("T")
 Handler = Callable[[int, FrameType | None], object]
-_NUMBERS: Final = [
+_DEFERRED_SIGNALS: Final = [
     getattr(signal, name)
     for name in ("SIGUSR1", "SIGUSR2", "SIGHUP", "SIGALRM", "SIGTERM", "SIGBREAK", "SIGINT")
     if hasattr(signal, name)
 ]
 """Signals whose handlers commonly raise exceptions."""
-_REQUEST: Final[Any] = getattr(signal, "SIGURG", None)
-"""The signal by which another thread notifies the main thread. The system ignores it by default."""
+_NOTIFY_SIGNAL: Final[Any] = getattr(signal, "SIGURG", None)
+"""The signal that another thread uses to notify the main thread. The system ignores it by default."""
 _DEFAULT: Final = int(signal.SIG_DFL)
 _BURST_CALLS, _BURST_PERIOD = 100, 0.05
 """This many calls within this many seconds are a burst."""
 _PAUSE: Final = 0.01
 """Seconds without a call after which a program has paused."""
-_handler_of, _handle = native("_signal", "getsignal"), native("_signal", "signal")
-_thread, _start_thread = native("_thread", "get_ident"), native("_thread", "start_new_thread")
+_get_handler, _set_handler = native("_signal", "getsignal"), native("_signal", "signal")
+_get_ident, _start_thread = native("_thread", "get_ident"), native("_thread", "start_new_thread")
 _sleep = native("time", "sleep")
 
 
@@ -42,7 +42,7 @@ class Interrupted(BaseException):
     """Ends a wait because a signal arrived. The caller must release the lock, and wait again."""
 
 
-class _Deferring:
+class _DeferringHandler:
     """Wraps a program's handler, and calls it as soon as the main thread may be interrupted."""
 
     __slots__ = ("handler",)
@@ -66,7 +66,7 @@ class Signals:
     """
 
     def __init__(self) -> None:
-        self.main = _thread() if is_patched else threading.main_thread().ident
+        self.main = _get_ident() if is_patched else threading.main_thread().ident
         self.has_deferred = False
         self._deferred: dict[int, tuple[Handler, FrameType | None]] = {}
         """Deferred handlers by signal; as in Python itself, each is called only once."""
@@ -83,18 +83,18 @@ class Signals:
         """Start deferring handlers; calls may be nested."""
         self._depth += 1
         try:
-            if self._depth == 1 and [*map(_handler_of, _NUMBERS)] != self._installed:
+            if self._depth == 1 and [*map(_get_handler, _DEFERRED_SIGNALS)] != self._installed:
                 self._replace()
         except BaseException:  # from a handler that was not replaced yet
             self.release()
             raise
 
     def _replace(self) -> None:
-        for number in _NUMBERS:
-            handler = _handler_of(number)
-            if callable(handler) and type(handler) is not _Deferring:
-                _handle(number, _Deferring(handler))
-        self._installed = [*map(_handler_of, _NUMBERS)]
+        for number in _DEFERRED_SIGNALS:
+            handler = _get_handler(number)
+            if callable(handler) and type(handler) is not _DeferringHandler:
+                _set_handler(number, _DeferringHandler(handler))
+        self._installed = [*map(_get_handler, _DEFERRED_SIGNALS)]
 
     def release(self) -> None:
         """Call the deferred handlers, unless an outer `hold` is still active."""
@@ -113,21 +113,25 @@ class Signals:
                 self._call_deferred()
 
     def _restore_handlers(self) -> None:
-        for number in _NUMBERS:
-            handler = _handler_of(number)
-            if type(handler) is _Deferring:
-                _handle(number, handler.handler)
+        for number in _DEFERRED_SIGNALS:
+            handler = _get_handler(number)
+            if type(handler) is _DeferringHandler:
+                _set_handler(number, handler.handler)
 
     def _detect_burst(self) -> None:
         """Keep the wrappers installed if the most recent calls were a burst."""
         now = monotonic()
-        if now < self._since + _BURST_PERIOD and _REQUEST is not None and _handler_of(_REQUEST) == _DEFAULT:
-            _handle(_REQUEST, self._paused)
+        if (
+            now < self._since + _BURST_PERIOD
+            and _NOTIFY_SIGNAL is not None
+            and _get_handler(_NOTIFY_SIGNAL) == _DEFAULT
+        ):
+            _set_handler(_NOTIFY_SIGNAL, self._paused)
             try:
                 _start_thread(self._watch, ())
                 self._keeps_wrappers = True
             except RuntimeError:  # the program is exiting, or has too many threads
-                _handle(_REQUEST, _DEFAULT)
+                _set_handler(_NOTIFY_SIGNAL, _DEFAULT)
         self._since = now
 
     def _watch(self) -> None:
@@ -136,7 +140,7 @@ class Signals:
         while calls != self._calls:
             calls = self._calls
             _sleep(_PAUSE)
-        interrupt_main(_REQUEST)
+        interrupt_main(_NOTIFY_SIGNAL)
 
     def _paused(self, number: int, frame: FrameType | None) -> None:
         """Restore the program's handlers, or leave that to `release` if the main thread is inside a loop."""
@@ -145,7 +149,7 @@ class Signals:
             self.has_deferred = True
             return
         self._keeps_wrappers = False
-        _handle(_REQUEST, _DEFAULT)
+        _set_handler(_NOTIFY_SIGNAL, _DEFAULT)
         self.hold()
         self.release()
 
@@ -171,8 +175,8 @@ class Signals:
 
     def reset_after_fork(self) -> None:
         """Reset the state in a forked child, where the thread that forked is the main thread."""
-        if self.main != _thread():
-            self.main, self._depth, self.may_interrupt = _thread(), 0, False
+        if self.main != _get_ident():
+            self.main, self._depth, self.may_interrupt = _get_ident(), 0, False
         if self._keeps_wrappers:
             self._paused(0, None)
 
@@ -195,7 +199,7 @@ class Lock:
         self._acquire, self._release = lock.acquire, lock.release
 
     def __enter__(self) -> None:
-        if _thread() == signals.main:
+        if _get_ident() == signals.main:
             signals.hold()
         if not self._acquire(False):
             self.is_contended = True
@@ -204,7 +208,7 @@ class Lock:
 
     def __exit__(self, *_: object) -> None:
         self._release()
-        if _thread() == signals.main:
+        if _get_ident() == signals.main:
             signals.release()
 
     def wait(self, function: Callable[..., T], *arguments: Any) -> T:
@@ -213,7 +217,7 @@ class Lock:
         Raises:
             Interrupted: a signal arrived. Its handler is called as soon as this thread releases the lock.
         """
-        is_main = _thread() == signals.main
+        is_main = _get_ident() == signals.main
         self._release()
         try:
             if not is_main:

@@ -73,12 +73,12 @@ class BlockingSocket(Generic[S]):
         self._link: StreamLink | None = None
         self._direct = -1
         self._poller: Any = None
-        self._run = self._large_bytes = 0
+        self._burst_length = self._large_bytes = 0
         self._last_sent = self._loop_ran_at = 0.0
         self._waiting: set[asyncio.Task[Any]] = set()
         self._signal: Signal | None = None
         self._seen = 0
-        _all.add(self)
+        _all_sockets.add(self)
 
     # -- sending ------------------------------------------------------------------------------------------
 
@@ -119,9 +119,15 @@ class BlockingSocket(Generic[S]):
 
     def _detect_stream(self, began: float) -> None:
         """Start batching if the program is sending a long burst."""
-        self._run = self._run + 1 if began - self._last_sent < _MAX_BURST_GAP else self._run // 2
+        self._burst_length = (
+            self._burst_length + 1 if began - self._last_sent < _MAX_BURST_GAP else self._burst_length // 2
+        )
         self._last_sent = monotonic()
-        if self._run > _MIN_BURST_LENGTH and not self.is_streaming and not 0 < self.socket.sndhwm < MAX_BATCH:
+        if (
+            self._burst_length > _MIN_BURST_LENGTH
+            and not self.is_streaming
+            and not 0 < self.socket.sndhwm < MAX_BATCH
+        ):
             self.begin_stream()
 
     def begin_stream(self) -> None:
@@ -147,8 +153,8 @@ class BlockingSocket(Generic[S]):
         self.batch.append(message)
         if len(message) >= SMALL:
             self._large_bytes += len(message)
-        is_enough = len(self.batch) >= MAX_BATCH or self._large_bytes >= _MAX_BYTES
-        if is_enough and not self._flush(timeout, len(self.batch) - 1):
+        is_full = len(self.batch) >= MAX_BATCH or self._large_bytes >= _MAX_BYTES
+        if is_full and not self._flush(timeout, len(self.batch) - 1):
             self.batch.pop()
             raise WouldBlock("every peer's queue is full, or there is no peer")
         if not self.is_streaming:
@@ -196,7 +202,7 @@ class BlockingSocket(Generic[S]):
             self.is_streaming = False
             if not self.batch:  # Another thread may have appended meanwhile.
                 self.loop.tick = TICK
-                self._run = 0
+                self._burst_length = 0
                 return
         self.loop.call_later(_BATCH_DELAY, self._flush_rest)
 
@@ -411,7 +417,7 @@ class BlockingSocket(Generic[S]):
             TimeoutError: it took longer than `timeout` seconds.
         """
 
-        async def noted() -> T:
+        async def tracked() -> T:
             task = asyncio.current_task()
             assert task is not None
             self._waiting.add(task)
@@ -421,7 +427,7 @@ class BlockingSocket(Generic[S]):
                 self._waiting.discard(task)
 
         try:
-            return self.loop.run(noted, timeout)
+            return self.loop.run(tracked, timeout)
         except asyncio.CancelledError:
             self.check()
             raise
@@ -558,11 +564,11 @@ class Signal:
             self._writer.close()
 
 
-_all: WeakSet[BlockingSocket[Any]] = WeakSet()
+_all_sockets: WeakSet[BlockingSocket[Any]] = WeakSet()
 
 
 def _abandon_all() -> None:
-    for socket in [*_all]:
+    for socket in [*_all_sockets]:
         socket.abandon()
 
 

@@ -33,8 +33,8 @@ _SKIP = 0x2 | 0x4 | 0x8
 """Flags that omit anycast addresses, multicast addresses and name servers."""
 _INCLUDE_GATEWAYS = 0x80
 _ERROR_BUFFER_OVERFLOW, _ERROR_NO_DATA = 111, 232
-"""ERROR_BUFFER_OVERFLOW, ERROR_NO_DATA."""
-_FIRST_SIZE = 16 * 1024
+"""Windows error codes (winerror.h)."""
+_INITIAL_BUFFER_SIZE = 16 * 1024
 _NO_MULTICAST = 0x10
 _UP = 1
 _HARDWARE = {23: Hardware.PPP, 24: Hardware.LOOPBACK, 131: Hardware.TUNNEL}
@@ -97,7 +97,7 @@ _Adapter._fields_ = [
 
 def list_adapters() -> list[Interface]:
     """Return every address of this host with its interface, IPv4 addresses first."""
-    data, size = create_string_buffer(_FIRST_SIZE), c_uint32(_FIRST_SIZE)
+    data, size = create_string_buffer(_INITIAL_BUFFER_SIZE), c_uint32(_INITIAL_BUFFER_SIZE)
     while (error := _query_adapters(data, size)) == _ERROR_BUFFER_OVERFLOW:
         data = create_string_buffer(size.value)
     if error == _ERROR_NO_DATA:
