@@ -9,7 +9,7 @@ input                                parsed as
 `127.1`, `127.0.0.010`, `0x7f.0.0.1`  IPv4 as `inet_aton` reads it: 127.0.0.1, 127.0.0.8 (octal), 127.0.0.1
 `10.0.0.08`, `1.2.3.4.5`             refused: neither an IPv4 address nor a valid host name
 `[::1]:5`, `::1:5`, `[FE80::1%eth0]`  IPv6 in its short form; a zone is kept
-`Robot.local`                        a name; upper and lower case are kept, as it may be an interface
+`Robot.local`                        a name; case is preserved, as it may be an interface name
 `xn--bcher-kva.example`              a name; non-ASCII characters are refused, as in libzmq
 port `05555`                         5555; non-ASCII digits, signs and spaces are refused
 ===================================  =========================================================================

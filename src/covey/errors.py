@@ -1,4 +1,4 @@
-"""Every exception that covey raises on purpose, as one tree.
+"""The hierarchy of covey's exceptions.
 
 ::
 

@@ -1,7 +1,7 @@
 """Closes a process's sockets in its forked children.
 
 The kernel keeps a connection open as long as any process has its socket. Without this module, peers would not notice
-that a process was killed while one of its forked children still runs.
+that a process was killed while one of its forked children is still running.
 """
 
 from __future__ import annotations

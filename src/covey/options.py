@@ -126,7 +126,7 @@ class Option(Generic[T]):
 
 
 class OptionHolder:
-    """Base of objects with options; it stores the values and refuses unknown names."""
+    """The base class of objects with options; it stores the values and refuses unknown names."""
 
     plain_attributes: ClassVar[frozenset[str]] = frozenset(("option_values",))
     """Other public attributes that may be set on an instance."""

@@ -39,7 +39,7 @@ class EarliestTimer:
             self.handle = self._loop.call_at(due, self._expire)
 
     def postpone(self, due: float) -> None:
-        """Move the callback to a later loop time, unless it is due already or was cancelled."""
+        """Move the callback to a later loop time, unless it is already due or was cancelled."""
         if (
             self.handle is not None
             and not self.handle.cancelled()
@@ -55,7 +55,7 @@ class EarliestTimer:
             self.handle.cancel()
 
     def was_late(self, within: float) -> bool:
-        """Whether the timer is overdue, or was in the last `within` seconds: the process was busy or suspended."""
+        """Whether the timer is overdue, or was in the last `within` seconds, because the process stalled."""
         self._note_if_late()
         return self._loop.time() < self._late_at + within
 

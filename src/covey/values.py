@@ -1,4 +1,4 @@
-"""The base of covey's frozen values: a `msgspec.Struct` that also works with the `dataclasses` module."""
+"""The base class of covey's frozen values: a `msgspec.Struct` that also works with the `dataclasses` module."""
 
 from __future__ import annotations
 

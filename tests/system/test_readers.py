@@ -25,7 +25,7 @@ def runner() -> Iterator[asyncio.Runner]:
     with asyncio.Runner(loop_factory=LoopWithoutReaders) as runner:
         yield runner
     for thread in threading.enumerate():
-        if thread.name == "covey waits for sockets":
+        if thread.name == "covey socket watcher":
             thread.join(5)
             assert not thread.is_alive()
 

@@ -30,7 +30,7 @@ _UNCHANGED = frozenset({"open_recording", "run"})
 """Functions that do not need the event loop, or create their own."""
 _FORWARDED = ("__len__", "__contains__", "__getitem__")
 _AUTHENTICATIONS = 16
-"""Maximum number of simultaneous calls of an authenticator."""
+"""Maximum number of concurrent calls to an authenticator."""
 _EXIT_LINGER = 1000
 """Time limit in milliseconds for sending queued messages after an interruption."""
 _IN_MEMORY = (list, tuple, range, set, frozenset, dict)
@@ -47,7 +47,7 @@ def blocking(value: Any) -> Any:
 
 
 class Blocking:
-    """Base of the blocking classes.
+    """The base class of the blocking classes.
 
     Any thread may call any method at any time. `open` and `close` replace `with` at the interactive prompt.
     """
@@ -80,7 +80,7 @@ class Blocking:
         return self
 
     def _call(self, name: str, arguments: Iterable[Any], options: dict[str, Any]) -> Any:
-        """Call a method of the asynchronous object that does not wait."""
+        """Call a plain (non-coroutine) method of the asynchronous object."""
         self._settle()
         method, args, kwargs = getattr(self._inner, name), *_unwrap_all(arguments, options)
         result = self._wrap(self._program.call(lambda: method(*args, **kwargs)))
@@ -106,7 +106,7 @@ class Blocking:
     def _receive(
         self, name: str, method: Callable[[], Coroutine[Any, Any, Any]], timeout: float | None
     ) -> Any:
-        """Call a method that receives a message; if it is interrupted just then, the next call returns the message."""
+        """Call a receiving method. If it is interrupted as a message arrives, the next call returns that message."""
         unclaimed = self._unclaimed.setdefault(name, deque())
         try:
             return unclaimed.popleft()
@@ -232,7 +232,7 @@ def _discard(running: Program, inner: Any, close: Callable[..., Coroutine[Any, A
 
 
 class _Attribute:
-    """Access to a property, an option or a counter of the asynchronous object."""
+    """A descriptor that forwards to a property, option or counter of the asynchronous object."""
 
     def __init__(self, kind: type, name: str, original: Any) -> None:
         self._kind = kind
@@ -374,7 +374,7 @@ def _constructor(kind: type) -> Callable[..., None]:
 
 
 def _method(original: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a method that calls `original` in the loop, with an argument `timeout` if the call can wait."""
+    """Return a method that calls `original` in the loop, with a `timeout` argument if the call can wait."""
     name, signature = original.__name__, inspect.signature(original)
     can_wait = inspect.iscoroutinefunction(original)
     adds_timeout = can_wait and "timeout" not in signature.parameters
@@ -487,7 +487,7 @@ def _without_await(text: str | None) -> str | None:
     return text
 
 
-# -- methods of some classes
+# -- methods that only some classes get
 
 
 def _iterator(self: Blocking) -> Any:
@@ -559,6 +559,6 @@ def _close(self: Blocking, *, timeout: float | None = None) -> None:
     """Close the object like the end of a `with` block.
 
     Raises:
-        TimeoutError: it takes longer than `timeout` seconds; the object is closed nevertheless.
+        TimeoutError: it takes longer than `timeout` seconds; the object is still closed.
     """
     self._leave((None, None, None), timeout)

@@ -1,8 +1,8 @@
 """A background thread that runs event loops while no other thread does, for handshakes, heartbeats and unsent data.
 
 Idle loops are watched through their descriptors, which costs nothing until data arrives or a timer is due. A program
-that receives continuously runs its loop itself, and the helper would only disturb it. So the helper checks such a loop
-every few milliseconds, and not at all while a thread is blocked in it.
+that receives continuously runs its loop itself, and the helper would only get in its way. So the helper checks such a
+loop every few milliseconds, and not at all while a thread is blocked in it.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ class ServicedLoop(Protocol):
 
     @property
     def has_waiter(self) -> bool:
-        """Whether a thread waits for something in the loop."""
+        """Whether a thread is waiting in the loop."""
 
     def run_if_idle(self) -> bool:
-        """Run the loop unless a thread waits for something in it; return whether none does."""
+        """Run the loop unless a thread is waiting in it; return whether it was idle."""
 
     def fileno(self) -> int:
         """Return a descriptor that is readable when there is something to do."""
@@ -49,17 +49,17 @@ class ServicedLoop(Protocol):
 class Helper:
     """The helper thread, and the loops that it services.
 
-    If a loop is in none of the tables, a thread waits in it and calls `schedule_check` when it leaves.
+    If a loop is in none of the tables, a thread is waiting in it, and calls `schedule_check` when it leaves.
     """
 
     def __init__(self) -> None:
         self._new: deque[ServicedLoop] = deque()
         self._watched: dict[ServicedLoop, int] = {}
-        """Loops without a waiting thread, with their count of waits when they were added."""
+        """Loops without a waiting thread, each with its `waits` count when it was added."""
         self._descriptors: dict[ServicedLoop, int] = {}
         """Descriptors of the watched loops."""
         self._busy: dict[ServicedLoop, int] = {}
-        """Loops in which threads waited recently, with their count of waits at the last check."""
+        """Loops in which threads waited recently, each with its `waits` count at the last check."""
         self._selector: selectors.BaseSelector = native("selectors", "DefaultSelector")()
         self._reader, self._writer = socket_pair()
         self._reader.setblocking(False)
@@ -128,7 +128,7 @@ class Helper:
 
         Args:
             loop: the loop.
-            waits: its count of waits at the last check.
+            waits: its `waits` count at the last check.
         """
         self._busy.pop(loop, None)
         if loop.is_closed():
@@ -144,7 +144,7 @@ class Helper:
                 self._watch(loop, waits)
             else:
                 self._unwatch(loop)
-            if not loop.has_waiter and loop.waits != waits:  # a thread has waited in it just now
+            if not loop.has_waiter and loop.waits != waits:  # a thread has just waited in it
                 self.schedule_check(loop)
 
     def _watch(self, loop: ServicedLoop, waits: int) -> None:
@@ -156,7 +156,7 @@ class Helper:
             if descriptor in self._selector.get_map():  # still registered for a closed loop
                 self._selector.unregister(descriptor)
             self._selector.register(descriptor, selectors.EVENT_READ, loop)
-        except (OSError, ValueError, KeyError):  # the loop was closed just now
+        except (OSError, ValueError, KeyError):  # the loop has just been closed
             return
         self._watched[loop] = waits
         self._descriptors[loop] = descriptor

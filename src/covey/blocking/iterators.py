@@ -26,7 +26,7 @@ class Reader:
     """Passes the items of an async iterator to the threads that read it.
 
     Items move into `buffer` inside the event loop, and threads pop them without a lock. That keeps the order across all
-    methods, lets every thread see the whole of a burst, and loses no item when Ctrl-C interrupts a wait.
+    methods, lets every thread see an entire burst, and loses no item when Ctrl-C interrupts a wait.
     """
 
     def __init__(self, program: Program, source: Any) -> None:

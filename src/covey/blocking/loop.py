@@ -91,7 +91,7 @@ class Loop(asyncio.SelectorEventLoop):
         self._is_initialized = True
 
     def close(self) -> None:
-        """Close the loop; no thread may wait in it."""
+        """Close the loop. No thread may be waiting in it."""
         if self.is_inherited:
             return  # it would stop watching descriptors for the parent, too
         with self.lock:  # the helper may be running it
@@ -135,7 +135,7 @@ class Loop(asyncio.SelectorEventLoop):
         _resume_outer_loop(self._outer.pop())
         can_wait, self.can_wait = self.can_wait, False
         try:
-            if can_wait and not self.has_waiter:  # The helper stays away while a thread waits.
+            if can_wait and not self.has_waiter:  # The helper is not needed while a thread waits.
                 self.waits += 1
                 self.hand_to_helper()
             elif self._leader:
@@ -154,10 +154,10 @@ class Loop(asyncio.SelectorEventLoop):
                 if self.observer is not None:
                     self.observer()
                 if self.pollers:
-                    self.wake()  # what they wait for may have been read just now
+                    self.wake()  # the data that they are waiting for may just have been read
 
     def run_if_idle(self) -> bool:
-        """Run the loop unless a thread waits for something in it; return whether none does. For the helper."""
+        """Run the loop for the helper, unless a thread is waiting in it; return whether it was idle."""
         with self.lock:
             if self.has_waiter:
                 return False
@@ -181,7 +181,7 @@ class Loop(asyncio.SelectorEventLoop):
         self.hand_to_helper()
 
     def poll(self, poller: Any, descriptor: int, timeout: float | None) -> bool:
-        """Wait for a descriptor instead of running the loop. The lock must be held once.
+        """Wait for a descriptor instead of running the loop. The lock must be held exactly once.
 
         Args:
             poller: watches the descriptor and the loop's own, which signals other work.
@@ -212,7 +212,7 @@ class Loop(asyncio.SelectorEventLoop):
 
     @property
     def has_waiter(self) -> bool:
-        """Whether a thread waits for something in the loop."""
+        """Whether a thread is waiting in the loop."""
         return self._leader != 0 or self.pollers > 0
 
     def hand_to_helper(self) -> None:
@@ -257,7 +257,7 @@ class Loop(asyncio.SelectorEventLoop):
             )
 
     def _wait(self, is_done: Callable[[], object], until: float) -> bool:
-        """Wait with the lock held once; return whether it is done. A signal ends the wait early."""
+        """Wait with the lock held exactly once; return `is_done()`. A signal ends the wait early."""
         self.waits += 1
         is_late = until < _NEVER and monotonic() >= until
         if is_late:
@@ -290,7 +290,7 @@ class Loop(asyncio.SelectorEventLoop):
         A thread that is interrupted, by Ctrl-C for instance, cancels it.
 
         Args:
-            function: the function.
+            function: returns the coroutine to run.
             timeout: in seconds; None for no limit.
             unclaimed: gets the result if the thread was interrupted before it could return it.
 

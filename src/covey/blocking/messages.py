@@ -133,4 +133,4 @@ FAST_PATHS = {
     "Req.recv_multipart": _make_recv_multipart,
     "Req.send": _make_send,
 }
-"""Functions that create the fast paths, by the names of the asynchronous methods."""
+"""Factories for the fast paths, keyed by the qualified name of the asynchronous method."""

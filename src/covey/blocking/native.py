@@ -1,4 +1,4 @@
-"""Python's original threads, locks and waiting functions, even if gevent has replaced them.
+"""Python's original threads, locks and blocking functions, even if gevent has replaced them.
 
 gevent's versions let other greenlets run while one waits. An event loop that several threads share needs the originals.
 """

@@ -10,7 +10,7 @@ from .native import POLLERR, POLLHUP, POLLIN, POLLOUT, POLLPRI, native
 from .socket import CAN_RECEIVE, CAN_SEND, BlockingSocket
 
 HAS_ERROR, HAS_URGENT = 4, 8
-"""More bits for descriptors: zmq.POLLERR and zmq.POLLPRI."""
+"""Additional event bits for descriptors: zmq.POLLERR and zmq.POLLPRI."""
 _MASKS: Final = (
     (CAN_RECEIVE, POLLIN),
     (CAN_SEND, POLLOUT),

@@ -33,7 +33,7 @@ _EXIT_TIMEOUT: Final = 3.0
 
 
 class Program(Loop):
-    """The event loop.
+    """The shared event loop, which tracks open objects so that it can close them at exit.
 
     Attributes:
         is_usable: False once the program has begun to exit, and in a forked child.
@@ -46,7 +46,7 @@ class Program(Loop):
             raise ResourceError.of("covey's event loop", error) from error
         self.is_usable = True
         self._open: dict[int, Any] = {}
-        """Open sockets and other objects, by the identity of the asynchronous ones."""
+        """Open sockets and other objects, keyed by the `id` of the asynchronous object."""
         self._newest: dict[tuple[object, ...], Any] = {}
         """The last object that was opened, by its label."""
         self._forgotten: dict[tuple[object, ...], list[Any]] = {}
@@ -56,7 +56,7 @@ class Program(Loop):
         self._last_call_at = 0.0
         self._burst_length = 0
         self.hand_to_helper()  # other event loops may use it before any thread does
-        threading.Thread(target=self._watch_main_thread, name="covey's end", daemon=True).start()
+        threading.Thread(target=self._watch_main_thread, name="covey exit watcher", daemon=True).start()
 
     def _watch_main_thread(self) -> None:
         """Interrupt other threads if Ctrl-C ends the main thread. Otherwise Python would wait for them."""
@@ -79,7 +79,7 @@ class Program(Loop):
         func: Callable[[*_Arguments], _Result],
         *args: *_Arguments,
     ) -> asyncio.Future[_Result]:
-        """Call a function in a thread, or at once when the program ends: Python then starts no more threads."""
+        """Call a function in a thread, or inline if the program is exiting and can start no more threads."""
         if self.is_usable:
             try:
                 return super().run_in_executor(executor, func, *args)
@@ -103,14 +103,14 @@ class Program(Loop):
             except TimeoutError:
                 continue
             except Exception as error:  # The other objects must still be closed.
-                note("closing what was open at the end of the program", error)
+                note("closing open objects at exit", error)
             if may_drain:
                 deadline = max(deadline, self.time() + _EXIT_LINGER / 1000)
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
             task.cancel()
 
     def opened(self, value: Any, socket: BlockingSocket[Any] | None = None) -> None:
-        """Close `value` at the end of the program; if it is a socket, by means of `socket`."""
+        """Close `value` at the end of the program; a socket is closed through its wrapper, `socket`."""
         self._open.setdefault(id(value), socket or value)
 
     def closed(self, value: Any) -> None:
@@ -150,7 +150,7 @@ class Program(Loop):
             self.spawn(value.__aexit__(None, None, None))
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> None:
-        """Run a coroutine in the background. Call it in the loop."""
+        """Run a coroutine in the background. Must be called from within the loop."""
         task = self.create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -199,7 +199,7 @@ class Program(Loop):
     def call_quickly(
         self, function: Callable[[], Coroutine[Any, Any, Any]], timeout: float | None = None
     ) -> Any:
-        """Return the result of a coroutine function that seldom waits. This is the fast path of `Node.publish`.
+        """Return the result of a coroutine function that rarely waits. This is the fast path of `Node.publish`.
 
         Its first step runs without a task, so it must not use `asyncio.timeout` before it first waits. If a program
         makes many such calls without a pause, their messages are sent in batches.

@@ -19,7 +19,7 @@ Ready = list[tuple[selectors.SelectorKey, int]]
 
 
 def _default() -> Any:
-    """Return the system's best kind of selector, even if a program has made `select` the default."""
+    """Return the system's best selector class, even if a program has made `select` the default."""
     default = native("selectors", "DefaultSelector")
     is_select = issubclass(default, selectors.SelectSelector)
     return getattr(selectors, "PollSelector", default) if is_select else default
@@ -42,7 +42,7 @@ class Selector(_default()):  # type: ignore[misc]
         return self._wait(self._select_parts if is_limited else super().select, timeout)
 
     def _select_parts(self, timeout: float | None) -> Ready:
-        """Wait for more sockets than `select` takes at once. Other threads may close some meanwhile."""
+        """Wait for more sockets than `select` accepts at once. Other threads may close some meanwhile."""
         until = float("inf") if timeout is None else monotonic() + timeout
         while True:
             keys = [*self.get_map().values()]
@@ -60,7 +60,7 @@ def _ready(keys: list[selectors.SelectorKey], timeout: float) -> Ready:
     writers = [key.fd for key in keys if key.events & selectors.EVENT_WRITE]
     try:
         found = select.select(readers, writers, writers, None if timeout == float("inf") else timeout)
-    except (OSError, ValueError):  # a socket was closed just now
+    except (OSError, ValueError):  # a socket has just been closed
         return []
     readable, writable = {*found[0]}, {*found[1], *found[2]}
     ready = [

@@ -30,7 +30,7 @@ _NOTIFY_SIGNAL: Final[Any] = getattr(signal, "SIGURG", None)
 """The signal that another thread uses to notify the main thread. The system ignores it by default."""
 _DEFAULT: Final = int(signal.SIG_DFL)
 _BURST_CALLS, _BURST_PERIOD = 100, 0.05
-"""This many calls within this many seconds are a burst."""
+"""A burst is `_BURST_CALLS` calls within `_BURST_PERIOD` seconds."""
 _PAUSE: Final = 0.01
 """Seconds without a call after which a program has paused."""
 _get_handler, _set_handler = native("_signal", "getsignal"), native("_signal", "signal")
@@ -190,7 +190,7 @@ class Lock:
     """A reentrant lock. Signal handlers are deferred while the main thread holds it.
 
     Attributes:
-        is_contended: whether a thread waits for it.
+        is_contended: whether a thread is waiting for it.
     """
 
     def __init__(self) -> None:

@@ -56,7 +56,7 @@ class BlockingSocket(Generic[S]):
         is_streaming: whether the program is sending a burst. A single frame below `SMALL` bytes may then be passed to
             `put` instead of `send`, or appended to `batch` while that has fewer than `MAX_BATCH`. The helper may end
             the stream concurrently, so recheck the flag after appending, and call `begin_stream` if it is clear.
-        batch: messages that wait to be sent together.
+        batch: messages that are waiting to be sent together.
     """
 
     def __init__(self, loop: Loop, kind: Callable[..., S], **options: Any) -> None:
@@ -231,7 +231,7 @@ class BlockingSocket(Generic[S]):
             if not socket.can_receive:
                 socket.check_may_receive()
                 if not self.wait(CAN_RECEIVE, timeout) and not socket.closed:
-                    raise WouldBlock("no message came in time")
+                    raise WouldBlock("no message arrived in time")
             if not received:
                 try:
                     with self.loop:
@@ -312,7 +312,7 @@ class BlockingSocket(Generic[S]):
         with self.loop:
             self.loop.run_pending()
         if not self.wait(CAN_RECEIVE, timeout):
-            raise WouldBlock("no message came in time")
+            raise WouldBlock("no message arrived in time")
         with self.loop:
             return cast("Any", self.socket).recv_message_nowait()  # type: ignore[no-any-return]
 
@@ -452,7 +452,7 @@ class BlockingSocket(Generic[S]):
 
     @staticmethod
     def foreign() -> Exception:
-        """Return the error of calls in a forked process."""
+        """Return the error that calls raise in a forked process."""
         return StateError("the object was created in the parent process; create another one here")
 
     def check(self) -> None:
@@ -536,11 +536,11 @@ class Signal:
         self._lock = native("_thread", "allocate_lock")()
 
     def fileno(self) -> int:
-        """Return the descriptor."""
+        """Return the descriptor to poll."""
         return int(self._selector.fileno())
 
     def set(self) -> None:
-        """Make it readable."""
+        """Make the descriptor readable until `clear` is called."""
         with self._lock:
             if not self._is_set:
                 self._is_set = True
@@ -556,9 +556,9 @@ class Signal:
                 self._selector.select(0)
 
     def close(self) -> None:
-        """Close all descriptors but the other one."""
+        """Close our own descriptors; the watched one stays open."""
         with self._lock:
-            self._is_set = True  # so that nobody writes any more
+            self._is_set = True  # prevents further writes
             self._selector.close()
             self._reader.close()
             self._writer.close()

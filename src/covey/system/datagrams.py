@@ -194,7 +194,7 @@ def join_group(sock: socket.socket, group: str, interface: str, index: int) -> N
 
 
 def receive_only_joined(sock: socket.socket) -> None:
-    """Keep a socket from receiving the groups that other sockets have joined, as only Linux would let it."""
+    """Keep a socket from receiving groups that other sockets have joined, which Linux does by default."""
     if _IS_LINUX:
         if sock.family == socket.AF_INET6:
             _try_option(sock, socket.IPPROTO_IPV6, _IPV6_MULTICAST_ALL, 0)

@@ -41,7 +41,7 @@ def sync_file(descriptor: int) -> None:
         from fcntl import F_FULLFSYNC, fcntl
 
         with contextlib.suppress(OSError):  # not every file system supports it
-            fcntl(descriptor, F_FULLFSYNC)  # after `fsync` there, data may still be in the disk's cache
+            fcntl(descriptor, F_FULLFSYNC)  # with a plain `fsync`, data may still be in the disk's cache
             return
     os.fsync(descriptor)
 
@@ -55,7 +55,7 @@ def _write_first(descriptor: int, parts: Sequence[bytes | memoryview], position:
 write_at: Callable[[int, Sequence[Any], int], int] = getattr(os, "pwritev", _write_first)
 """Write parts to an open file starting at an offset, and return the number of bytes written."""
 BINARY: int = getattr(os, "O_BINARY", 0)
-"""Flag of `os.open` that stops Windows from converting line endings."""
+"""The `os.open` flag that stops Windows from converting line endings."""
 
 
 @contextlib.contextmanager

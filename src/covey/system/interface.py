@@ -10,7 +10,7 @@ from covey.values import Value
 
 
 class Flag:
-    """Interface flags of Linux (IFF_*, linux/if.h), as bits."""
+    """Linux interface flags (IFF_*, linux/if.h), as bits."""
 
     UP = 0x1
     BROADCAST = 0x2
@@ -24,7 +24,7 @@ class Flag:
 
 
 class Hardware:
-    """Hardware types of Linux (ARPHRD_*, linux/if_arp.h)."""
+    """Linux hardware types (ARPHRD_*, linux/if_arp.h)."""
 
     ETHERNET = 1
     PPP = 512
@@ -85,7 +85,7 @@ class Interface(Value):
 
     @property
     def packed(self) -> bytes:
-        """The address in 4 or 16 bytes."""
+        """The address in packed form, 4 or 16 bytes."""
         return ip_address(self.address).packed
 
     @property

@@ -24,7 +24,7 @@ def interface_addresses(name: str = "") -> list[Interface]:
 
 
 def list_interfaces() -> list[Interface]:
-    """Return every interface of this host (on Linux of this network namespace), IPv4 addresses first.
+    """Return every interface of this host (on Linux, of this network namespace), IPv4 addresses first.
 
     Raises:
         OSError: the system cannot list its interfaces.

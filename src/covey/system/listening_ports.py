@@ -17,7 +17,7 @@ _IPV4_MAPPED = bytes(10) + b"\xff\xff"
 
 
 def listening_addresses() -> dict[int, set[str]]:
-    """Return the addresses at which each TCP port listens.
+    """Return the listening addresses by TCP port.
 
     A kernel without sock_diag raises OSError, or reports no ports at all.
     """

@@ -32,7 +32,7 @@ def open_memory(process: int, descriptor: int, size: int) -> int:
     """Return a new descriptor for memory that another process created with `create_memory`.
 
     Raises:
-        OSError: the descriptor is not such memory, has another size, or belongs to another user.
+        OSError: the descriptor is not such memory, has the wrong size, or belongs to another user.
     """
     if sys.platform != "linux":
         raise OSError(errno.ENOSYS, "this system cannot share memory without a file")

@@ -1,4 +1,4 @@
-"""Linux netlink messages, with which the kernel describes interfaces, routes and TIPC.
+"""Linux netlink messages, which the kernel uses to describe interfaces, routes and TIPC.
 
 ::
 
@@ -9,7 +9,7 @@
     8  sequence number             u32
     12 sender                      u32
 
-All integers are in the machine's byte order. Source: linux/netlink.h.
+All integers are in host byte order. Source: linux/netlink.h.
 """
 
 from __future__ import annotations

@@ -95,7 +95,8 @@ def _copy_advice(name: str) -> str:
 def why_writable_by_others(path: str, *, folders: bool = True) -> str:
     """Explain how other users could change or replace a file or directory, and how to fix it. Empty if they cannot.
 
-    Like OpenSSH, it checks owners and modes, with `folders` also of all parent folders. Always empty on Windows.
+    Like OpenSSH, it checks owners and modes, including those of all parent folders if `folders` is set. Always empty on
+    Windows.
 
     Raises:
         OSError: the file does not exist.

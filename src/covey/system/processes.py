@@ -41,7 +41,7 @@ async def start_detached(program: Sequence[str], **options: Any) -> Process:
 
 @asynccontextmanager
 async def running(program: Sequence[str], *, grace: float = 0.0, **options: Any) -> AsyncIterator[Process]:
-    """Run a program inside the block. If it still runs at the end, or the block fails, its process group is killed.
+    """Run a program during the block. Its process group is killed if the block fails or ends before the program.
 
     Args:
         grace: seconds between SIGTERM and SIGKILL.
@@ -71,7 +71,7 @@ def parent_death_options() -> dict[str, Any]:
 
 
 async def kill(process: Process) -> None:
-    """Kill the child if it still runs, and wait for it to exit."""
+    """Kill the child if it is still running, and wait for it to exit."""
     _signal(process, _KILL)
     await process.wait()
 
@@ -86,7 +86,7 @@ async def terminate(process: Process, seconds: float) -> None:
 
 
 async def kill_group(process: Process) -> None:
-    """Kill a child that was started with `DETACHED` and all processes that it started, even if it has exited itself."""
+    """Kill a child that was started with `DETACHED` and its descendants, even if the child has already exited."""
     if sys.platform == "win32":
         command = ("taskkill", "/F", "/T", "/PID", str(process.pid))
         with suppress(OSError):

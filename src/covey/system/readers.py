@@ -141,7 +141,7 @@ class _Thread:
         self._wake_writer, self._wake_reader = socket.socketpair()
         self._wake_writer.setblocking(False)
         self.is_waiting = False
-        threading.Thread(target=self._run, name="covey waits for sockets", daemon=True).start()
+        threading.Thread(target=self._run, name="covey socket watcher", daemon=True).start()
 
     def watch(self, readers: _Calls, writers: _Calls) -> None:
         """Wait until one of these sockets is ready."""

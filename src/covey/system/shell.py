@@ -19,5 +19,5 @@ def _quote_for_windows(word: str) -> str:
         return word
     import subprocess
 
-    # It quotes only arguments that contain a space, so add one and remove it afterwards.
+    # `list2cmdline` quotes only arguments that contain a space, so add one and remove it afterwards.
     return subprocess.list2cmdline([" " + word]).replace(" ", "", 1)

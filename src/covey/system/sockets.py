@@ -60,7 +60,7 @@ def bind_port(sock: socket.socket, address: tuple[Any, ...]) -> None:
 
     Raises:
         OSError: the port is in use (errno EADDRINUSE, with a readable reason). Windows reports many such ports as
-            forbidden, like those that it reserves. Elsewhere, only ports below 1024 need a privilege.
+            forbidden, like those that it reserves. Elsewhere, only ports below 1024 are privileged.
     """
     try:
         sock.bind(address)
@@ -100,7 +100,7 @@ def keep_alive(sock: socket.socket, *, count: int = -1, idle: int = -1, interval
 
 
 def set_user_timeout(sock: socket.socket, milliseconds: int) -> None:
-    """Make the system close a TCP connection if sent data stays unacknowledged for this time."""
+    """Make the system close a TCP connection if sent data stays unacknowledged for this long."""
     if sys.platform in _USER_TIMEOUT_OPTIONS:
         option, unit = _USER_TIMEOUT_OPTIONS[sys.platform]
         try:

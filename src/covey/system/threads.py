@@ -78,9 +78,9 @@ def _complete(future: asyncio.Future[T], function: Callable[[], T]) -> None:
             resolve()
 
     loop = future.get_loop()
-    # The loop of covey.blocking has no thread of its own, and `post` saves waiting for one.
+    # The loop of covey.blocking has no thread of its own, and `post` avoids waiting for one.
     post = getattr(loop, "post", loop.call_soon_threadsafe)
-    with suppress(RuntimeError):  # The loop is closed, so nobody waits.
+    with suppress(RuntimeError):  # The loop is closed, so nothing is waiting.
         post(finish)
 
 

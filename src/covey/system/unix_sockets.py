@@ -60,7 +60,7 @@ def close_private(sock: socket.socket) -> None:
     name = sock.getsockname()
     sock.close()
     if name and not HAS_ABSTRACT_NAMES:
-        threading.Thread(target=_remove, args=(name,), name="covey removes a socket").start()
+        threading.Thread(target=_remove, args=(name,), name="covey socket cleanup").start()
 
 
 def _remove(name: str) -> None:

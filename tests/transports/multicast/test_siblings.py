@@ -107,7 +107,7 @@ def test_without_abstract_names_socket_files_are_used_and_removed(
     assert first.forward(nak_for(SECOND), "10.0.0.1 7")
     first.close()
     for thread in threading.enumerate():
-        if thread.name == "covey removes a socket":
+        if thread.name == "covey socket cleanup":
             thread.join()
     os.rmdir(folder)
 
