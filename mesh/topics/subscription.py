@@ -182,10 +182,10 @@ class Subscription(Generic[T]):
 
     def _wake_later(self, error: Exception) -> None:
         """Schedule another attempt to wake waiting tasks."""
-        asyncio.get_running_loop().call_later(_WAKE_RETRY_DELAY, self.wake_readers)
+        asyncio.get_running_loop().call_later(_WAKE_RETRY_DELAY, self.stir)
         note("a subscription", error)
 
-    def wake_readers(self) -> None:
+    def stir(self) -> None:
         """Wake waiting tasks if there are messages, in case an error prevented that earlier."""
         if self._waiting or self._taken:
             self._readers.wake_all()
