@@ -142,7 +142,7 @@ def test_frames_that_wait_for_the_feed_are_limited_in_bytes():
     for _ in range(merger.HIGH_WATER_MARK >> 20):
         receiver.receive_frame(frame)
     assert Report.decode(receiver.take_report()).status is Status.OVERFLOW
-    with pytest.raises(ProtocolError, match="too many frames wait"):  # noqa: PT012
+    with pytest.raises(ProtocolError, match="too many frames are buffered"):  # noqa: PT012
         for _ in range(merger.MAX_WAITING >> 20):
             receiver.receive_frame(frame)
 
