@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -72,7 +74,9 @@ def command(topic: str, data: str, options: MeshOptions, wait: float, *, keep: b
     async def publish() -> int:
         async with node:
             if not keep:
+                deadline = time.monotonic() + wait
                 await wait_for_subscribers(node, wait)
+                await wait_for_late_subscriber(node, topic, deadline - time.monotonic())
             receipt = await publish_all(node, topic, messages_from(data, sys.stdin), keep=keep)
             if keep:
                 write_notice("later subscribers get the last value, too; press Ctrl-C to stop")
@@ -105,6 +109,12 @@ def report(receipt: Receipt, why: str, *, as_json: bool) -> None:
 async def wait_for_subscribers(node: Node, wait: float, settle: float = 0.05) -> None:
     """Wait up to `wait` seconds for `settle` seconds without a new peer, and for all subscribers to connect."""
     await wait_until_found(node, wait, settle, node.wait_for_listeners)
+
+
+async def wait_for_late_subscriber(node: Node, topic: str, wait: float) -> None:
+    """Wait up to `wait` seconds if the topic has no subscriber yet: a busy one answers later than the other nodes."""
+    with suppress(TimeoutError):
+        await node.wait_subscribed(topic, timeout=wait)
 
 
 async def publish_all(

@@ -133,6 +133,15 @@ def test_a_published_message_reaches_every_subscriber(start: Start, options: lis
     assert (plain.process.wait(TIMEOUT), structured.process.wait(TIMEOUT)) == (0, 0)
 
 
+def test_a_publisher_waits_for_a_subscriber_that_answers_later_than_other_nodes(start: Start) -> None:
+    agent = start("agent", "--json")
+    publisher = start("pub", "temp", "1", *WAITING)
+    agent.event("entered")
+    subscriber = start("sub", "--count", "1")
+    assert publisher.line() == "1 message on temp, received by 1 node\n"
+    assert subscriber.line() == "temp 1\n"
+
+
 def test_a_publisher_without_listeners_says_so(options: list[str]) -> None:
     result = run_covey("pub", "temp", "1", "--wait", "0.1", *options)
     assert result.returncode == 1
