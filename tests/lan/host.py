@@ -215,24 +215,33 @@ class Host:
         link.close()
         self._lan.switch.run(f"ip link del {link.port}")
 
+    def replace_interface(self, old: str, new: str, address: str) -> None:
+        """Replace an interface with another on the same bridge. It is created first, to keep the outage short."""
+        self._lan.plug(self, new, self.links[old].bridge)
+        self.remove_interface(old)
+        self.configure(new, IPv4Interface(address))
+
     def pretend_wireless(self, interface: str = "eth0") -> None:
         """Make an interface look like Wi-Fi to the programs of this host, though not `inside`."""
         self.shell(f"mount -t tmpfs net /sys/class/net\nmkdir -p /sys/class/net/{interface}/phy80211")
 
     def change_address(self, address: str, *, interface: str = "eth0") -> None:
         """Replace an interface's IPv4 addresses with one new address, such as `10.77.0.9/24`."""
-        self.shell(f"ip -4 addr flush dev {interface}")
-        self.configure(interface, IPv4Interface(address))
+        self._assign(interface, IPv4Interface(address), f"addr flush dev {interface}")
         self._lan.publish_names()
 
     def configure(self, interface: str, address: IPv4Interface) -> None:
         """Give an interface an address and bring it up; `eth0` carries the default route."""
-        script = f"ip addr add {address} broadcast + dev {interface}\nip link set {interface} up"
-        if interface == self.interface:
-            script += f"\nip route replace default dev {interface}"
-            self._address = address
-        self.shell(script)
+        self._assign(interface, address)
         self.links[interface].settle(self._lan.switch)
+
+    def _assign(self, interface: str, address: IPv4Interface, *first: str) -> None:
+        """Run all steps in one `ip` process, so that a busy machine does not turn them into an outage."""
+        commands = [*first, f"addr add {address} broadcast + dev {interface}", f"link set {interface} up"]
+        if interface == self.interface:
+            commands.append(f"route replace default dev {interface}")
+            self._address = address
+        self.shell("ip -4 -batch - <<'STEPS'\n" + "\n".join(commands) + "\nSTEPS")
 
     # Teardown
 

@@ -87,8 +87,7 @@ async def test_the_only_interface_may_be_replaced_by_one_with_another_name(
 ) -> None:
     hosts = lan(3).hosts
     nodes = await crowd(hosts)
-    hosts[1].remove_interface("eth0")
-    hosts[1].add_interface("wlan3", "10.77.0.55/24")
+    hosts[1].replace_interface("eth0", "wlan3", "10.77.0.55/24")
     await talk(nodes, "by the new one")
     assert_calm(nodes)
 
