@@ -124,21 +124,26 @@ def test_handlers_may_call_the_same_api() -> None:
 @pytest.mark.integration
 def test_a_handler_with_a_limit_of_one_never_runs_twice_at_once() -> None:
     running = most = 0
+    may_return = threading.Event()
 
     def slow(_: covey.Call) -> bytes:
         nonlocal running, most
         running += 1
         most = max(most, running)
-        time.sleep(0.3)
+        may_return.wait(60)
         running -= 1
         return b""
 
     options = {"secret": covey.Secret.generate(), "interface": "lo"}
     with covey.Node("a", **options) as a, covey.Node("b", **options) as b, a.serve("slow", slow, limit=1):
         b.wait_for_service("slow", timeout=60)
+        may_return.set()
+        b.call("slow", timeout=60)  # This opens the connections, so that the next calls arrive in time.
+        may_return.clear()
         for _ in range(3):
             with pytest.raises(covey.CallTimeout):
                 b.call("slow", timeout=0.1)
+        may_return.set()
         assert b.call("slow", timeout=60) == b""
     assert most == 1
 

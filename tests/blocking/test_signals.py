@@ -54,9 +54,13 @@ def test_a_handler_waits_until_the_lock_is_free() -> None:
 
 def test_a_signal_ends_a_wait_and_its_handler_is_called_after_it() -> None:
     lock = Lock()
-    threading.Timer(0.05, os.kill, (os.getpid(), signal.SIGUSR1)).start()
+
+    def wait(timeout: float) -> None:
+        threading.Timer(0.05, os.kill, (os.getpid(), signal.SIGUSR1)).start()
+        threading.Event().wait(timeout)
+
     with pytest.raises(_Alarm), lock, pytest.raises(Interrupted):
-        lock.wait(threading.Event().wait, 60)
+        lock.wait(wait, 60)
 
 
 def test_the_programs_own_handlers_are_restored() -> None:

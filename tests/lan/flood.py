@@ -49,6 +49,7 @@ async def flood(
             trips = [await _trip(members) for _ in range(20)]
             sent = json.loads(await attacker.readline(timeout=seconds + 60))
             after = await _trip(members)
+            await members[2].wait_alive("a", "b")
             return {
                 **_counts(sent, first, members[0]),
                 "statistics": await members[0].ask("statistics"),

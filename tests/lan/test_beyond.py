@@ -168,7 +168,8 @@ async def test_pods_meet_by_the_name_of_their_service(
             await node.wait_event("Entered")
     if not ipv6:
         established = "ss -Htn state established '( sport != :5670 and dport != :5670 )' | wc -l"
-        assert [int(host.shell(established)) for host in hosts] == [0, 0, 0]
+        # A probe of a new peer's port may still be open.
+        await until(lambda: [int(host.shell(established)) for host in hosts] == [0, 0, 0], interval=0.1)
 
 
 async def test_one_seed_makes_two_lans_one_mesh_without_connections(
@@ -183,6 +184,7 @@ async def test_one_seed_makes_two_lans_one_mesh_without_connections(
     for node in (a, b, c, d):
         for _ in range(3):
             await node.wait_event("Entered")
-    assert connections_to(RIGHT, left) == 1  # the seed's
+    # Only the connection to the seed outlasts the probes.
+    await until(lambda: connections_to(RIGHT, left) == 1, interval=0.1)
     await b.ask("whisper", uuid=d.uuid, frames=["hello"])
     assert (await d.wait_event("Whisper"))["name"] == "b"

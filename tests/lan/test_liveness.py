@@ -10,8 +10,10 @@ import sys
 import pytest
 
 from tests.conftest import LanFactory
+from tests.lan.event_log import EventLog
 from tests.mesh.conftest import RemoteFactory, remote
 from tests.mesh.remote import RemoteNode
+from tests.waiting import until
 
 __all__ = ["remote"]
 
@@ -122,8 +124,12 @@ async def test_failure_detection_works_with_ten_times_shorter_intervals(
     for node in (a, patient):
         await node.wait_event("Entered", name="b")
     await asyncio.sleep(1.5)
-    assert exits(a) == []
+    log = EventLog(a)
+    assert log.exits() == []
     b.driver.program.kill()
-    early, late = [await node.wait_event("Exited", name="b") for node in (a, patient)]
-    assert early["reason"] == "link lost"
-    assert early["at"] < late["at"]
+    late = await patient.wait_event("Exited", name="b")
+    (early,) = await until(lambda: log.events("Exited"))
+    assert (early["name"], early["reason"]) == ("b", "link lost")
+    # The report from a may take effect at the patient node before a has printed its own `Exited`.
+    suspicions = [event["at"] for event in log.events("Evasive") if event["name"] == "b"]
+    assert suspicions[-1] < late["at"]

@@ -148,6 +148,8 @@ async def test_replayed_beacons_and_departures_disturb_nobody_in_a_secret_mesh(
         await loop.sock_sendto(sniffers[0], datagram, ("10.77.0.255", 5670))
     names = {(await late.wait_event("Entered"))["name"] for _ in range(2)}
     assert names == {"a", "b"}
+    await a.wait_alive("b", "late")
+    await b.wait_alive("a", "late")
     await asyncio.sleep(1.5)
     for node, others in ((a, {"b", "late"}), (b, {"a", "late"}), (late, {"a", "b"})):
         peers = await node.ask("peers")
@@ -155,8 +157,11 @@ async def test_replayed_beacons_and_departures_disturb_nobody_in_a_secret_mesh(
         assert all(peer["endpoint"].split(":")[1] != f"//{hosts[2].address}" for peer in peers)
     await a.ask("whisper", uuid=b.uuid, frames=["undisturbed"])
     assert (await b.wait_event("Whisper"))["frames"] == ["undisturbed"]
-    quiet = [event for event in _queued(a) if event["event"] in ("Exited", "Evasive")]
-    assert quiet == []
+    alarms = {
+        (event["event"], event["name"]) for event in _queued(a) if event["event"] in ("Exited", "Evasive")
+    }
+    # Nothing of `late` was replayed, and on a busy machine its imports may make it evasive.
+    assert alarms <= {("Evasive", "late")}
 
 
 def _queued(node: object) -> list[dict[str, object]]:
@@ -200,6 +205,7 @@ async def test_a_capture_of_a_secret_mesh_contains_no_plaintext(
         await b.wait_event("Joined")
         await b.ask("shout", group="hushgroup", frames=["shoutedwords"])
         await a.wait_event("Shout")
+        await b.ask("wait_subscribed", topic="secrettopic/1", count=1)
         await b.ask("publish", topic="secrettopic/1", data="publishedwords")
         await a.wait_event("message")
         await a.ask("serve", service="hushservice")

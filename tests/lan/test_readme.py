@@ -40,7 +40,8 @@ async def test_two_machines_join_and_exchange_encrypted_messages(lan, tmp_path):
         "import covey.blocking as covey\nwith covey.Node() as node: node.wait_subscribed('temp/kitchen', 2)"
     )
     assert await (await start("kitchen", "-c", ready)).wait() == 0
-    for publish in (lambda: command(*pub), lambda: start("kitchen", "-c", thermometer)):
+    patient_pub = f"{pub[1]} --wait 60"  # The default is too short for a starved machine.
+    for publish in (lambda: command(pub[0], patient_pub), lambda: start("kitchen", "-c", thermometer)):
         publisher = await publish()
         assert await publisher.wait() == 0
         for subscriber in subscribers:

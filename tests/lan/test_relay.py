@@ -135,12 +135,14 @@ async def test_idle_members_behind_nat_are_connected_only_to_their_seed(remote, 
     await members[0].ask("join", group="arm")
     for node in (seed, *members[1:]):
         await node.wait_event("Joined", name="m0")
-    assert [connections(host) for host in (laptop, robot, office)] == [["5670"]] * 3
-    assert {peer["name"]: peer["relay"] for peer in await members[0].ask("peers")} == {
-        "seed": "",
-        "m1": "seed",
-        "m2": "",
-    }
+
+    async def is_idle():
+        """Probes connect briefly, and a public peer may be met through the seed first."""
+        relays = {peer["name"]: peer["relay"] for peer in await members[0].ask("peers")}
+        ports = [connections(host) for host in (laptop, robot, office)]
+        return relays == {"seed": "", "m1": "seed", "m2": ""} and ports == [["5670"]] * 3
+
+    await until(is_idle, interval=0.1)
     members[0].driver.program.terminate()
     for node in (seed, *members[1:]):
         await node.wait_event("Exited", name="m0", reason="goodbye")

@@ -102,8 +102,11 @@ async def test_the_guide_creates_joins_restricts_and_revokes(lan: LanFactory, tm
     running: dict[str, Program] = {}
     words: dict[str, str] = {}
     for name, command in commands:
-        done = await story.run(name, command)
         verb = command.split()[1]
+        refusal = REFUSALS.get((name, verb, command.split()[2]), "")
+        # The default of two seconds is too short for a starved machine.
+        wait = " --wait 20" if verb in ("pub", "call") and not refusal else ""
+        done = await story.run(name, command + wait)
         if isinstance(done, Program):
             running[verb] = done
             if verb == "agent":
@@ -111,7 +114,6 @@ async def test_the_guide_creates_joins_restricts_and_revokes(lan: LanFactory, tm
             elif verb == "serve":
                 assert (await done.readline()).endswith(" serves oven in mesh lab")
             continue
-        refusal = REFUSALS.get((name, verb, command.split()[2]), "")
         assert done.status == (2 if refusal else 0), (command, done.output, done.errors)
         assert not refusal or done.errors == f"covey: this node's certificate permits it to {refusal}\n"
         if "join request" in command:

@@ -45,6 +45,7 @@ async def test_a_capture_contains_no_plaintext(
         await b.wait_event("Joined")
         await b.ask("shout", group="hushgroup", frames=["shoutedwords"])
         await a.wait_event("Shout")
+        await b.ask("wait_subscribed", topic="secrettopic/1", count=1)
         await b.ask("publish", topic="secrettopic/1", data="publishedwords")
         await a.wait_event("message")
         await a.ask("serve", service="hushservice")

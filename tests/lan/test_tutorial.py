@@ -19,13 +19,14 @@ async def test_the_tutorial_works_as_written(lan, tmp_path):
         (tmp_path / name).write_text(source)
     remaining = list(COMMANDS)
 
-    async def start(expected, code=None):
+    async def start(expected, code=None, options=()):
         """Start the page's next command on its host, checking that it is the one that this test expects."""
         host, command = remaining.pop(0)
         assert command.startswith(expected)
         program, *arguments = command.split()
         if code is not None:
             arguments[-1] = code
+        arguments += options
         module = ["-m", "covey"] if program == "covey" else []
         home = ["env", "-u", "XDG_CONFIG_HOME", f"HOME={tmp_path / host}"]
         (tmp_path / host).mkdir(exist_ok=True)
@@ -49,7 +50,9 @@ async def test_the_tutorial_works_as_written(lan, tmp_path):
     restart = remaining[0]
     greenhouse = await start("python greenhouse.py")
     await hello.read_until("greenhouse entered")
-    assert await (await start("covey get")).readline() == "greenhouse/status online"
+    # The default of two seconds is too short for a starved machine.
+    get = await start("covey get", options=["--wait", "60"])
+    assert await get.readline() == "greenhouse/status online"
     thermostat = await start("python thermostat.py")
     for line in ("the greenhouse is online", "the window is open", "the window is closed"):
         await thermostat.read_until(line)

@@ -150,6 +150,7 @@ async def test_a_returning_member_learns_of_revocations(ca: CertificateAuthority
     await enter(members["bad"])
     refused = await event_of(events, Refused, offence=Offence.REVOKED)
     assert "a revoked key" in refused.reason
+    await until(lambda: away._config.trust.list_number == 1)
     away_events = away.events()
     if any(peer.name == "bad" for peer in away.peers()):
         await event_of(away_events, Exited, reason="revoked")
@@ -648,5 +649,5 @@ async def test_a_revoked_machine_logs_its_revocation(
     away = await enter(members["away"])  # it has the old list, too, but is given the new one
     await away.wait_for_peers(1, timeout=60)
     await until(lambda: "its key was probably revoked" in caplog.text)
-    assert away._config.trust.list_number == 1
+    await until(lambda: away._config.trust.list_number == 1)
     assert away._config.trust._epochs.missing() == 0

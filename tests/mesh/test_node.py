@@ -458,8 +458,7 @@ async def test_wall_clock_changes_do_not_affect_liveness(
         monkeypatch.setattr(time, "time", lambda jump=jump: true_time() + jump)
         monkeypatch.setattr(time, "time_ns", lambda jump=jump: true_ns() + jump * 10**9)
         async with Node("guest", mesh="lab", secret=secret, interface=loopback) as guest:
-            await a.wait_for_peers(2, timeout=60)
-            await guest.wait_for_peers(2, timeout=60)
+            await asyncio.gather(*(node.wait_for_peers(2, timeout=60) for node in (a, b, guest)))
         for events in (a_events, b_events):
             async with asyncio.timeout(60):
                 async for event in events:

@@ -14,6 +14,9 @@ pytestmark = pytest.mark.integration
 
 _CODE = """
 import asyncio, sys, covey
+from covey.mesh import preload
+
+preload._START_DELAY = 600  # On a busy machine, discovery takes longer than the usual delay.
 
 async def main():
     secret = covey.Secret.generate() if sys.argv[2] == "secret" else None

@@ -391,9 +391,9 @@ async def test_the_example_page_of_a_permitted_site_shows_values_and_publishes_o
     ):
         await node.publish("temp/kitchen", 21.5, keep=True)
         page = await browser.open(f"{address}/")
-        assert await page.until("document.querySelector('td + td')?.textContent", 10) == "21.5", page.errors
+        assert await page.until("document.querySelector('td + td')?.textContent") == "21.5", page.errors
         await page.run("lamp.value = 70, lamp.dispatchEvent(new Event('input'))")
-        await page.until("document.body.textContent.includes('lamp/brightness70')", 10)
+        await page.until("document.body.textContent.includes('lamp/brightness70')")
         assert [message.data for message in await node.get("lamp/")] == [b"70"]
 
 
@@ -444,7 +444,7 @@ async def test_a_foreign_page_gets_nothing_and_changes_nothing(http):
     ):
         await node.publish("lamp/set", "off", keep=True)
         page = await browser.open(f"{address}/")
-        await page.until("failed.length == 5", 20)
+        await page.until("failed.length == 5")
         assert await page.run("got") == []
         await node.publish("lamp/end", "")
         assert [(await anext(changes)).topic for _ in range(2)] == ["lamp/set", "lamp/end"]

@@ -104,12 +104,15 @@ context = zmq.Context()
 def pass_on():
     with context.socket(zmq.PULL) as incoming, context.socket(zmq.PUSH) as outgoing:
         incoming.bind("inproc://in"), outgoing.bind("inproc://out")
+        is_bound.set()
         try:
             zmq.proxy(incoming, outgoing)
         except zmq.ContextTerminated:
             print("ended")
+is_bound = threading.Event()
 thread = threading.Thread(target=pass_on)
 thread.start()
+is_bound.wait()
 time.sleep(0.3)  # by then it waits
 context.term()
 thread.join()
@@ -519,6 +522,7 @@ with zmq.Context() as context, context.socket(zmq.REQ) as ask, context.socket(zm
     except zmq.Again:
         assert time.monotonic() - began >= 0.2
         answers.send(b"late")
+        ask.rcvtimeo = -1
         print(ask.recv())
 """
     assert _run(program) == "b'late'"

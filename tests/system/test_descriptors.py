@@ -94,7 +94,7 @@ def run(body: str, soft: int, hard: int, selector: str = "DefaultSelector") -> s
     """Run the body of a coroutine, and return what it logged."""
     program = PROGRAM.format(body=indent(dedent(body), "    "), limits=(soft, hard), selector=selector)
     done = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, timeout=20, env=environment()
+        [sys.executable, "-c", program], capture_output=True, text=True, timeout=60, env=environment()
     )
     assert done.returncode == 0, done.stderr
     return done.stderr

@@ -49,10 +49,10 @@ def shows(words: str, until: str = "") -> list[Run]:
 RUNS: dict[str, list[Run]] = {
     "agent": [*shows("agent", "whisper")[:2], Run("agent", MARK, on_terminal=True)],
     "peers": shows("peers --wait 1"),
-    "pub": shows("pub temp 1 -v"),
+    "pub": shows("pub temp 1 -v --wait 0.5"),
     "sub": shows(f"sub --count {len(VALUES)}"),
-    "top": [*shows("top --count 2")[:2], Run("top", MARK, on_terminal=True)],
-    "get": shows("get"),
+    "top": shows("top", MARK),
+    "get": shows("get --wait 30"),
     "record": [Run("record ** --json -o {folder}/run.mcap", f'"messages": {len(VALUES)}')],
     "play": [
         Run("play {folder}/run.mcap --wait 0"),

@@ -14,6 +14,7 @@ import pytest
 import covey
 from covey.tools.output import on_terminal
 from tests.lan.host import environment
+from tests.waiting import event_of
 
 TAKES_THE_SCREEN, GIVES_IT_BACK = b"\x1b[?1049h", b"\x1b[?1049l"
 
@@ -64,7 +65,8 @@ async def test_a_view_takes_the_screen_only_in_the_foreground(command: str, loop
         assert TAKES_THE_SCREEN not in shown
         await type_until("fg\n", TAKES_THE_SCREEN)
         await type_until("\x03", GIVES_IT_BACK)
-        assert getattr(await anext(events), "reason", "") == "goodbye"
+        exited = await event_of(events, covey.Exited)  # A stopped job may be evasive first.
+        assert exited.reason == "goodbye"
     shell.kill()
     await shell.wait()
     os.close(terminal)

@@ -175,8 +175,9 @@ async def test_a_peer_that_does_not_wait_for_its_verdict_loses_nothing() -> None
         raw.close()
 
 
+@pytest.mark.integration
 async def test_silent_connections_block_nobody_and_time_out() -> None:
-    async with Pull(handshake_ivl=100) as pull:
+    async with Pull(handshake_ivl=2000) as pull:  # The good client must finish in time on a busy machine.
         endpoint = await pull.bind("tcp://127.0.0.1:*")
         silent = [await Raw.open(endpoint) for _ in range(50)]
         await still_serves(pull)

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from covey.transports.lookup import MAX_THREADS, lookup
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -62,6 +63,7 @@ async def test_concurrent_lookups_of_one_name_are_shared(asked: Counter[str]) ->
     await asyncio.sleep(0)
     impatient.cancel()
     others = [asyncio.create_task(lookup("away", 5)) for _ in range(5)]
+    await until(lambda: asked)
     await asyncio.sleep(0.05)
     assert asked == {"away": 1}
     for other in others:

@@ -118,7 +118,7 @@ async def test_browsing_follows_a_service_from_hello_to_goodbye(loopback: str) -
             assert found.service.addresses == ("127.0.0.1",)
             assert found.service.properties == {"rp": b"ipp/print"}
             assert events.services == [found.service]
-            assert await service_types(0.5, interfaces=[loopback]) == ["_ipp._tcp"]
+            assert await service_types(2, interfaces=[loopback]) == ["_ipp._tcp"]
         lost = await anext(events)
         assert (lost.kind, lost.service.name) == (ServiceEventKind.LOST, "Drucker im Flur")
         assert events.services == []

@@ -91,7 +91,7 @@ async def test_a_node_on_linux_and_commands_on_macos_talk(loopback: str, tmp_pat
         node.serve("upper", lambda call: call.data.upper()),
     ):
         assert await run("call", "--wait", "30", "upper", "hello") == b"HELLO\n"
-        await run("pub", "temp/kitchen", "21.5")
+        await run("pub", "--wait", "30", "temp/kitchen", "21.5")
         assert (await anext(aiter(readings))).data == b"21.5"
 
 

@@ -49,7 +49,7 @@ async def test_a_stopped_keeper_reports_unstored_messages(
                 keeper.pid, resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY)
             )
         await node.publish("t", 31)
-        await node.wait_for_listeners()
+        await node.flush()
     keeper.send_signal(signal.SIGINT)
     _, errors = await asyncio.wait_for(keeper.communicate(), 60)
     with sqlite3.connect(path) as file:

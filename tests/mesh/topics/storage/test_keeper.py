@@ -28,6 +28,7 @@ Factory = Callable[..., Awaitable[Any]]
 
 async def test_stored_values_outlive_their_publisher(enter: Factory, tmp_path: Path) -> None:
     reader, publisher, first, second = [await enter(name) for name in ("reader", "sensor", "one", "two")]
+    started = time.time()
     await publisher.publish("temp/a", 20.5, keep=True)
     async with (
         first.keeper("temp/**", tmp_path / "1.db") as one,
@@ -48,7 +49,7 @@ async def test_stored_values_outlive_their_publisher(enter: Factory, tmp_path: P
             ("temp/b", {"x": 1}, True, "sensor"),
         ]
         assert abs(found[1].sent - published) < 1
-        history = await reader.get("temp/*", since=published - 5)
+        history = await reader.get("temp/*", since=started - 5)
         assert [message.topic for message in history] == ["temp/a", "temp/b"]
         assert await reader.get("temp/*", since=time.time() + 5) == []
 
