@@ -17,6 +17,7 @@ from covey.system.limits import raise_file_limit, resident_memory
 
 from . import mesh
 from .spec import Reporter, ThroughputMeter, WorkerSpec, percentile
+from .window import Window
 
 LOOPBACK = "tcp://127.0.0.1:*"
 Role = Callable[[Any, WorkerSpec, Reporter], Any]
@@ -312,12 +313,12 @@ async def cost(sock: Any, count: int, spec: WorkerSpec) -> float:
     """Return the seconds that publishing one message takes with `count` subscriptions."""
     numbers = (2 * (count * index // TOPICS) + 1 for index in range(TOPICS))
     messages = [b"sensor/%08d/" % number + bytes(spec.size) for number in numbers]
-    sent, send, started = 0, sock.send, time.perf_counter()
-    while sent == 0 or time.perf_counter() - started < spec.seconds / 2:
+    sent, send, window = 0, sock.send, Window(time.perf_counter(), spec.seconds / 2)
+    while not window.is_over(time.perf_counter(), sent):
         for message in messages:
             await send(message)
         sent += TOPICS
-    return (time.perf_counter() - started) / sent
+    return 1 / window.rate(time.perf_counter(), sent)
 
 
 async def subscribe_many(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:

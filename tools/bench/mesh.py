@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from covey import Node
 
 _STREAM, _REQUEST, _REPLY = "bench/stream", "bench/question", "bench/answer"
+_POLL_INTERVAL = 0.01
 
 
 def _new_node(name: str, mesh: str, secret: str) -> Node:
@@ -39,19 +40,20 @@ def _mesh_settings(spec: WorkerSpec) -> dict[str, str]:
     }
 
 
-def _warm_up(spec: WorkerSpec) -> float:
-    """Return the warm-up time in seconds, allowing for the modules that a node loads in its first second."""
-    return max(WARM_UP_SECONDS, min(1.0, spec.seconds))
-
-
-class _Count:
+class _Counter:
     """Counts the messages of several receivers."""
 
     def __init__(self) -> None:
         self.messages = 0
 
-    def rate_since(self, before: tuple[float, int]) -> float:
-        return (self.messages - before[1]) / (time.perf_counter() - before[0])
+    def measure(self, spec: WorkerSpec) -> float:
+        """Block while the receivers run, and return their messages per second."""
+        _wait_until(lambda: self.messages >= spec.peers)
+        # The warm-up is longer than usual, because a node loads modules in its first second.
+        meter = ThroughputMeter(spec, warm_up=max(WARM_UP_SECONDS, min(1.0, spec.seconds)))
+        while meter.update(self.messages):
+            time.sleep(max(meter.time_left, _POLL_INTERVAL))
+        return meter.rate
 
 
 # -- a stream, to one or many subscribers
@@ -62,24 +64,20 @@ async def subscribe(_adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None
     if spec.implementation == "zenoh":
         await asyncio.to_thread(_subscribe_zenoh, spec, reporter)
         return
-    rendezvous, count = _mesh_settings(spec), _Count()
+    rendezvous, counter = _mesh_settings(spec), _Counter()
 
     async def listen(node: Node) -> None:
         async with node.subscribe(_STREAM) as messages:
             async for message in messages:
                 assert message.data
-                count.messages += 1
+                counter.messages += 1
 
     async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
         for number in range(spec.peers):
             node = await stack.enter_async_context(_new_node(f"listener-{number}", **rendezvous))
             tasks.create_task(listen(node))
         reporter.ready(**rendezvous)
-        await asyncio.to_thread(_wait_until, lambda: count.messages >= spec.peers)
-        await asyncio.sleep(_warm_up(spec))
-        before = time.perf_counter(), count.messages
-        await asyncio.sleep(spec.seconds)
-        reporter.result(count.rate_since(before))
+        reporter.result(await asyncio.to_thread(counter.measure, spec))
 
 
 async def publish_stream(_adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
@@ -100,23 +98,19 @@ async def publish_stream(_adapter: Any, spec: WorkerSpec, _reporter: Reporter) -
 
 
 def _subscribe_zenoh(spec: WorkerSpec, reporter: Reporter) -> None:
-    count, endpoint = _Count(), _free_endpoint()
+    counter, endpoint = _Counter(), _free_endpoint()
 
     def listen(subscriber: Any) -> None:
         for sample in subscriber:
             assert sample.payload.to_bytes()
-            count.messages += 1
+            counter.messages += 1
 
     sessions = [_open_zenoh(endpoint, listens=True)]
     sessions += [_open_zenoh(endpoint) for _ in range(spec.peers - 1)]
     for session in sessions:
         threading.Thread(target=listen, args=(session.declare_subscriber(_STREAM),), daemon=True).start()
     reporter.ready(endpoint=endpoint)
-    _wait_until(lambda: count.messages >= spec.peers)
-    time.sleep(_warm_up(spec))
-    before = time.perf_counter(), count.messages
-    time.sleep(spec.seconds)
-    reporter.result(count.rate_since(before))
+    reporter.result(counter.measure(spec))
 
 
 # -- requests and replies
@@ -194,4 +188,4 @@ def _open_zenoh(endpoint: str, *, listens: bool = False) -> Any:
 
 def _wait_until(condition: Callable[[], bool]) -> None:
     while not condition():
-        time.sleep(0.01)
+        time.sleep(_POLL_INTERVAL)

@@ -8,6 +8,8 @@ import sys
 import time
 from dataclasses import asdict, dataclass, field
 
+from .window import Window
+
 IMPLEMENTATIONS = ("covey", "covey-batch", "zmq.asyncio", "pyzmq")
 """`covey-batch` is covey with `send_many` and `recv_many`; `pyzmq` is its blocking API."""
 PYZMQ = frozenset({"zmq.asyncio", "pyzmq", "pyzmq-curve", "covey.pyzmq"})
@@ -79,37 +81,55 @@ class ThroughputMeter:
             for _ in range(burst):
                 await receive()
         meter.rate    # per second, from the first measured message to the last
+
+    If other tasks or threads receive the messages, poll their counter with `update` instead.
+
+    Attributes:
+        measured: number of messages after the warm-up.
+        rate: measured messages per second, once the measurement is over.
     """
 
-    def __init__(self, spec: WorkerSpec) -> None:
+    def __init__(self, spec: WorkerSpec, warm_up: float = WARM_UP_SECONDS) -> None:
         self.burst = max(1, min(BURST_MESSAGES, BURST_BYTES // max(1, spec.size)))
         self.measured = 0
-        self._seconds = spec.seconds
-        self._remaining = [spec.count // WARM_UP_SHARE + 1, spec.count] if spec.count else []
-        self._begun = self._start = self._ended = 0.0
+        self.rate = 0.0
+        self._is_counted = spec.count > 0
+        self._phases = (
+            [(0.0, spec.count // WARM_UP_SHARE + 1), (0.0, spec.count)]
+            if self._is_counted
+            else [(warm_up, 1), (spec.seconds, 1)]
+        )
+        """Minimum seconds and messages of the windows that have not started: the warm-up, then the measurement."""
+        self._window = Window(time.perf_counter(), 0.0, min_messages=0)
+        """The current window. This first one is empty, so the warm-up starts with the first update."""
+        self._requested = 0
+
+    def update(self, total: int) -> bool:
+        """Take the number of messages received so far, and return whether the measurement continues."""
+        now = time.perf_counter()
+        if not self._window.is_over(now, total):
+            return True
+        if self._phases:
+            seconds, messages = self._phases.pop(0)
+            self._window = Window(now, seconds, total, messages)
+            return True
+        self.measured, self.rate = total - self._window.baseline, self._window.rate(now, total)
+        return False
+
+    @property
+    def time_left(self) -> float:
+        """Seconds until the current window can end; negative if it is only waiting for messages."""
+        return self._window.start + self._window.seconds - time.perf_counter()
 
     def next_burst(self) -> int:
         """Return how many messages to receive next; 0 when the measurement is over."""
-        now = time.perf_counter()
-        self._begun = self._begun or now
-        if self._remaining:
-            if not self._start and self._remaining[0] == 0:
-                del self._remaining[0]
-                self._start = now
-            burst = min(self.burst, self._remaining[0])
-            self._remaining[0] -= burst
-        else:
-            if not self._start and now - self._begun >= WARM_UP_SECONDS:
-                self._start = now
-            burst = 0 if self._start and now - self._start >= self._seconds else self.burst
-        self._ended = now
-        self.measured += burst if self._start else 0
+        if not self.update(self._requested):
+            return 0
+        burst = self.burst
+        if self._is_counted:
+            burst = min(burst, self._window.baseline + self._window.min_messages - self._requested)
+        self._requested += burst
         return burst
-
-    @property
-    def rate(self) -> float:
-        """Measured messages per second; valid once `next_burst` has returned 0."""
-        return self.measured / (self._ended - self._start)
 
 
 def percentile(samples: list[float], percent: int) -> float:

@@ -47,6 +47,21 @@ def test_timed_measurement_excludes_the_warm_up(monkeypatch: pytest.MonkeyPatch)
     assert meter.rate == pytest.approx(BURST_MESSAGES / (WARM_UP_SECONDS / 5))
 
 
+def test_a_window_without_messages_stays_open(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(spec_module, "time", Clock(1.0))
+    meter = ThroughputMeter(spec(seconds=0.05))
+    # The second update ends the warm-up. Then the sender does not run for three seconds.
+    assert [meter.update(total) for total in (1, 10, 10, 10, 10, 110)] == [True] * 5 + [False]
+    assert (meter.measured, meter.rate) == (100, 25.0)
+
+
+def test_a_polled_counter_is_measured_for_the_fixed_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(spec_module, "time", Clock(1.0))
+    meter = ThroughputMeter(spec(count=100))
+    assert [meter.update(total) for total in (1, 5, 20, 119, 140)] == [True] * 4 + [False]
+    assert (meter.measured, meter.rate) == (120, 60.0)
+
+
 @pytest.mark.parametrize(
     ("size", "burst"), [(0, BURST_MESSAGES), (32, BURST_MESSAGES), (65_536, 16), (BURST_BYTES * 64, 1)]
 )

@@ -1,6 +1,6 @@
 """The settings of a multicast benchmark process, and the numbered messages that it sends or checks.
 
-Other Python interpreters import this, so it uses the standard library only.
+Other Python interpreters import this, so it must not need third-party packages.
 
 A message begins with its sequence number (modulo `CYCLE`) and its send time, eight bytes each, big-endian.
 The virtual hosts share one monotonic clock.
@@ -14,6 +14,8 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 from struct import Struct
+
+from covey.tools.bench.window import Window
 
 GROUP = "239.192.7.9"
 PORT = 7709
@@ -97,34 +99,40 @@ class Pacer:
 
 
 class Observer:
-    """Counts messages, checks their order, and measures after a warm-up."""
+    """Counts messages, checks their order, and measures after a warm-up.
+
+    If the stream stalls before the warm-up ends, as libzmq's can under packet loss, the result covers the warm-up and
+    the stall.
+    """
 
     def __init__(self, spec: PeerSpec) -> None:
         self._spec = spec
         self._checks_all = spec.size >= 1024
         self._measures_delay = spec.rate > 0
         self._expected: int | None = None
-        self._begun = self._start = self._last_received = 0.0
-        self.messages = self.missing = self.misplaced = self.total = 0
+        self._window: Window | None = None
+        """None until the first message; then the warm-up; then the measurement."""
+        self._is_warm = False
+        self._last_received = 0.0
+        self.missing = self.misplaced = self.total = 0
         self.delays: list[float] = []
         self.is_done = False
 
     def record(self, messages: Sequence[bytes]) -> None:
         """Handle the messages received since the last call."""
         now = time.monotonic()
-        if not self._begun:
-            self._begun = now
-            self._start = now + WARM_UP
+        if self._window is None:
+            self._window = Window(now, WARM_UP)
+        elif not self._is_warm and now >= (start := self._window.start + WARM_UP):
+            self._window, self._is_warm = Window(start, self._spec.seconds, self.total), True
+            self.delays.clear()
         self._last_received = now
         self.total += len(messages)
         self._check(messages)
-        if now < self._start:
-            return
-        self.messages += len(messages)
         if self._measures_delay:
             clock = time.monotonic_ns()
             self.delays += [(clock - HEADER.unpack_from(message)[1]) / 1e6 for message in messages]
-        self.is_done = now >= self._start + self._spec.seconds
+        self.is_done = self._is_warm and self._window.is_over(now, self.total)
 
     def _check(self, messages: Sequence[bytes]) -> None:
         """Check the sequence numbers. For small messages, checking the last of each burst is enough to detect loss."""
@@ -146,17 +154,18 @@ class Observer:
 
     def check_stalled(self) -> bool:
         """Note that no message arrived for a while; return whether the stream is stuck."""
-        if self._begun and time.monotonic() - self._last_received > STALL_TIMEOUT:
+        if self._window is not None and time.monotonic() - self._last_received > STALL_TIMEOUT:
             self.is_done = True
         return self.is_done
 
     def result(self) -> dict[str, float]:
         """Return the rate, loss percentage, message counts, latency percentiles (ms) and CPU time (s)."""
-        seconds = max(time.monotonic() - self._start, self._spec.seconds)
+        assert self._window is not None
+        end = max(time.monotonic(), self._window.start + self._window.seconds)
         sent = self.total + self.missing
         fields = {
-            "rate": self.messages / seconds,
-            "lost": 100 * self.missing / sent if sent else 0.0,
+            "rate": self._window.rate(end, self.total),
+            "lost": 100 * self.missing / sent,
             "misplaced": float(self.misplaced),
             "total": float(self.total),
             "used": time.process_time(),

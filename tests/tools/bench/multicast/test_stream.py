@@ -103,6 +103,14 @@ def test_a_stream_that_falls_silent_is_stuck(clock: Clock) -> None:
     assert observer.is_done
 
 
+def test_a_stream_that_stalls_in_its_warm_up_has_a_result(clock: Clock) -> None:
+    observer = Observer(dataclasses.replace(SPEC, rate=5e6))
+    observer.record(numbered(0, 1))
+    clock.now += 4.0
+    assert observer.check_stalled()
+    assert (observer.result()["rate"], observer.result()["median"]) == (0.5, 0.0)
+
+
 def test_a_pacer_returns_the_number_of_due_messages(clock: Clock) -> None:
     pacer = Pacer(dataclasses.replace(SPEC, rate=1024.0 * 1000))
     clock.now += 0.0101
