@@ -81,8 +81,8 @@ def test_a_recording_waits_for_disk_space(small_disk: Path) -> None:
     writer.close()
     assert numbers(writer) == [*range(300)]
     assert notices == [
-        f"{small_disk}/run.mcap: No space left on device; recording continues when the disk has room",
-        "the disk has room again; recording continues",
+        f"{small_disk}/run.mcap: No space left on device; recording will resume when space is available",
+        "disk space is available again; recording resumed",
     ]
 
 

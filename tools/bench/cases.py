@@ -26,22 +26,23 @@ Role = Callable[[Any, WorkerSpec, Reporter], Any]
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One benchmark."""
+    """A benchmark: its two roles, its defaults and how to report it."""
 
     title: str
     unit: str
     server: Role
     client: Role | None = None
     """None if there is only one process."""
-    more_is_better: bool = True
+    higher_is_better: bool = True
     size: int = 32
     """Default payload size in bytes."""
     peers: int = 1
     """Default number of sockets, subscriptions or connections."""
-    peers_are: str = "sockets"
+    peer_label: str = "sockets"
+    """What `peers` counts, for the headline."""
     is_stream: bool = False
-    """Whether messages flow one way by `flood` and `drain`, so that batches and mixed sizes are possible."""
-    in_bytes: bool = False
+    """Whether this is a one-way stream from `flood` to `drain`, which supports batches and mixed sizes."""
+    shows_bytes: bool = False
     """Whether the report also shows throughput in bytes."""
     sizes: tuple[int, ...] = ()
     """Payload sizes in bytes to measure in sequence, instead of `size`."""
@@ -60,7 +61,7 @@ def payloads(spec: WorkerSpec) -> list[bytes]:
     burst = ThroughputMeter(spec).burst
     if not spec.mixed:
         return [bytes(spec.size)] * burst
-    # Steps of 7, so that successive sizes differ clearly.
+    # A stride of 7 keeps consecutive sizes well apart.
     steps = (7 * number % burst for number in range(burst))
     return [bytes(spec.size // 2 + spec.size * (2 * step + 1) // (2 * burst)) for step in steps]
 
@@ -146,7 +147,7 @@ GROUP = "bench"
 
 
 async def dish(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
-    """Get the sender's keys, receive and measure."""
+    """Receive the sender's keys, then measure its stream."""
     keys = sealed_group(spec)
     # Use a different port in each process, so that concurrent runs rarely collide.
     group_endpoint = f"epgm://127.0.0.1;239.192.77.77:{20_000 + os.getpid() % 10_000}"
@@ -162,7 +163,7 @@ async def dish(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
 
 
 async def radio(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
-    """Hand the keys to the receiver, then send."""
+    """Send the keys to the receiver, then flood it."""
     keys, key_socket = sealed_group(spec), adapter.open("push")
     await adapter.connect(key_socket, spec.rendezvous["keys"])
     await key_socket.send(keys.welcome("dish")[0][1] if keys is not None else b"clear")
@@ -183,8 +184,8 @@ def sealed_group(spec: WorkerSpec) -> Any:
 # -- PUB and SUB
 #
 # PUB drops messages at its high-water mark, so an unthrottled publisher would only measure dropping. We
-# therefore disable the mark and use credit-based flow control: SUB acknowledges over a second socket, and at
-# most two bursts are in flight. (With the default mark of 1000, libzmq drops with fewer than 600 in flight,
+# therefore disable the limit and use credit-based flow control: SUB acknowledges over a second socket, and at
+# most two bursts are in flight. (With the default limit of 1000, libzmq drops with fewer than 600 in flight,
 # because its publisher learns of progress only every 500 messages.)
 #
 # Subscriptions take a moment to propagate, so the publisher repeats SYNC until the subscriber has seen it on
@@ -303,14 +304,14 @@ async def publish_unmatched(adapter: Any, spec: WorkerSpec, reporter: Reporter) 
     for sock, count in ((few, FEW), (many, spec.peers)):
         for _ in range(count):
             await sock.recv()
-    await cost(few, FEW, spec)  # a warm-up
-    few_cost = await cost(few, FEW, spec)
-    many_cost = await cost(many, spec.peers, spec)
+    await seconds_per_publish(few, FEW, spec)  # a warm-up
+    few_cost = await seconds_per_publish(few, FEW, spec)
+    many_cost = await seconds_per_publish(many, spec.peers, spec)
     reporter.result(many_cost / few_cost, few_nanoseconds=few_cost * 1e9, many_nanoseconds=many_cost * 1e9)
 
 
-async def cost(sock: Any, count: int, spec: WorkerSpec) -> float:
-    """Return the seconds that publishing one message takes with `count` subscriptions."""
+async def seconds_per_publish(sock: Any, count: int, spec: WorkerSpec) -> float:
+    """Return the time to publish one message on a socket with `count` subscriptions."""
     numbers = (2 * (count * index // TOPICS) + 1 for index in range(TOPICS))
     messages = [b"sensor/%08d/" % number + bytes(spec.size) for number in numbers]
     sent, send, window = 0, sock.send, Window(time.perf_counter(), spec.seconds / 2)
@@ -322,7 +323,7 @@ async def cost(sock: Any, count: int, spec: WorkerSpec) -> float:
 
 
 async def subscribe_many(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
-    """Subscribe one SUB to few prefixes and one to many: to even numbers, while odd ones are published."""
+    """Subscribe one SUB to few prefixes and one to many. They get even numbers; the publisher uses odd ones."""
     few, many = adapter.open_unlimited("sub"), adapter.open_unlimited("sub")
     for name, sock, count in (("few", few, FEW), ("many", many, spec.peers)):
         for number in range(count):
@@ -356,7 +357,7 @@ async def accept(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     before = resident()
     for number in range(spec.peers):
         if number % CONNECT_BATCH == 0:
-            await signal.send(b"go on")
+            await signal.send(b"next batch")
         await sock.recv()
     reporter.result((resident() - before) / spec.peers / 1024)
 
@@ -375,8 +376,10 @@ async def connect(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
     await signal.recv()
 
 
-_PUSH_PULL = Case("PUSH to PULL, two processes over TCP", "msg/s", pull, push, is_stream=True, in_bytes=True)
-_PUB_SUB = Case("PUB to SUB, two processes over TCP", "msg/s", publish, subscribe, in_bytes=True)
+_PUSH_PULL = Case(
+    "PUSH to PULL, two processes over TCP", "msg/s", pull, push, is_stream=True, shows_bytes=True
+)
+_PUB_SUB = Case("PUB to SUB, two processes over TCP", "msg/s", publish, subscribe, shows_bytes=True)
 CASES = {
     "push-pull": _PUSH_PULL,
     "pub-sub": _PUB_SUB,
@@ -385,10 +388,10 @@ CASES = {
         "µs",
         reply,
         request,
-        more_is_better=False,
+        higher_is_better=False,
     ),
     "dealer-router": Case(
-        f"DEALER to ROUTER and back, {IN_FLIGHT} requests in flight, two processes over TCP",
+        f"DEALER to ROUTER round trips, {IN_FLIGHT} requests in flight, two processes over TCP",
         "round trips/s",
         route,
         deal,
@@ -408,18 +411,18 @@ CASES = {
         "times",
         publish_unmatched,
         subscribe_many,
-        more_is_better=False,
+        higher_is_better=False,
         peers=100_000,
-        peers_are="subscriptions",
+        peer_label="subscriptions",
     ),
     "connections": Case(
-        "Resident memory of the accepting process for each idle TCP connection",
+        "Resident memory of the accepting process per idle TCP connection",
         "KiB",
         accept,
         connect,
-        more_is_better=False,
+        higher_is_better=False,
         peers=1000,
-        peers_are="connections",
+        peer_label="connections",
     ),
     "inproc": replace(
         _PUSH_PULL,
@@ -429,7 +432,7 @@ CASES = {
     ),
     "curve": replace(
         _PUSH_PULL,
-        title="PUSH to PULL encrypted by CURVE, two processes over TCP",
+        title="PUSH to PULL encrypted with CURVE, two processes over TCP",
         server=pull_secure,
         client=push_secure,
         size=1024,
@@ -468,8 +471,8 @@ _MESH = Case(
     "msg/s",
     mesh.subscribe,
     mesh.publish_stream,
-    in_bytes=True,
-    peers_are="subscribers",
+    shows_bytes=True,
+    peer_label="subscribers",
     sizes=(32, 1024, 65_536),
     variants=("node", "secret-node", "zenoh"),
 )
@@ -481,8 +484,8 @@ CASES |= {
         unit="µs",
         server=mesh.reply,
         client=mesh.request,
-        more_is_better=False,
-        in_bytes=False,
+        higher_is_better=False,
+        shows_bytes=False,
         sizes=(),
     ),
     "mesh-10": replace(

@@ -1,6 +1,6 @@
 """Benchmarks topics between nodes on loopback, compared with zenoh.
 
-covey nodes use `await publish` and `async for`, and discover each other by beacons in a private mesh. zenoh
+covey nodes use `await publish` and `async for`, and discover each other through beacons in a private mesh. zenoh
 sessions use its blocking calls, and are given the endpoint to connect to.
 """
 
@@ -20,7 +20,7 @@ from .spec import WARM_UP_SECONDS, Reporter, ThroughputMeter, WorkerSpec, percen
 if TYPE_CHECKING:
     from covey import Node
 
-_STREAM, _REQUEST, _REPLY = "bench/stream", "bench/question", "bench/answer"
+_STREAM, _REQUEST, _REPLY = "bench/stream", "bench/request", "bench/reply"
 _POLL_INTERVAL = 0.01
 
 
@@ -74,7 +74,7 @@ async def subscribe(_adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None
 
     async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
         for number in range(spec.peers):
-            node = await stack.enter_async_context(_new_node(f"listener-{number}", **rendezvous))
+            node = await stack.enter_async_context(_new_node(f"subscriber-{number}", **rendezvous))
             tasks.create_task(listen(node))
         reporter.ready(**rendezvous)
         reporter.result(await asyncio.to_thread(counter.measure, spec))
@@ -86,11 +86,11 @@ async def publish_stream(_adapter: Any, spec: WorkerSpec, _reporter: Reporter) -
     if spec.implementation == "zenoh":
         import zenoh
 
-        session = _open_zenoh(spec.rendezvous["endpoint"])  # closes when garbage collected
+        session = _open_zenoh(spec.rendezvous["endpoint"])  # The session closes when it is garbage collected.
         publisher = session.declare_publisher(_STREAM, congestion_control=zenoh.CongestionControl.BLOCK)
         while True:
             publisher.put(payload)
-    async with _new_node("speaker", **spec.rendezvous) as node:
+    async with _new_node("publisher", **spec.rendezvous) as node:
         await node.wait_subscribed(_STREAM, spec.peers, timeout=60)
         publish = node.publish
         while True:
@@ -105,7 +105,7 @@ def _subscribe_zenoh(spec: WorkerSpec, reporter: Reporter) -> None:
             assert sample.payload.to_bytes()
             counter.messages += 1
 
-    sessions = [_open_zenoh(endpoint, listens=True)]
+    sessions = [_open_zenoh(endpoint, listen=True)]
     sessions += [_open_zenoh(endpoint) for _ in range(spec.peers - 1)]
     for session in sessions:
         threading.Thread(target=listen, args=(session.declare_subscriber(_STREAM),), daemon=True).start()
@@ -119,13 +119,13 @@ def _subscribe_zenoh(spec: WorkerSpec, reporter: Reporter) -> None:
 async def reply(_adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     """Echo each request on the reply topic until killed."""
     if spec.implementation == "zenoh":
-        session = _open_zenoh(endpoint := _free_endpoint(), listens=True)
+        session = _open_zenoh(endpoint := _free_endpoint(), listen=True)
         requests, replies = session.declare_subscriber(_REQUEST), session.declare_publisher(_REPLY)
         reporter.ready(endpoint=endpoint)
         for sample in requests:
             replies.put(sample.payload.to_bytes())
     rendezvous = _mesh_settings(spec)
-    async with _new_node("answers", **rendezvous) as node, node.subscribe(_REQUEST) as requests:
+    async with _new_node("server", **rendezvous) as node, node.subscribe(_REQUEST) as requests:
         reporter.ready(**rendezvous)
         async for message in requests:
             await node.publish(_REPLY, message.data)
@@ -140,7 +140,7 @@ async def request(_adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
         _wait_until(lambda: requests.matching_status.matching)
         _measure_round_trips(spec, reporter, lambda: (requests.put(payload), replies.recv()))
         return
-    async with _new_node("asks", **spec.rendezvous) as node, node.subscribe(_REPLY) as replies:
+    async with _new_node("client", **spec.rendezvous) as node, node.subscribe(_REPLY) as replies:
         await node.wait_subscribed(_REQUEST, timeout=60)
         await node.publish(_REQUEST, payload)
         await anext(replies)
@@ -176,13 +176,13 @@ def _free_endpoint() -> str:
         return f"tcp/127.0.0.1:{free.getsockname()[1]}"
 
 
-def _open_zenoh(endpoint: str, *, listens: bool = False) -> Any:
+def _open_zenoh(endpoint: str, *, listen: bool = False) -> Any:
     import zenoh
 
     config = zenoh.Config()
     config.insert_json5("scouting/multicast/enabled", "false")
-    config.insert_json5("listen/endpoints", f'["{endpoint}"]' if listens else "[]")
-    config.insert_json5("connect/endpoints", "[]" if listens else f'["{endpoint}"]')
+    config.insert_json5("listen/endpoints", f'["{endpoint}"]' if listen else "[]")
+    config.insert_json5("connect/endpoints", "[]" if listen else f'["{endpoint}"]')
     return zenoh.open(config)
 
 

@@ -53,18 +53,18 @@ class Summary:
     name: str
     title: str
     unit: str
-    more_is_better: bool
-    in_bytes: bool
+    higher_is_better: bool
+    shows_bytes: bool
     size: int
     """Payload size in bytes; the mean if sizes are mixed."""
     mixed: bool
     peers: int
-    peers_are: str
+    peer_label: str
     rounds: int
     rows: tuple[Row, ...]
     subject: str = ""
     """The implementation that is compared with the others; empty for all of covey's."""
-    shown: tuple[tuple[str, str], ...] = ()
+    extra_columns: tuple[tuple[str, str], ...] = ()
     """The details that the table shows, with their units."""
 
     def ratios(self) -> dict[str, dict[str, float]]:
@@ -98,7 +98,7 @@ class Summary:
             "case": self.name,
             "title": self.title,
             "unit": self.unit,
-            "better": "more" if self.more_is_better else "less",
+            "better": "more" if self.higher_is_better else "less",
             "size": self.size,
             "mixed": self.mixed,
             "peers": self.peers,
@@ -115,12 +115,12 @@ def summarise(plan: Plan, figures: dict[str, list[float]], details: dict[str, di
         name=plan.name,
         title=case.title,
         unit=case.unit,
-        more_is_better=case.more_is_better,
-        in_bytes=case.in_bytes,
+        higher_is_better=case.higher_is_better,
+        shows_bytes=case.shows_bytes,
         size=plan.spec.size,
         mixed=plan.spec.mixed,
         peers=plan.spec.peers,
-        peers_are=case.peers_are,
+        peer_label=case.peer_label,
         rounds=plan.rounds,
         rows=tuple(
             Row(implementation, tuple(figures[implementation]), details[implementation])
@@ -134,7 +134,7 @@ def summarise(plan: Plan, figures: dict[str, list[float]], details: dict[str, di
 
 
 def figure_text(value: float, unit: str) -> str:
-    """Return a figure with three significant digits: `2.61 M msg/s`."""
+    """Format a value with three significant digits: `2.61 M msg/s`."""
     for factor, prefix in ((1e9, "G "), (1e6, "M "), (1e3, "k ")):
         if abs(value) >= factor and unit.endswith("/s"):
             value, unit = value / factor, prefix + unit
@@ -145,8 +145,8 @@ def figure_text(value: float, unit: str) -> str:
 
 def headline(summary: Summary) -> str:
     """Return one line that describes the measurement."""
-    many = f", {summary.peers} {summary.peers_are}" if summary.peers > 1 else ""
-    better = "" if summary.more_is_better else " (less is better)"
+    many = f", {summary.peers} {summary.peer_label}" if summary.peers > 1 else ""
+    better = "" if summary.higher_is_better else " (lower is better)"
     size = f"{summary.size} B on average" if summary.mixed else f"{summary.size} B"
     return f"{summary.name}: {summary.title}; {size}{many}, {summary.rounds} rounds{better}"
 
@@ -160,16 +160,16 @@ def print_table(summary: Summary) -> None:
 def summary_table(summary: Summary) -> Table:
     """Return a table with one row for each implementation, and covey's ratios to it."""
     ratios = summary.ratios()
-    bytes_heading = ["bytes"] if summary.in_bytes else []
-    details = [f"{detail}\n{unit}" for detail, unit in summary.shown]
+    bytes_heading = ["bytes"] if summary.shows_bytes else []
+    details = [f"{detail}\n{unit}" for detail, unit in summary.extra_columns]
     table = Table("implementation", box=box.SIMPLE_HEAD)
     for heading in ("median", "spread", *bytes_heading, *details, *(f"{us} is" for us in ratios)):
         table.add_column(heading, justify="right")
     for row in summary.rows:
         cells = [figure_text(row.median, summary.unit), f"{row.spread:.0%}"]
-        if summary.in_bytes:
+        if summary.shows_bytes:
             cells.append(figure_text(row.median * summary.size, "B/s"))
-        for detail, _ in summary.shown:
+        for detail, _ in summary.extra_columns:
             cells.append(figure_text(row.details[detail], "").strip() if detail in row.details else "")
         for others in ratios.values():
             ratio = others.get(row.implementation)
@@ -178,7 +178,7 @@ def summary_table(summary: Summary) -> Table:
     return table
 
 
-# -- the plot: a panel for each case, a bar for each implementation, a line from the worst to the best round
+# -- the plot: one panel per case and one bar per implementation, with a line for the range of its rounds
 
 
 def render_svg(summaries: Sequence[Summary]) -> str:
@@ -201,7 +201,7 @@ def render_svg(summaries: Sequence[Summary]) -> str:
 
 
 def _bar(summary: Summary, row: Row, top: int, scale: float) -> list[str]:
-    """Return name, bar, line and figure of one implementation; `scale` is pixels per unit."""
+    """Return the label, bar, range line and value for one implementation; `scale` is pixels per unit."""
     middle, length = top + BAR_HEIGHT / 2, row.median * scale
     low, high = (BAR_LEFT + edge(row.figures) * scale for edge in (min, max))
     size = f'width="{length:.1f}" height="{BAR_HEIGHT}" fill="{COLOURS.get(row.implementation, "#999999")}"'

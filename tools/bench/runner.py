@@ -47,7 +47,7 @@ def has_pyzmq() -> bool:
 
 
 async def run_case(plan: Plan, report: Callable[[str], None]) -> Summary:
-    """Run every round and return the summary; `report` gets a line about each run.
+    """Run every round and return the summary; `report` receives a progress line for each run.
 
     The order rotates each round, so that no implementation always gets a warm or a cold machine.
 
@@ -85,7 +85,7 @@ async def measure(spec: WorkerSpec, *, has_client: bool, timeout_margin: float =
         raise BenchFailed(spec, str(failure)) from None
     except TimeoutError:
         errors = [error for worker in workers if (error := await children.last_error_line(worker))]
-        raise BenchFailed(spec, "; ".join(["no result in time", *errors])) from None
+        raise BenchFailed(spec, "; ".join(["timed out waiting for a result", *errors])) from None
 
 
 async def _start(spec: WorkerSpec, stack: AsyncExitStack) -> Process:

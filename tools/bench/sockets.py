@@ -18,14 +18,14 @@ from typing import Any
 from .spec import BLOCKING, PYZMQ, WorkerSpec
 
 _CLASSES = {"xpub": "XPub"}
-"""Classes whose name is not just the capitalized kind."""
+"""Class names that are not simply the capitalized socket type."""
 
 
 class CoveySockets:
     """Opens covey's asyncio sockets through the public API."""
 
     def new_keys(self) -> tuple[str, str]:
-        """Return a new CURVE key pair in Z85, public and secret."""
+        """Return a new CURVE key pair in Z85: the public key, then the secret key."""
         from covey import CurveKeys
 
         keys = CurveKeys.generate()

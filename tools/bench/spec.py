@@ -1,4 +1,4 @@
-"""A worker's settings, its throughput meter, and the reporting of its result."""
+"""A worker's settings, throughput meter and result reporter."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ PYZMQ = frozenset({"zmq.asyncio", "pyzmq", "pyzmq-curve", "covey.pyzmq"})
 BLOCKING = frozenset({"pyzmq", "pyzmq-curve", "covey.pyzmq", "covey.blocking"})
 """The implementations whose calls block the thread."""
 WARM_UP_SECONDS = 0.25
-WARM_UP_SHARE = 10
-"""With a fixed count, the warm-up before it is one tenth as long."""
+WARM_UP_DIVISOR = 10
+"""With a fixed message count, the warm-up is one tenth of that count."""
 BURST_MESSAGES = 256
 BURST_BYTES = 1 << 20
 """Maximum messages and bytes between two clock readings."""
@@ -38,11 +38,11 @@ class WorkerSpec:
     count: int = 0
     """How many messages to measure; 0 to measure for `seconds`."""
     mixed: bool = False
-    """Whether payloads are of different sizes, `size` on average."""
+    """Whether payload sizes vary around a mean of `size`."""
     peers: int = 1
     """Number of sockets, subscriptions or connections, for cases with many."""
     rendezvous: dict[str, str] = field(default_factory=dict)
-    """Rendezvous data from `server` for `client`: endpoints and public keys."""
+    """The endpoints and public keys that `client` needs to reach `server`."""
     profile: str = ""
     """Where to write this worker's profile; empty to disable profiling."""
 
@@ -95,7 +95,7 @@ class ThroughputMeter:
         self.rate = 0.0
         self._is_counted = spec.count > 0
         self._phases = (
-            [(0.0, spec.count // WARM_UP_SHARE + 1), (0.0, spec.count)]
+            [(0.0, spec.count // WARM_UP_DIVISOR + 1), (0.0, spec.count)]
             if self._is_counted
             else [(warm_up, 1), (spec.seconds, 1)]
         )

@@ -12,7 +12,7 @@ from covey.tools.bench import cases
 from covey.tools.bench.sockets import sockets_for, without_await
 from covey.tools.bench.spec import BLOCKING, Reporter, WorkerSpec
 
-LIFETIME = 120
+MAX_LIFETIME = 120
 """A worker always exits after this many seconds plus four times the measurement time."""
 
 
@@ -20,9 +20,9 @@ def main() -> None:
     """Run the role in the spec; the runner ends the process when it has the result."""
     spec = WorkerSpec.from_json(sys.stdin.readline())
     # If the runner dies without terminating this process, it must not keep sending forever.
-    alarm = threading.Timer(LIFETIME + 4 * spec.seconds, os._exit, [1])
-    alarm.daemon = True
-    alarm.start()
+    watchdog = threading.Timer(MAX_LIFETIME + 4 * spec.seconds, os._exit, [1])
+    watchdog.daemon = True
+    watchdog.start()
     if not spec.profile:
         _run_role(spec)
     else:

@@ -1,4 +1,4 @@
-"""Encoding messages as records of an MCAP file, in chunks."""
+"""Encodes messages as MCAP records and groups them into chunks."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from mcap.records import Channel, McapRecord, Schema
 from covey.mesh.topics.message import attributes_of
 from covey.mesh.topics.values import Encoding, text_encoding
 
-from .formats import KEPT, MESSAGE, MISSED_TOPIC, OBJECT, RAW, RECORD, name_of, pack, schema_of
+from .formats import KEPT, MESSAGE, MISSED_TOPIC, OBJECT, RAW, RECORD, message_encoding_of, pack, schema_of
 
 if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
@@ -38,7 +38,7 @@ _INDEX = Struct("<BQHI")
 
 
 class Chunk(NamedTuple):
-    """Encoded messages, ready to be written. The file adds their channels."""
+    """Encoded messages, ready to be written. `McapFile` adds the channel records that they need."""
 
     records: bytes
     indexes: dict[int, array[int]]
@@ -46,7 +46,7 @@ class Chunk(NamedTuple):
     start: int
     end: int
 
-    def head(self) -> bytes:
+    def header(self) -> bytes:
         """Return the header, which precedes the records."""
         size = len(self.records)
         length = _CHUNK.size - 9 + size
@@ -70,14 +70,14 @@ class Chunk(NamedTuple):
         return b"".join(parts), offsets
 
 
-def chunk_of(records: bytes, indexes: dict[int, array[int]]) -> Chunk:
-    """Return a chunk. Its messages are in order of time."""
+def make_chunk(records: bytes, indexes: dict[int, array[int]]) -> Chunk:
+    """Return a chunk for these records, which must be in time order."""
     start = min([index[0] for index in indexes.values()], default=0)
     return Chunk(records, indexes, start, max([index[-2] for index in indexes.values()], default=0))
 
 
 def message_record(channel: int, received: int, published: int, content: bytes) -> bytes:
-    """Return the record of a message."""
+    """Encode a message record."""
     return (
         MESSAGE.pack(Opcode.MESSAGE, len(content) + _MESSAGE_HEADER_SIZE, channel, 0, received, published)
         + content
@@ -85,7 +85,7 @@ def message_record(channel: int, received: int, published: int, content: bytes) 
 
 
 def merge(chunks: Sequence[Chunk]) -> Chunk:
-    """Return one chunk with the records of several."""
+    """Concatenate chunks into one."""
     indexes: dict[int, array[int]] = {}
     position = 0
     for chunk in chunks:
@@ -94,50 +94,50 @@ def merge(chunks: Sequence[Chunk]) -> Chunk:
             moved[1::2] = array("Q", [offset + position for offset in index[1::2]])
             indexes.setdefault(channel, array("Q")).extend(moved)
         position += len(chunk.records)
-    return chunk_of(b"".join([chunk.records for chunk in chunks]), indexes)
+    return make_chunk(b"".join([chunk.records for chunk in chunks]), indexes)
 
 
 class Channels:
-    """The channels of a recording. A channel has the messages of one sender, topic and form.
+    """The channels of a recording. Each carries the messages of one sender, topic and form.
 
-    Channel numbers are stable across consecutive files, and each file defines only those that it uses.
+    Channel IDs are stable across consecutive files, and each file defines only those that it uses.
     """
 
     def __init__(self) -> None:
         self._channels: list[tuple[Channel, bytes]] = []
         """Each channel with its schema."""
-        self._numbers: dict[tuple[object, ...], int] = {}
-        """Numbers of schemas and channels by their properties."""
+        self._ids: dict[tuple[object, ...], int] = {}
+        """Schema and channel IDs, keyed by their properties."""
         self._lock = Lock()
 
     @property
     def is_full(self) -> bool:
-        """Whether the next messages belong in another file."""
+        """Whether the channel limit is reached, so that a new file must be started."""
         return len(self._channels) >= _MAX_CHANNELS
 
-    def __getitem__(self, number: int) -> Channel:
-        return self._channels[number - 1][0]
+    def __getitem__(self, channel_id: int) -> Channel:
+        return self._channels[channel_id - 1][0]
 
     def add(self, topic: str, encoding: str, schema: bytes, metadata: dict[str, str]) -> int:
-        """Return the number of the channel with these properties; any thread may call this."""
+        """Return the ID of the channel with these properties, adding it if necessary. Thread-safe."""
         key = (topic, encoding, schema, *metadata.items())
         with self._lock:
-            number = self._numbers.get(key)
-            if number is None:
-                number = self._numbers[key] = len(self._channels) + 1
-                schema_id = self._numbers.setdefault((topic, schema), number) if schema else 0
-                self._channels.append((Channel(number, topic, encoding, metadata, schema_id), schema))
-            return number
+            channel_id = self._ids.get(key)
+            if channel_id is None:
+                channel_id = self._ids[key] = len(self._channels) + 1
+                schema_id = self._ids.setdefault((topic, schema), channel_id) if schema else 0
+                self._channels.append((Channel(channel_id, topic, encoding, metadata, schema_id), schema))
+            return channel_id
 
-    def add_kept(self, others: Channels, number: int) -> int:
-        """Copy a channel from `others`, mark it as holding kept values, and return its number."""
-        channel, schema = others._channels[number - 1]
+    def add_kept(self, others: Channels, channel_id: int) -> int:
+        """Copy a channel from `others`, mark it as holding kept values, and return its ID."""
+        channel, schema = others._channels[channel_id - 1]
         metadata = {**channel.metadata, KEPT: "true"}
         return self.add(channel.topic, channel.message_encoding, schema, metadata)
 
-    def define(self, number: int) -> tuple[int, bytes, bytes]:
-        """Return the number of a channel's schema, the schema's record, and the channel's."""
-        channel, schema = self._channels[number - 1]
+    def define(self, channel_id: int) -> tuple[int, bytes, bytes]:
+        """Return a channel's schema ID, schema record and channel record."""
+        channel, schema = self._channels[channel_id - 1]
         schema_record = Schema(id=channel.schema_id, data=schema, encoding="jsonschema", name=channel.topic)
         return channel.schema_id, encode(schema_record) if schema else b"", encode(channel)
 
@@ -160,8 +160,8 @@ class ChunkBuilder:
 
     def __init__(self, channels: Channels) -> None:
         self._channels = channels
-        self._known: dict[tuple[object, ...], int] = {}
-        """Numbers of channels by their properties."""
+        self._channel_ids: dict[tuple[object, ...], int] = {}
+        """Channel IDs, keyed by their properties."""
         self._clear()
 
     def _clear(self) -> None:
@@ -175,15 +175,15 @@ class ChunkBuilder:
         """Add messages until the chunk has more than `limit` bytes.
 
         Args:
-            messages: the messages; remaining ones belong to the next chunk.
-            received: arrival time of the first message, in Unix nanoseconds; increased by 1 for every message.
-            limit: size of a chunk in bytes.
-            until: monotonic time after which larger MessagePack is stored unchanged, because conversion is slow.
+            messages: the messages to add; those that do not fit stay in the iterator.
+            received: arrival time of the first message, in Unix nanoseconds; incremented for each message.
+            limit: target chunk size in bytes.
+            until: monotonic deadline for converting large MessagePack values, which is slow.
 
         Returns:
-            The time for the next message.
+            The timestamp for the next message.
         """
-        known, parts, indexes, size = self._known, self._parts, self._indexes, self.size
+        channel_ids, parts, indexes, size = self._channel_ids, self._parts, self._indexes, self.size
         for message in messages:
             encoding, data, sender = message.encoding, message.data, message.sender
             if encoding == _ANY:
@@ -197,24 +197,24 @@ class ChunkBuilder:
                 message.topic, sender.uuid.int, encoding, form,
                 message.kept, message.stored, message.keep, message._properties,
             )  # fmt: skip
-            number = known.get(key)
-            if number is None or message.missed:
+            channel_id = channel_ids.get(key)
+            if channel_id is None or message.missed:
                 self.size = size
                 if message.missed:
                     self.miss(message.missed, received, message.topic, sender.name)
                 size = self.size
-                if number is None:
-                    number = self._add_channel(key, message, encoding, form, data)
+                if channel_id is None:
+                    channel_id = self._add_channel(key, message, encoding, form, data)
             length = len(data) + _MESSAGE_HEADER_SIZE
             published = int(message.sent * 1e9)
             if not 0 <= published <= _MAX_TIME:
                 # This happens to kept values while this machine's clock is still in 1970.
                 published = _UNKNOWN_TIME
-            parts.append(MESSAGE.pack(5, length, number, 0, received, published))
+            parts.append(MESSAGE.pack(5, length, channel_id, 0, received, published))
             parts.append(data)
-            index = indexes.get(number)
+            index = indexes.get(channel_id)
             if index is None:
-                index = indexes[number] = array("Q")
+                index = indexes[channel_id] = array("Q")
             index.append(received)
             index.append(size)
             size += length + RECORD.size
@@ -226,21 +226,21 @@ class ChunkBuilder:
         return received
 
     def miss(self, count: int, received: int, topic: str = "", sender: str = "") -> None:
-        """Add a record about lost messages."""
+        """Add a loss report."""
         content = msgspec.json.encode({"count": count, "topic": topic, "sender": sender})
-        number = self._known.get(())
-        if number is None:
+        channel_id = self._channel_ids.get(())
+        if channel_id is None:
             schema = schema_of(OBJECT, Encoding.JSON, content)
-            number = self._known[()] = self._channels.add(MISSED_TOPIC, "json", schema, {})
-        record = message_record(number, received, received, content)
-        self._indexes.setdefault(number, array("Q")).extend((received, self.size))
+            channel_id = self._channel_ids[()] = self._channels.add(MISSED_TOPIC, "json", schema, {})
+        record = message_record(channel_id, received, received, content)
+        self._indexes.setdefault(channel_id, array("Q")).extend((received, self.size))
         self._parts.append(record)
         self.size += len(record)
 
     def _add_channel(
         self, key: tuple[object, ...], message: TopicMessage[Any], encoding: int, form: str, content: bytes
     ) -> int:
-        """Add a channel for a message, and return its number."""
+        """Add a channel for a message, and return its ID."""
         sender = message.sender
         metadata = {
             "covey-encoding": Encoding(encoding).name.lower(),
@@ -253,12 +253,12 @@ class ChunkBuilder:
         for name, value in attributes_of(message).as_arguments().items():
             metadata[f"covey-{name}"] = msgspec.json.encode(value).decode()
         schema = schema_of(form, encoding, content)
-        number = self._channels.add(message.topic, name_of(form, encoding), schema, metadata)
-        self._known[key] = number
-        return number
+        channel_id = self._channels.add(message.topic, message_encoding_of(form, encoding), schema, metadata)
+        self._channel_ids[key] = channel_id
+        return channel_id
 
     def take(self) -> Chunk:
-        """Return the chunk, and begin the next one."""
-        chunk = chunk_of(b"".join(self._parts), self._indexes)
+        """Return the current chunk and start a new one."""
+        chunk = make_chunk(b"".join(self._parts), self._indexes)
         self._clear()
         return chunk

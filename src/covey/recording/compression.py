@@ -1,4 +1,4 @@
-"""Decompression of chunks, messages and files. The `mcap` package depends on the libraries for it."""
+"""Decompression of chunks, messages and files. The libraries are installed with the `mcap` package."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ _DECOMPRESSORS: dict[str, Callable[[bytes, int], bytes]] = {"": _uncompressed, "
 
 
 def decompress(name: str, data: bytes, size: int) -> bytes:
-    """Return `size` bytes; fewer if the data is truncated.
+    """Decompress `size` bytes, or fewer if the data is truncated.
 
     Args:
-        name: the compression's name in MCAP.
-        data: the compressed data, or its beginning.
+        name: the MCAP name of the compression algorithm.
+        data: the compressed data, possibly truncated.
         size: the expected size. Uncompressed data is returned unchanged.
 
     Raises:
@@ -52,13 +52,13 @@ def decompress(name: str, data: bytes, size: int) -> bytes:
     except ImportError as error:
         raise ValueError(f"{name} needs the {error.name} package") from error
     except MemoryError:
-        raise ValueError("there is not enough memory") from None
+        raise ValueError("out of memory") from None
     except Exception as error:  # Each library has its own exception types.
         raise ValueError(str(error)) from error
 
 
 def decompress_message(data: bytes) -> bytes:
-    """Return a message that was individually compressed with zstd.
+    """Decompress a message that was compressed individually with zstd.
 
     Raises:
         ValueError: the data is invalid, or larger than `MAX_RECORD_SIZE`.
@@ -67,7 +67,7 @@ def decompress_message(data: bytes) -> bytes:
 
     try:
         size = frame_content_size(data)
-    except Exception as error:  # an error of the library
+    except Exception as error:  # zstandard has its own exception types.
         raise ValueError(str(error)) from error
     if not 0 <= size <= MAX_RECORD_SIZE:
         raise ValueError(f"its size is unknown, or exceeds {MAX_RECORD_SIZE >> 20} MiB")
@@ -78,7 +78,7 @@ def decompress_message(data: bytes) -> bytes:
 
 
 def decompressed(stream: BinaryIO) -> BinaryIO:
-    """Return the content of a file that is compressed as a whole. It cannot seek, and raises `zstandard` errors."""
+    """Return a stream that decompresses a whole file. It is not seekable, and raises `zstandard` errors."""
     from zstandard import ZstdDecompressor
 
     reader = ZstdDecompressor().stream_reader(stream, read_across_frames=True)

@@ -1,7 +1,7 @@
-"""Conversion of topic values for MCAP files, so that Foxglove shows them and a playback publishes the original bytes.
+"""Converts topic values so that Foxglove can display them and playback can restore the original bytes.
 
-Text, JSON, and MessagePack that JSON can represent without loss are stored as JSON objects. Values that are not
-objects become the field `value` of one. Everything else is stored unchanged.
+Text, JSON, and MessagePack that JSON can represent without loss are stored as JSON objects. Other types of value
+are wrapped as `{"value": ...}`. Everything else is stored unchanged.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ RAW, OBJECT, VALUE = "raw", "object", "value"
 """Forms of messages in the file: the unchanged data; the value as a JSON object; a JSON object with the value in its
 field `value`."""
 MISSED_TOPIC = "covey/missed"
-"""The topic of records about lost messages."""
+"""The topic for loss reports."""
 KEPT = "covey-kept"
-"""Metadata of channels with values that were kept before the file began."""
+"""Metadata key that marks channels whose values were kept before the file was started."""
 MAGIC = b"\x89MCAP0\r\n"
 """The first and the last bytes of an MCAP file."""
 RECORD = Struct("<BQ")
@@ -74,7 +74,7 @@ def pack(encoding: int, data: bytes) -> tuple[str, bytes]:
             if _to_msgpack(_from_json(text)) == data:
                 return _as_object(text, value)
     except _CONVERSION_ERRORS:
-        pass  # the data is invalid, or JSON cannot represent the value
+        pass  # The data is invalid, or JSON cannot represent the value.
     return RAW, data
 
 
@@ -83,7 +83,7 @@ def _as_object(text: bytes, value: object) -> tuple[str, bytes]:
 
 
 def unpack(form: str, encoding: int, content: bytes) -> bytes:
-    """Return the original data, or the same value if another program has rewritten it.
+    """Return the original data, or an equivalent encoding if another program has reformatted the JSON.
 
     Raises:
         InvalidValue: the content does not have this form.
@@ -100,7 +100,7 @@ def unpack(form: str, encoding: int, content: bytes) -> bytes:
         raise InvalidValue(f"a recorded message is invalid: {error}") from error
 
 
-def name_of(form: str, encoding: int) -> str:
+def message_encoding_of(form: str, encoding: int) -> str:
     """Return a channel's MCAP message encoding."""
     return _ENCODING_NAMES.get(encoding, "text/plain") if form == RAW else "json"
 

@@ -35,7 +35,7 @@ from mcap.records import ChunkIndex, DataEnd, Footer, Header, Statistics, Summar
 
 from covey.system.files import BINARY, write_at
 
-from .chunks import Channels, Chunk, chunk_of, encode, merge, message_record
+from .chunks import Channels, Chunk, encode, make_chunk, merge, message_record
 from .formats import KEPT, MAGIC, MESSAGE, RECORD
 
 _GAP = Struct("<BQII")
@@ -79,19 +79,19 @@ class _IndexedChunk:
         self.index = encode(record)
 
 
-class _Content(NamedTuple):
-    """The summary's totals over all chunks."""
+class _Totals(NamedTuple):
+    """The definitions and statistics that the summary holds for all chunks."""
 
     schemas: dict[int, bytes]
     channels: dict[int, bytes]
-    """Their records, by their numbers."""
+    """Encoded records, keyed by ID."""
     counts: dict[int, int]
     """Number of messages by channel."""
     start: int = 0
     end: int = 0
 
-    def with_chunk(self, chunk: Chunk, known: Channels) -> tuple[_Content, Chunk]:
-        """Return the content with one more chunk, and this chunk with the channels that the file lacks."""
+    def with_chunk(self, chunk: Chunk, known: Channels) -> tuple[_Totals, Chunk]:
+        """Return the updated totals, and the chunk prefixed with any definitions that the file still needs."""
         schemas, channels, counts = self.schemas.copy(), self.channels.copy(), self.counts.copy()
         missing: list[bytes] = []
         for channel, index in chunk.indexes.items():
@@ -102,15 +102,15 @@ class _Content(NamedTuple):
                     missing.append(schema)
                 missing.append(channels[channel])
             counts[channel] = counts.get(channel, 0) + len(index) // 2
-        content = _Content(schemas, channels, counts, self.start or chunk.start, max(self.end, chunk.end))
-        return content, merge([Chunk(b"".join(missing), {}, 0, 0), chunk]) if missing else chunk
+        totals = _Totals(schemas, channels, counts, self.start or chunk.start, max(self.end, chunk.end))
+        return totals, merge([Chunk(b"".join(missing), {}, 0, 0), chunk]) if missing else chunk
 
 
 class McapFile:
     """A new MCAP file, which only its owner can read.
 
     Attributes:
-        size: bytes of the header and all chunks.
+        size: offset of the end of the last chunk.
         channels: the channels of its messages.
 
     Raises:
@@ -123,10 +123,10 @@ class McapFile:
         """Position of the newest message of each channel."""
         self._path = path
         self._entries: list[_IndexedChunk] = []
-        self._content = _Content({}, {}, {})
+        self._totals = _Totals({}, {}, {})
         header = MAGIC + encode(Header("", "covey"))
         self.size = self._tail_at = len(header)
-        self._tail = self._summary(self.size, self._entries, self._content)
+        self._tail = self._encode_tail(self.size, self._entries, self._totals)
         self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | BINARY, 0o600)
         try:
             self._write(0, header + self._tail)
@@ -152,13 +152,15 @@ class McapFile:
 
     @property
     def is_full(self) -> bool:
-        """Whether the next messages must go into another file, as the summary is too long."""
+        """Whether the summary has reached its size limit, so that a new file must be started."""
         return len(self._tail) > _MAX_SUMMARY_BYTES
 
     def total_with(self, chunk: Chunk) -> int:
-        """Return the size of the file with one more chunk."""
-        missing = chunk.indexes.keys() - self._content.channels.keys()
-        definitions = sum(len(part) for number in missing for part in self.channels.define(number)[1:])
+        """Estimate the size of the file after adding a chunk."""
+        missing = chunk.indexes.keys() - self._totals.channels.keys()
+        definitions = sum(
+            len(part) for channel_id in missing for part in self.channels.define(channel_id)[1:]
+        )
         indexes = sum(8 * len(index) for index in chunk.indexes.values())
         return self.total + len(chunk.records) + 2 * definitions + indexes + 50 * len(chunk.indexes) + 200
 
@@ -168,14 +170,14 @@ class McapFile:
         Raises:
             OSError: for example, the disk is full. The file is valid, without the chunk.
         """
-        content, chunk = self._content.with_chunk(chunk, self.channels)
-        self._add(self.size, chunk, self._entries, content)
+        totals, chunk = self._totals.with_chunk(chunk, self.channels)
+        self._add(self.size, chunk, self._entries, totals)
         self._merge()
 
     def kept_values(
         self, kept: Collection[tuple[str, str]] | None, channels: Channels, start: int
     ) -> Chunk | None:
-        """Return the newest values of topics for the beginning of the next file; None if there are none.
+        """Return the latest kept values as the first chunk of the next file; None if there are none.
 
         Args:
             kept: the topics, each with the uuid of its publisher; None for those that had a kept value before.
@@ -183,28 +185,28 @@ class McapFile:
             start: the time of its first message.
         """
         newest: dict[tuple[str, str], tuple[int, int]] = {}
-        before = set()
-        for number, position in self._newest.items():
-            record = self.channels[number]
+        was_kept = set()
+        for channel_id, position in self._newest.items():
+            record = self.channels[channel_id]
             key = record.topic, record.metadata.get("covey-uuid", "")
-            newest[key] = max(newest.get(key, (0, 0)), (position, number))
+            newest[key] = max(newest.get(key, (0, 0)), (position, channel_id))
             if KEPT in record.metadata:
-                before.add(key)
+                was_kept.add(key)
         records: list[bytes] = []
         indexes: dict[int, array[int]] = {}
         size = 0
-        for position, number in sorted(
-            newest[key] for key in newest.keys() & (before if kept is None else kept)
+        for position, channel_id in sorted(
+            newest[key] for key in newest.keys() & (was_kept if kept is None else kept)
         ):
             published, content = self._read(position)
-            channel = channels.add_kept(self.channels, number)
+            channel = channels.add_kept(self.channels, channel_id)
             records.append(message_record(channel, start, published, content))
             indexes[channel] = array("Q", (start, size))
             size += len(records[-1])
-        return chunk_of(b"".join(records), indexes) if records else None
+        return make_chunk(b"".join(records), indexes) if records else None
 
     def _read(self, position: int) -> tuple[int, bytes]:
-        """Return the time of publication and the content of a message."""
+        """Return the publish time and the content of a message."""
         os.lseek(self._descriptor, position, os.SEEK_SET)
         _, length, _, _, _, published = MESSAGE.unpack(os.read(self._descriptor, MESSAGE.size))
         return published, os.read(self._descriptor, length - MESSAGE.size + RECORD.size)
@@ -226,39 +228,39 @@ class McapFile:
             # A temporary copy inside the gap stands in for the small chunks while they are overwritten.
             copy, header = self._write_body(self.size + _GAP.size, merged)
             self._write(copy.at, header)
-            tail = self._next_tail([*others, copy], self._content)
+            tail = self._next_tail([*others, copy], self._totals)
             self._commit((self._tail_at, tail), (begin, _gap(begin, copy.at)))
             self._update(merged, [*others, copy], tail)
-            self._add(begin, merged, others, self._content)
+            self._add(begin, merged, others, self._totals)
 
-    def _add(self, at: int, chunk: Chunk, others: list[_IndexedChunk], content: _Content) -> None:
+    def _add(self, at: int, chunk: Chunk, others: list[_IndexedChunk], totals: _Totals) -> None:
         """Write a chunk at the start of a gap. It replaces the chunk after that gap, if there is one."""
         entry, header = self._write_body(at, chunk)
         gap_end = self._tail_at if at == self.size else self._entries[-1].at
-        tail = self._next_tail([*others, entry], content)
+        tail = self._next_tail([*others, entry], totals)
         try:
             self._commit((at, header), (self._tail_at, tail))
         except OSError:
             self._write(at, _gap(at, gap_end))
             raise
         self._update(chunk, [*others, entry], tail)
-        self._content = content
+        self._totals = totals
 
     def _write_body(self, at: int, chunk: Chunk) -> tuple[_IndexedChunk, bytes]:
         """Write a chunk into a gap, except for its first bytes, which commit it; return its entry and those bytes."""
-        head, indexes = chunk.head(), chunk.encoded_indexes()
-        entry = _IndexedChunk(chunk, at, at + len(head), indexes)
+        header, indexes = chunk.header(), chunk.encoded_indexes()
+        entry = _IndexedChunk(chunk, at, at + len(header), indexes)
         if entry.end + _GAP.size > self._tail_at:
             self._grow_gap(entry.end + (entry.end - at) + _GAP_MARGIN)
         self._write(
-            at + _GAP.size, head[_GAP.size :], chunk.records, indexes[0] + _gap(entry.end, self._tail_at)
+            at + _GAP.size, header[_GAP.size :], chunk.records, indexes[0] + _gap(entry.end, self._tail_at)
         )
-        return entry, head[: _GAP.size]
+        return entry, header[: _GAP.size]
 
     def _grow_gap(self, end: int) -> None:
         """Move the tail to `end`, or further if it would overlap the current one."""
         at = max(end, self._tail_at + len(self._tail))
-        tail = self._summary(at, self._entries, self._content)
+        tail = self._encode_tail(at, self._entries, self._totals)
         self._commit((at, tail), (self.size, _gap(self.size, at)))
         self._tail, self._tail_at = tail, at
 
@@ -273,44 +275,44 @@ class McapFile:
             raise
 
     def _update(self, chunk: Chunk, entries: list[_IndexedChunk], tail: bytes) -> None:
-        """Take note of a committed chunk, which is the last of `entries`."""
+        """Update the state for a committed chunk, which is the last of `entries`."""
         self._entries, self._tail, self.size = entries, tail, entries[-1].end
         records_at = entries[-1].records_at
         self._newest |= {channel: records_at + index[-1] for channel, index in chunk.indexes.items()}
 
-    def _next_tail(self, entries: Sequence[_IndexedChunk], content: _Content) -> bytes:
+    def _next_tail(self, entries: Sequence[_IndexedChunk], totals: _Totals) -> bytes:
         """Return a tail to write over the current one, padded so that none of the old one remains."""
-        tail = self._summary(self._tail_at, entries, content)
+        tail = self._encode_tail(self._tail_at, entries, totals)
         if (shorter := len(self._tail) - len(tail)) > 0:
-            return self._summary(self._tail_at, entries, content, max(shorter, _GAP.size))
+            return self._encode_tail(self._tail_at, entries, totals, max(shorter, _GAP.size))
         return tail
 
-    def _summary(
-        self, at: int, entries: Sequence[_IndexedChunk], content: _Content, padding: int = 0
+    def _encode_tail(
+        self, at: int, entries: Sequence[_IndexedChunk], totals: _Totals, padding: int = 0
     ) -> bytes:
-        """Return the part from the end of the data to the end of the file, for position `at`.
+        """Encode the tail: the end-of-data record, the summary and the footer.
 
         Args:
             at: its position in the file.
             entries: the chunks.
-            content: their content.
+            totals: the statistics and definitions for those chunks.
             padding: bytes to insert; 0, or enough for a gap.
         """
         data_end = (_gap(0, padding).ljust(padding, b"\0") if padding else b"") + encode(DataEnd(0))
         statistics = Statistics(
             attachment_count=0,
-            channel_count=len(content.channels),
-            channel_message_counts=content.counts,
+            channel_count=len(totals.channels),
+            channel_message_counts=totals.counts,
             chunk_count=len(entries),
-            message_count=sum(content.counts.values()),
-            message_end_time=content.end,
-            message_start_time=content.start,
+            message_count=sum(totals.counts.values()),
+            message_end_time=totals.end,
+            message_start_time=totals.start,
             metadata_count=0,
-            schema_count=len(content.schemas),
+            schema_count=len(totals.schemas),
         )
         groups = (
-            (Opcode.SCHEMA, b"".join(content.schemas.values())),
-            (Opcode.CHANNEL, b"".join(content.channels.values())),
+            (Opcode.SCHEMA, b"".join(totals.schemas.values())),
+            (Opcode.CHANNEL, b"".join(totals.channels.values())),
             (Opcode.STATISTICS, encode(statistics)),
             (Opcode.CHUNK_INDEX, b"".join([entry.index for entry in entries])),
         )
@@ -344,7 +346,7 @@ class McapFile:
             os.close(self._descriptor)
 
     def _remove_gap(self) -> None:
-        tail = self._summary(self.size, self._entries, self._content)
+        tail = self._encode_tail(self.size, self._entries, self._totals)
         try:
             if (
                 self.size + len(tail) > self._tail_at

@@ -35,11 +35,11 @@ _SORT_WINDOW = 16 << 20
 _TAIL = Struct("<BQQQI8s")
 """The footer, and the magic bytes after it."""
 _FOOTER_CRC_SIZE = 25
-"""Bytes of the footer that belong to the checksum of the summary."""
+"""Number of footer bytes that the summary's checksum covers."""
 _CHUNK = Struct("<QQQII")
 """The header of a chunk: start and end time, size, checksum, and length of the compression's name."""
 _CHUNK_INDEX = Struct("<QQQ")
-"""The header of a chunk's index: times of the first and the last message, position of the chunk."""
+"""The start of a chunk index record: start time, end time and offset of the chunk."""
 _STATISTICS = Struct("<QHIIIIQQ")
 """The header of the statistics; it ends with the number of chunks, and the start and end time."""
 _LENGTH, _CHECKSUM = Struct("<Q"), Struct("<I")
@@ -53,7 +53,7 @@ class McapReader(Generic[T]):
     """Reads one file, once.
 
     Args:
-        stream: the file at its beginning. If it cannot seek, it is read without its index.
+        stream: the file, positioned at its start. If it is not seekable, the index is not used.
         open_channel: returns the object that represents a channel in the results; None skips its messages.
 
     Attributes:
@@ -68,11 +68,11 @@ class McapReader(Generic[T]):
         self._stream = stream
         self._open_channel = open_channel
         self._channels: dict[int, tuple[bytes, T | None]] = {}
-        """By number: a channel's record, and the result of `open_channel`."""
+        """Each channel's record and the result of `open_channel`, keyed by ID."""
         self._chunks: list[tuple[int, int, int]] = []
         """Start time, end time and position of each chunk; empty if the file is read sequentially."""
         self._record = self._at = 0
-        """Positions of the current record, and of what is read next."""
+        """File offsets of the current record and of the next read."""
         self._checksum: int | None = 0
         """The CRC of everything read so far; None after a seek."""
         self._summary_error: CorruptFile | None = None
@@ -81,9 +81,9 @@ class McapReader(Generic[T]):
         """Number of chunks, if the summary states it."""
         if self._read_exactly(len(MAGIC)) != MAGIC:
             raise CorruptFile("it does not start with the MCAP magic bytes")
-        kind, length = self._next_record()
-        if kind != Opcode.HEADER:
-            raise CorruptFile(f"there is no header at byte {self._record}")
+        opcode, length = self._next_record()
+        if opcode != Opcode.HEADER:
+            raise CorruptFile(f"expected a header at byte {self._record}")
         self._skip(length)
         if stream.seekable():
             # Retry once: a running recorder may have been rewriting the summary.
@@ -118,9 +118,9 @@ class McapReader(Generic[T]):
         self._checksum = None
         for number, (_, _, position) in enumerate(chosen, 1):
             self._at = self._stream.seek(position)
-            kind, length = self._next_record()
-            if kind != Opcode.CHUNK:
-                raise CorruptFile(f"there is no chunk at byte {position}")
+            opcode, length = self._next_record()
+            if opcode != Opcode.CHUNK:
+                raise CorruptFile(f"expected a chunk at byte {position}")
             for records in self._read_chunk(length):
                 self._collect(records, pending, begin, end)
             pending.sort(key=_received)
@@ -132,7 +132,7 @@ class McapReader(Generic[T]):
     ) -> Iterator[tuple[int, int, T, bytes]]:
         """Yield messages, and leave the last ones in `pending`."""
         size = 0
-        for records in self._sequential():
+        for records in self._read_sequential():
             self._collect(records, pending, begin, end)
             size += len(records)
             if size > _SORT_WINDOW:
@@ -143,32 +143,32 @@ class McapReader(Generic[T]):
     def _collect(
         self, records: bytes, found: list[tuple[int, int, T, bytes]], begin: int, end: float
     ) -> None:
-        """Add the messages among some records to a list."""
+        """Parse records, and append the selected messages to `found`."""
         position, size = 0, len(records)
         channels = self._channels
         try:
             while position < size:
                 if records[position] == _MESSAGE:
-                    _, length, number, _, received, published = MESSAGE.unpack_from(records, position)
+                    _, length, channel_id, _, received, published = MESSAGE.unpack_from(records, position)
                     next_position = position + RECORD.size + length
                     if next_position > size or length < _MESSAGE_HEADER_SIZE:
                         raise self._truncated()
-                    channel = channels[number][1]
+                    channel = channels[channel_id][1]
                     if channel is not None and begin <= received < end:
                         content = records[position + MESSAGE.size : next_position]
                         found.append((received, published, channel, content))
                 else:
-                    kind, length = RECORD.unpack_from(records, position)
+                    opcode, length = RECORD.unpack_from(records, position)
                     next_position = position + RECORD.size + length
                     if next_position > size:
                         raise self._truncated()
-                    if kind == Opcode.CHANNEL:
+                    if opcode == Opcode.CHANNEL:
                         self._define(records[position + RECORD.size : next_position])
                 position = next_position
         except StructError as error:
             raise self._truncated() from error
         except KeyError as error:
-            raise CorruptFile(f"no channel for a message of the record at byte {self._record}") from error
+            raise CorruptFile(f"unknown channel ID in the record at byte {self._record}") from error
 
     def _define(self, content: bytes) -> None:
         """Add a channel. Channels from the summary are covered by a checksum, so they are never replaced."""
@@ -182,16 +182,16 @@ class McapReader(Generic[T]):
 
     # -- reading
 
-    def _sequential(self) -> Iterator[bytes]:
+    def _read_sequential(self) -> Iterator[bytes]:
         """Yield the records of each chunk, and those between the chunks."""
         unchunked: list[bytes] = []
-        size = kind = chunks = 0
-        while kind not in (Opcode.DATA_END, Opcode.FOOTER):
+        size = opcode = chunks = 0
+        while opcode not in (Opcode.DATA_END, Opcode.FOOTER):
             checksum = self._checksum
             try:
-                kind, length = self._next_record()
-                if kind in _DATA_OPCODES:
-                    unchunked.append(RECORD.pack(kind, length) + self._read_exactly(length))
+                opcode, length = self._next_record()
+                if opcode in _DATA_OPCODES:
+                    unchunked.append(RECORD.pack(opcode, length) + self._read_exactly(length))
                     size += length
                     if size < _READ_SIZE:
                         continue
@@ -200,29 +200,29 @@ class McapReader(Generic[T]):
                 raise
             yield b"".join(unchunked)
             unchunked, size = [], 0
-            if kind == Opcode.CHUNK:
+            if opcode == Opcode.CHUNK:
                 chunks += 1
                 yield from self._read_chunk(length)
-            elif kind not in _DATA_OPCODES:
-                self._skip_record(kind, length, checksum)
+            elif opcode not in _DATA_OPCODES:
+                self._skip_record(opcode, length, checksum)
         if self._summary_error is not None:
             raise self._summary_error
         if chunks < self._chunk_count:
             raise CorruptFile(f"{self._chunk_count - chunks} chunks are missing before byte {self._record}")
 
-    def _skip_record(self, kind: int, length: int, checksum: int | None) -> None:
-        """Skip a record without messages; if it ends the data, check that this is the end."""
-        if kind == Opcode.DATA_END:
+    def _skip_record(self, opcode: int, length: int, checksum: int | None) -> None:
+        """Skip a record without messages; verify it if it is the end-of-data record or the footer."""
+        if opcode == Opcode.DATA_END:
             (expected,) = _CHECKSUM.unpack(self._read_exactly(_CHECKSUM.size))
             if length != _CHECKSUM.size or expected not in (0, checksum):
-                raise CorruptFile(f"wrong checksum for the data before byte {self._record}")
+                raise CorruptFile(f"checksum mismatch in the data before byte {self._record}")
             return
         self._skip(length)
-        if kind == Opcode.FOOTER and self._read_exactly(len(MAGIC)) != MAGIC:
+        if opcode == Opcode.FOOTER and self._read_exactly(len(MAGIC)) != MAGIC:
             raise CorruptFile(f"the footer at byte {self._record} is not at the end")
 
     def _read_chunk(self, length: int) -> Iterator[bytes]:
-        """Yield the records of the chunk that comes next; if it is truncated, those that remain."""
+        """Yield the records of the next chunk, or as many as survive if it is truncated."""
         _, _, size, checksum, name_length = _CHUNK.unpack(self._read_exactly(_CHUNK.size))
         name = self._read_exactly(min(name_length, length)).decode(errors="replace")
         (stored,) = _LENGTH.unpack(self._read_exactly(_LENGTH.size))
@@ -240,17 +240,17 @@ class McapReader(Generic[T]):
             yield records
             raise self._truncated()
         if len(records) != size or (checksum and zlib.crc32(records) != checksum):
-            raise CorruptFile(f"wrong checksum for the chunk at byte {self._record}")
+            raise CorruptFile(f"checksum mismatch in the chunk at byte {self._record}")
         yield records
         self._skip(rest)
 
     def _next_record(self) -> tuple[int, int]:
-        """Return the kind and the length of the next record."""
+        """Return the opcode and length of the next record."""
         self._record = self._at
-        kind, length = RECORD.unpack(self._read_exactly(RECORD.size))
-        if not kind:
-            raise CorruptFile(f"there is no record at byte {self._record}")
-        return kind, length
+        opcode, length = RECORD.unpack(self._read_exactly(RECORD.size))
+        if not opcode:
+            raise CorruptFile(f"expected a record at byte {self._record}")
+        return opcode, length
 
     def _read_exactly(self, size: int) -> bytes:
         """Return the next bytes of a record."""
@@ -267,9 +267,7 @@ class McapReader(Generic[T]):
             data = self._stream.read(size)
         except OSError:
             raise
-        except (
-            Exception
-        ) as error:  # the file is compressed as a whole, and the library has its own exception types
+        except Exception as error:  # A decompressing stream has its own exception types.
             raise CorruptFile(f"byte {self._at} cannot be read: {error}") from error
         self._at += len(data)
         if self._checksum is not None:
@@ -293,16 +291,16 @@ class McapReader(Generic[T]):
         self._stream.seek(max(tail_at, 0))
         tail = self._stream.read(_TAIL.size)
         if tail_at < self._at or len(tail) < _TAIL.size:
-            return CorruptFile(f"it ends prematurely at byte {size}")
-        kind, _, begin, _, checksum, magic = _TAIL.unpack(tail)
-        if kind != Opcode.FOOTER or magic != MAGIC or begin > tail_at:
-            return CorruptFile(f"it ends prematurely at byte {size}")
+            return CorruptFile(f"unexpected end of file at byte {size}")
+        opcode, _, begin, _, checksum, magic = _TAIL.unpack(tail)
+        if opcode != Opcode.FOOTER or magic != MAGIC or begin > tail_at:
+            return CorruptFile(f"unexpected end of file at byte {size}")
         if not begin:
             return None
         self._stream.seek(begin)
         summary = self._stream.read(tail_at - begin)
         if checksum and zlib.crc32(tail[:_FOOTER_CRC_SIZE], zlib.crc32(summary)) != checksum:
-            return CorruptFile(f"wrong checksum for the summary at byte {begin}")
+            return CorruptFile(f"checksum mismatch in the summary at byte {begin}")
         try:
             self._parse_summary(summary)
         except (CorruptFile, StructError):
@@ -313,13 +311,13 @@ class McapReader(Generic[T]):
     def _parse_summary(self, summary: bytes) -> None:
         count = position = 0
         while position < len(summary):
-            kind, length = RECORD.unpack_from(summary, position)
+            opcode, length = RECORD.unpack_from(summary, position)
             position += RECORD.size
-            if kind == Opcode.CHANNEL:
+            if opcode == Opcode.CHANNEL:
                 self._define(summary[position : position + length])
-            elif kind == Opcode.CHUNK_INDEX:
+            elif opcode == Opcode.CHUNK_INDEX:
                 self._chunks.append(_CHUNK_INDEX.unpack_from(summary, position))
-            elif kind == Opcode.STATISTICS:
+            elif opcode == Opcode.STATISTICS:
                 *_, count, _, self.end = _STATISTICS.unpack_from(summary, position)
             position += length
         self._chunk_count = max(count, len(self._chunks))

@@ -25,7 +25,7 @@ class PlaybackClock:
     """The current time in a recording, with an adjustable rate; it can be paused.
 
     Args:
-        rate: seconds of the recording per second.
+        rate: playback speed; 1.0 is real time.
 
     Attributes:
         is_paused: whether the clock is paused.
@@ -51,7 +51,7 @@ class PlaybackClock:
         self._position, self._since = position, time.monotonic()
 
     def pause(self) -> None:
-        """Pause, or continue after a pause."""
+        """Toggle between paused and playing."""
         position = self.position
         self.is_paused = not self.is_paused
         self.set(position)
@@ -59,13 +59,13 @@ class PlaybackClock:
         self._changed.set()
 
     def step(self) -> None:
-        """Let the next message pass, and pause after it."""
+        """Play the next message, then pause."""
         if not self.is_paused:
             self.pause()
         self._steps += 1
         self._changed.set()
 
-    async def reach(self, position: float) -> None:
+    async def wait_until(self, position: float) -> None:
         """Wait until the clock reaches a time, or until `step` is called."""
         while True:
             if self._steps:
@@ -87,16 +87,16 @@ class Player:
     """Publishes the messages of a recording.
 
     Args:
-        patterns: patterns of the topics to play; none for all.
+        patterns: topic patterns to play; empty for all topics.
         begin: first position to play, in seconds from the start.
         end: last position to play.
         rename: returns the topic under which to publish messages of a recorded topic.
 
     Attributes:
-        clock: the clock of the playback.
+        clock: the playback clock.
         length: length of the recording in seconds; set by `first_topic`. 0 if it is unknown without reading everything.
         messages: number of published messages.
-        too_large: number of messages that are larger than nodes accept.
+        too_large: number of messages skipped because they exceed the size limit.
         problem: why the recording could not be read to its end; empty if it could.
         deliveries: number of copies sent to other nodes.
         topic: topic of the last message.
@@ -136,15 +136,15 @@ class Player:
         return self._recording.read_ahead(self._patterns, self._start + int(self._begin * 1e9), end)
 
     async def play(self, node: Node) -> None:
-        """Publish all messages once; the first time that they end early, log why."""
+        """Publish all messages once. A read error ends the playback, and is logged only the first time."""
         self.clock.set(self._begin)
         has_started = False
         try:
             async for at, message in self._read():
-                if not has_started:  # do not count the time to open the files
+                if not has_started:  # The time spent opening the files does not count.
                     self.clock.set(self._begin)
                     has_started = True
-                await self.clock.reach((at - self._start) / 1e9)
+                await self.clock.wait_until((at - self._start) / 1e9)
                 await self._publish(node, message)
         except InvalidValue as error:
             if not self.problem:

@@ -1,4 +1,4 @@
-"""Recording for `covey record`: subscribes to topics and passes the messages to a writer."""
+"""The core of `covey record`: subscribes to topics and passes the messages to a writer."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
     from covey.mesh.topics.subscription import Subscription
 
-_OVERHEAD = 200
-"""Approximate memory of a message in bytes, without its data."""
+_MESSAGE_OVERHEAD = 200
+"""Approximate memory overhead per message in bytes."""
 
 
 class Sink(Protocol):
-    """A receiver of messages."""
+    """The destination of recorded messages."""
 
     def put(self, messages: Sequence[TopicMessage[Any]], received: int) -> None:
         """Add messages that arrived at `received`, in Unix nanoseconds."""
@@ -37,7 +37,7 @@ class Sink(Protocol):
 
 
 class Recorder:
-    """Passes all messages of topics that match some patterns to a sink, during its `async with`.
+    """An async context manager that forwards the messages on all matching topics to a sink.
 
     If memory runs out or the sink raises, the block is cancelled and the error propagates.
     """
@@ -47,11 +47,11 @@ class Recorder:
         self._patterns = [TopicPattern(pattern) for pattern in patterns]
         self._subscriptions = [node.subscribe(pattern) for pattern in patterns]
         self._first_match: dict[str, int] = {}
-        """Number of the first matching pattern by topic."""
+        """Index of the first matching pattern for each topic."""
         self._group = asyncio.TaskGroup()
         self._workers: list[asyncio.Task[None]] = []
         self._reported = 0
-        """Lost messages that a later message reported in `missed`."""
+        """Number of lost messages already reported in a later message's `missed`."""
 
     async def __aenter__(self) -> Self:
         await self._group.__aenter__()
@@ -63,7 +63,7 @@ class Recorder:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """End the subscriptions and pass on the remaining messages."""
+        """End the subscriptions and forward the remaining messages."""
         for subscription in self._subscriptions:
             subscription.end()
         await asyncio.wait(self._workers)
@@ -93,7 +93,7 @@ class Recorder:
             self._sink.put(messages, steady_time())
 
     def _first_matching_pattern(self, topic: str) -> int:
-        """Return the number of the first pattern that matches a topic, so that no message is recorded twice."""
+        """Return the index of the first pattern that matches a topic, so that no message is recorded twice."""
         index = self._first_match.get(topic)
         if index is None:
             name = topic.encode()
@@ -119,11 +119,11 @@ class RingBuffer:
         self._span, self._limit = int(seconds * 1e9), limit
         self._batches: deque[tuple[int, Sequence[TopicMessage[Any]], int]] = deque()
         self._kept: dict[tuple[str, int], TopicMessage[Any]] = {}
-        """By topic and sender, the newest kept value that is older than the stored messages."""
+        """The latest kept value that has left the buffer, for each topic and sender."""
 
     def put(self, messages: Sequence[TopicMessage[Any]], received: int) -> None:
         """Add messages, and remove those that are too old."""
-        size = sum([len(message.data) + _OVERHEAD for message in messages])
+        size = sum([len(message.data) + _MESSAGE_OVERHEAD for message in messages])
         self._batches.append((received, messages, size))
         self.size += size
         self.messages += len(messages)
@@ -133,7 +133,7 @@ class RingBuffer:
         """Do nothing: losses at the end of a recording come too late for `save`."""
 
     def trim(self, now: int) -> None:
-        """Remove messages beyond the limits of time and memory; `now` is in Unix nanoseconds."""
+        """Evict messages that exceed the age or memory limit; `now` is in Unix nanoseconds."""
         batches = self._batches
         while batches and (
             batches[0][0] < now - self._span or (self.size > self._limit and len(batches) > 1)
@@ -149,11 +149,11 @@ class RingBuffer:
     async def save(
         self, path: Path, kept: Iterable[TopicMessage[Any]], notice: Callable[[str], None]
     ) -> RecordingWriter:
-        """Write everything into a new file. If it is incomplete, the returned writer has the reason.
+        """Write the buffer to a new file. If that fails midway, the returned writer's `failure` says why.
 
         Args:
             path: the path of the file; if it exists, a number is added.
-            kept: the values that publishers keep now; the file begins with those that are not among the messages.
+            kept: the current kept values; those that are not in the buffer are written first.
             notice: called with messages for the user.
 
         Raises:
@@ -161,7 +161,7 @@ class RingBuffer:
             MemoryError: there is not enough memory.
         """
         now = steady_time()
-        shift = time.time_ns() - now  # the machine's clock may have been set since the program began
+        shift = time.time_ns() - now  # The system clock may have changed since the program started.
         self.trim(now)
         batches = [(received, messages) for received, messages, _ in self._batches]
         older = self._kept.copy()
@@ -181,9 +181,9 @@ class RingBuffer:
             try:
                 if first:
                     values = [replace(message, kept=True, missed=0) for message in first.values()]
-                    writer.put(values, begin - len(first) + shift, waits=True)
+                    writer.put(values, begin - len(first) + shift, block=True)
                 for received, messages in batches:
-                    writer.put(messages, received + shift, waits=True)
+                    writer.put(messages, received + shift, block=True)
             finally:
                 writer.close()
             return writer

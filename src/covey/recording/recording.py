@@ -22,7 +22,7 @@ from covey.mesh.topics.values import Encoding
 
 from .bag import RecordedFile, files_of
 from .compression import ZSTD_MAGIC, decompress_message, decompressed
-from .formats import KEPT, MISSED_TOPIC, RAW, CorruptFile, name_of, unpack
+from .formats import KEPT, MISSED_TOPIC, RAW, CorruptFile, message_encoding_of, unpack
 from .table import table_of
 
 if TYPE_CHECKING:
@@ -37,9 +37,9 @@ _BATCH_MESSAGES, _BATCH_BYTES = 1000, 8 << 20
 _MAX_JITTER = int(0.2e9)
 """Nanoseconds by which a message may lag the fastest ones. A longer delay means a kept value or a clock change."""
 _INFINITE_DELAY = 1 << 65
-"""Exceeds every timestamp."""
+"""Larger than any timestamp."""
 _ENCODINGS = {"json": Encoding.JSON, "msgpack": Encoding.MSGPACK, "text/plain": Encoding.TEXT}
-"""For messages that other programs recorded."""
+"""Maps MCAP message encodings to ours, for files that other programs recorded."""
 
 
 class Recorded(NamedTuple):
@@ -60,18 +60,18 @@ _OTHER_FORMATS = {
 
 
 class Recording:
-    """The messages of a recording in order of arrival. Each `for` or `async for` begins at the start.
+    """The messages of a recording in order of arrival. Each iteration starts from the beginning.
 
     Args:
         paths: the paths of its files, or of folders.
 
     Attributes:
-        missed: number of messages that were lost while recording, up to the position of the last read. Losses after
-            the last message are only counted here, others also in `message.missed`.
+        missed: number of messages lost while recording, in the part read so far. Unlike `message.missed`, it includes
+            losses after the last message.
 
     Raises:
-        InvalidValue: while reading, if a file is not a recording; if it is truncated or corrupt, after all readable
-            messages.
+        InvalidValue: while reading, if a file is not a recording or is damaged. All readable messages are yielded
+            first.
         OSError: while reading, if a file cannot be read.
     """
 
@@ -102,7 +102,7 @@ class Recording:
         problems: list[InvalidValue] = []
         for file in self._files():
             try:
-                with _opened(file, lambda _channel: True) as reader:
+                with _open_reader(file, lambda _channel: True) as reader:
                     for received, *_ in reader.messages():
                         begins.append(received)
                         ends.append(reader.end)
@@ -119,7 +119,7 @@ class Recording:
         """Return messages with their times.
 
         Args:
-            patterns: patterns of the topics, as for `subscribe`; none for all.
+            patterns: topic patterns, as for `subscribe`; empty for all topics.
             begin: skip messages received before this time, in Unix nanoseconds.
             end: skip messages received at this time or later.
         """
@@ -139,21 +139,21 @@ class Recording:
         problems: list[str] = []
         for file in self._files():
 
-            def open_channel(channel: Channel, file: RecordedFile = file) -> _ChannelSource | None:
-                source = _ChannelSource(channel, newest, are_compressed=file.has_compressed_messages)
-                return source if source.reports_losses or is_wanted(channel.topic) else None
+            def open_channel(channel: Channel, file: RecordedFile = file) -> _ChannelDecoder | None:
+                decoder = _ChannelDecoder(channel, newest, are_compressed=file.has_compressed_messages)
+                return decoder if decoder.reports_losses or is_wanted(channel.topic) else None
 
             missed = 0
             try:
-                with _opened(file, open_channel) as reader:
-                    for received, published, source, data in reader.messages(
+                with _open_reader(file, open_channel) as reader:
+                    for received, published, decoder, data in reader.messages(
                         begin or 0, inf if end is None else end
                     ):
-                        if source.reports_losses:
-                            missed += (count := _missed(data, is_wanted))
+                        if decoder.reports_losses:
+                            missed += (count := _parse_loss_report(data, is_wanted))
                             self.missed += count
-                        elif published != source.repeated:
-                            yield source.read(received, published, data, missed)
+                        elif published != decoder.repeated:
+                            yield decoder.read(received, published, data, missed)
                             missed = 0
             except InvalidValue as problem:
                 problems.append(str(problem))
@@ -161,7 +161,7 @@ class Recording:
             raise InvalidValue("; ".join(dict.fromkeys(problems)))
 
     async def read_ahead(self, *arguments: Any) -> AsyncIterator[Recorded]:
-        """Yield the same as `read`, but read in a thread while the caller uses earlier messages."""
+        """Like `read`, but prefetch messages in a thread."""
         messages = self.read(*arguments)
         errors: list[Exception] = []
         next_batch = asyncio.ensure_future(asyncio.to_thread(_next_batch, messages, errors))
@@ -195,7 +195,7 @@ class Recording:
         return table_of(self._readable(is_wanted), with_topics=not pattern.is_prefix)
 
     def _readable(self, is_wanted: Callable[[str], bool]) -> Iterator[TopicMessage[Any]]:
-        """Yield messages; if damage follows some of them, log it."""
+        """Yield the readable messages. Damage is logged instead of raised, unless nothing could be read."""
         count = 0
         try:
             for _, message in self._read(is_wanted):
@@ -208,7 +208,7 @@ class Recording:
 
 
 class _Messages(Recording):
-    """Messages that a node received, with the methods of a recording."""
+    """Presents a list of messages as a recording."""
 
     def __init__(self, messages: Iterable[TopicMessage[Any]]) -> None:
         super().__init__(())
@@ -242,17 +242,17 @@ def open_recording(*paths: str | os.PathLike[str] | Iterable[TopicMessage[Any]])
     return _Messages(paths[0])
 
 
-class _ChannelSource:
-    """The common properties of all messages of a channel.
+class _ChannelDecoder:
+    """Turns a channel's records into messages.
 
     Args:
         channel: its record in the file.
-        newest: for each topic and publisher a list with the time of publication of the last message that was read.
+        newest: publish time of the last message read, for each topic and publisher; one-item lists that decoders share.
         are_compressed: whether each message is compressed individually.
 
     Attributes:
-        reports_losses: whether the messages are records about lost messages.
-        repeated: time of publication of a kept value that the previous file has, too; -1 for none.
+        reports_losses: whether the channel carries loss reports.
+        repeated: publish time of a kept value that was already read from the previous file; -1 for none.
     """
 
     def __init__(
@@ -262,8 +262,10 @@ class _ChannelSource:
         self.reports_losses = channel.topic == MISSED_TOPIC and not metadata
         self._form, self._encoding = RAW, _ENCODINGS.get(channel.message_encoding, Encoding.BYTES)
         name, form = metadata.get("covey-encoding", "").upper(), metadata.get("covey-form", RAW)
-        # A program that encodes the messages in another way may have copied the metadata.
-        if name in Encoding.__members__ and channel.message_encoding == name_of(form, Encoding[name]):
+        # Another program may have re-encoded the messages but kept our metadata.
+        if name in Encoding.__members__ and channel.message_encoding == message_encoding_of(
+            form, Encoding[name]
+        ):
             self._form, self._encoding = form, Encoding[name]
         self._are_compressed = are_compressed
         try:
@@ -277,10 +279,10 @@ class _ChannelSource:
         self.repeated = self._newest[0] if KEPT in metadata else -1
         self._has_clock = bool(uuid.int)
         self._delay = _INFINITE_DELAY
-        """Shortest time from publication to arrival. It contains the difference between the clocks."""
+        """Shortest time from publication to arrival, including the clock offset between the hosts."""
 
     def read(self, received: int, published: int, content: bytes, missed: int) -> Recorded:
-        """Return a message with its time of publication on the recorder's clock.
+        """Return a message with its publish time on the recorder's clock.
 
         This restores the spacing of messages that arrived together, even if a clock was changed meanwhile.
         """
@@ -312,7 +314,7 @@ class _ChannelSource:
 
 
 def _attributes(metadata: dict[str, str]) -> Attributes:
-    """Return the attributes of a channel's messages, without those that another program has damaged."""
+    """Return the attributes of a channel's messages, skipping any that are invalid."""
     attributes = Attributes()
     for field in msgspec.structs.fields(Attributes):
         if (text := metadata.get(f"covey-{field.name}")) is not None:
@@ -325,8 +327,8 @@ def _attributes(metadata: dict[str, str]) -> Attributes:
 
 
 @contextmanager
-def _opened(file: RecordedFile, open_channel: Callable[[Channel], Any]) -> Iterator[McapReader[Any]]:
-    """Open a file. If it is damaged, the block ends with `InvalidValue`."""
+def _open_reader(file: RecordedFile, open_channel: Callable[[Channel], Any]) -> Iterator[McapReader[Any]]:
+    """Open a file. Damage found inside the block is raised as `InvalidValue`."""
     path = file.path
     if file.is_listed and not os.path.exists(path):
         raise InvalidValue(f"{path} is missing")
@@ -338,11 +340,11 @@ def _opened(file: RecordedFile, open_channel: Callable[[Channel], Any]) -> Itera
     with open(path, "rb") as stream:
         if not stream.seekable():
             raise InvalidValue(f"{path} is not seekable; copy it into a file first")
-        begin = stream.read(_MAX_MAGIC_LENGTH)
-        is_compressed = begin.startswith(ZSTD_MAGIC)
+        prefix = stream.read(_MAX_MAGIC_LENGTH)
+        is_compressed = prefix.startswith(ZSTD_MAGIC)
         stream.seek(0)
         for magic, what in _OTHER_FORMATS.items():
-            if begin.startswith(magic):
+            if prefix.startswith(magic):
                 raise InvalidValue(f"{path} is {what}")
         try:
             reader = McapReader(decompressed(stream) if is_compressed else stream, open_channel)
@@ -353,7 +355,7 @@ def _opened(file: RecordedFile, open_channel: Callable[[Channel], Any]) -> Itera
 
 
 def _next_batch(messages: Iterator[Recorded], errors: list[Exception]) -> list[Recorded]:
-    """Return the next messages, up to the limits; add the error that ended them to a list."""
+    """Return the next batch of messages. If reading fails, append the error to `errors`."""
     batch: list[Recorded] = []
     size = 0
     try:
@@ -367,15 +369,15 @@ def _next_batch(messages: Iterator[Recorded], errors: list[Exception]) -> list[R
     return batch
 
 
-def _missed(content: bytes, is_wanted: Callable[[str], bool]) -> int:
-    """Return the number of lost messages from a record about them; 0 if it is about an unwanted topic."""
+def _parse_loss_report(content: bytes, is_wanted: Callable[[str], bool]) -> int:
+    """Return the count in a loss report; 0 if its topic is not selected."""
     try:
-        note = msgspec.json.decode(content, type=_Missed)
+        report = msgspec.json.decode(content, type=_LossReport)
     except msgspec.DecodeError:
         return 0
-    return note.count if not note.topic or is_wanted(note.topic) else 0
+    return report.count if not report.topic or is_wanted(report.topic) else 0
 
 
-class _Missed(msgspec.Struct):
+class _LossReport(msgspec.Struct):
     count: int = 0
     topic: str = ""

@@ -1,4 +1,4 @@
-"""Messages as a table for numpy and pandas."""
+"""Converts messages to a table for numpy and pandas."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def _flatten(name: str, value: object, row: dict[str, object]) -> None:
 
 
 def _column(values: list[Any]) -> numpy.ndarray[Any, Any]:
-    """Return values as an array: typed if they are all numbers, times or booleans, otherwise of objects."""
+    """Return a typed array if the values are all numbers, times or booleans, and an object array otherwise."""
     import numpy
 
     kinds = {type(value) for value in values}

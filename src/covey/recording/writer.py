@@ -1,4 +1,4 @@
-"""Writes messages into the files of a recording.
+"""Writes messages to the files of a recording.
 
 `put` encodes messages in the caller's thread, and another thread writes them. If that thread did both, it would compete
 with the node for the GIL, and fast publishers would have to drop messages.
@@ -29,8 +29,8 @@ _FLUSH_INTERVAL = 0.3
 _RETRY_DELAY = 1.0
 """Seconds between attempts to write to a full disk."""
 _CONVERSION_SHARE, _MAX_CONVERSION = 0.1, 0.02
-"""Time limit for converting values: as a share of the total time, and in seconds at a stretch. Beyond it, large values
-are not converted."""
+"""Time budget for converting values to JSON: a fraction of the elapsed time, and the longest burst in seconds. When it
+is used up, large values are stored unchanged."""
 _CHUNK_SIZE = 16 << 20
 """A chunk is written as soon as it reaches this size in bytes."""
 _MAX_QUEUED_BYTES = 512 << 20
@@ -48,7 +48,7 @@ def free_path(path: Path) -> Path:
     return free
 
 
-class _UnwrittenChunk(NamedTuple):
+class _QueuedChunk(NamedTuple):
     """A chunk that is queued for writing."""
 
     chunk: Chunk
@@ -69,10 +69,10 @@ class RecordingWriter:
     Attributes:
         paths: paths of the files.
         messages: number of messages in the files.
-        missed: known number of lost messages.
-        unwritten: number of messages that are not in the files, known after `close`.
-        failure: the error that ended the writing, for example because the disk was full until `close`; None if there
-            was none. The files remain readable either way.
+        missed: number of messages known to be lost.
+        unwritten: number of accepted messages that could not be written; set by `close`.
+        failure: the error that stopped the writer, such as a disk that was still full at `close`; None if there was
+            none. The files remain readable either way.
         kept: returns the topics that have a kept value now, each with the uuid of its publisher; None if that is
             unknown. Called in the writing thread. Every file begins with the kept values.
 
@@ -98,16 +98,16 @@ class RecordingWriter:
         self._lock = threading.Lock()
         """Protects the builder."""
         self._chunk_size = min(_CHUNK_SIZE, (split_size or inf) // 4)
-        self._queue: deque[_UnwrittenChunk] = deque()
+        self._queue: deque[_QueuedChunk] = deque()
         self._bytes_queued = self._bytes_written = 0
         """Total bytes that were passed to the thread, and that it has processed."""
         self._accepted = self._lost = self._last_time = self._closed_size = 0
         self._flushed_at = self._put_at = time.monotonic()
         self._conversion_budget = _MAX_CONVERSION
-        """Seconds that the next conversions may take."""
+        """Remaining conversion time in seconds."""
         self._has_work = threading.Event()
         self._is_closing = threading.Event()
-        self._renew_builder()
+        self._reset_builder()
         self._open_file(path, self._channels)
         self._thread = threading.Thread(target=self._run, name="covey recording")
         self._thread.start()
@@ -118,20 +118,20 @@ class RecordingWriter:
         return self._closed_size + self._file.total
 
     def check(self) -> None:
-        """Raise the error that ended the writing, if any."""
+        """Raise the error that stopped the writer, if any."""
         if self.failure is not None:
             raise self.failure
 
-    def put(self, messages: Sequence[TopicMessage[Any]], received: int, *, waits: bool = False) -> None:
+    def put(self, messages: Sequence[TopicMessage[Any]], received: int, *, block: bool = False) -> None:
         """Queue messages for writing; `received` is in Unix nanoseconds.
 
-        If the write queue is full, the messages are dropped and counted as missed; with `waits`, the call
+        If the write queue is full, the messages are dropped and counted as missed; with `block`, the call
         waits instead.
 
         Raises:
-            OSError: writing has ended, for this or another reason.
+            OSError: the writer has stopped; `failure` is raised, whatever its type.
         """
-        while waits and self._bytes_queued - self._bytes_written > _MAX_QUEUED_BYTES and self.failure is None:
+        while block and self._bytes_queued - self._bytes_written > _MAX_QUEUED_BYTES and self.failure is None:
             time.sleep(_FLUSH_INTERVAL)
         self.check()
         with self._lock:
@@ -141,19 +141,19 @@ class RecordingWriter:
             self._accepted += len(messages)
             self._last_time = max(self._last_time, received)
             try:
-                self._encode(messages, waits=waits)
-            except BaseException:  # no memory: the chunk may end in the middle of a message
+                self._encode(messages, block=block)
+            except BaseException:  # After a MemoryError, the chunk may end in the middle of a message.
                 self._builder = ChunkBuilder(self._channels)
                 raise
 
-    def _encode(self, messages: Sequence[TopicMessage[Any]], *, waits: bool) -> None:
+    def _encode(self, messages: Sequence[TopicMessage[Any]], *, block: bool) -> None:
         self._record_lost()
         self.missed += sum([message.missed for message in messages])
         now, remaining = time.monotonic(), iter(messages)
         budget = min(self._conversion_budget + (now - self._put_at) * _CONVERSION_SHARE, _MAX_CONVERSION)
         while True:
             self._last_time = self._builder.add(
-                remaining, self._last_time, self._chunk_size, inf if waits else now + budget
+                remaining, self._last_time, self._chunk_size, inf if block else now + budget
             )
             if self._builder.size <= self._chunk_size:
                 break
@@ -174,7 +174,7 @@ class RecordingWriter:
         self._thread.join()
         self.unwritten = self._accepted - self.messages
 
-    def _renew_builder(self) -> None:
+    def _reset_builder(self) -> None:
         self._channels = Channels()
         self._builder = ChunkBuilder(self._channels)
 
@@ -186,22 +186,22 @@ class RecordingWriter:
             self._lost = 0
 
     def _flush_chunk(self) -> None:
-        """Pass the current chunk to the thread."""
+        """Queue the current chunk for the writer thread."""
         count = self._builder.count
         chunk = self._builder.take()
-        self._queue.append(_UnwrittenChunk(chunk, self._channels, count))
+        self._queue.append(_QueuedChunk(chunk, self._channels, count))
         self._bytes_queued += len(chunk.records)
         self._flushed_at = time.monotonic()
         if self._channels.is_full:
-            self._renew_builder()
+            self._reset_builder()
         self._has_work.set()
 
-    # -- in the thread
+    # -- the writer thread
 
     def _run(self) -> None:
         try:
             self._write_all()
-        except BaseException as error:  # No error may go unnoticed by the recorder.
+        except BaseException as error:  # The recorder must learn of every error.
             self.failure = error.with_traceback(None)
         try:
             self._file.close()
@@ -222,7 +222,7 @@ class RecordingWriter:
                 self._bytes_written += len(queued.chunk.records)
 
     def _flush_idle(self) -> None:
-        """Pass the current chunk on when no more messages arrive."""
+        """Queue the current chunk if no new message has triggered a flush."""
         with self._lock:
             if self._lost and self._bytes_queued - self._bytes_written <= _MAX_QUEUED_BYTES:
                 self._last_time = max(self._last_time, steady_time())
@@ -230,7 +230,7 @@ class RecordingWriter:
             if self._builder.size:
                 self._flush_chunk()
 
-    def _write(self, queued: _UnwrittenChunk) -> None:
+    def _write(self, queued: _QueuedChunk) -> None:
         """Write a chunk; while the disk is full, wait and try again."""
         has_reported = False
         while True:
@@ -243,16 +243,16 @@ class RecordingWriter:
                 if not has_reported:
                     has_reported = True
                     self._notice(
-                        f"{self.paths[-1]}: {error.strerror}; recording continues when the disk has room"
+                        f"{self.paths[-1]}: {error.strerror}; recording will resume when space is available"
                     )
                 if self._is_closing.wait(_RETRY_DELAY):
                     raise
         if has_reported:
-            self._notice("the disk has room again; recording continues")
+            self._notice("disk space is available again; recording resumed")
         self.messages += queued.messages
 
-    def _append(self, queued: _UnwrittenChunk) -> None:
-        """Write a chunk; begin the next file first if it is due, or this one was deleted."""
+    def _append(self, queued: _QueuedChunk) -> None:
+        """Write a chunk; roll over first if a new file is due or the current one was deleted."""
         is_deleted = self._file.is_deleted
         if (
             is_deleted
@@ -278,7 +278,7 @@ class RecordingWriter:
         is_late = time.monotonic() - self._opened_at >= (self._split_time or inf)
         return is_large or is_late or self._file.is_full
 
-    def _roll_over(self, queued: _UnwrittenChunk) -> None:
+    def _roll_over(self, queued: _QueuedChunk) -> None:
         """Start the next file, beginning with the kept values."""
         previous = self._file
         kept = None

@@ -88,7 +88,7 @@ def test_figures_have_three_digits(value: float, unit: str, text: str) -> None:
 def test_the_headline_says_when_less_is_better() -> None:
     made = summary(covey=(1.0,))
     assert "less" not in headline(made)
-    assert headline(dataclasses.replace(made, more_is_better=False)).endswith("(less is better)")
+    assert headline(dataclasses.replace(made, higher_is_better=False)).endswith("(lower is better)")
 
 
 def test_the_headline_says_when_sizes_are_mixed() -> None:
@@ -96,7 +96,7 @@ def test_the_headline_says_when_sizes_are_mixed() -> None:
 
 
 def test_the_headline_names_the_number_and_kind_of_peers() -> None:
-    made = dataclasses.replace(summary(covey=(1.0,)), peers=50, peers_are="connections")
+    made = dataclasses.replace(summary(covey=(1.0,)), peers=50, peer_label="connections")
     assert ", 50 connections," in headline(made)
 
 
@@ -115,7 +115,7 @@ def test_selected_details_get_their_own_columns() -> None:
     console = Console(width=110, record=True, file=open("/dev/null", "w"))  # noqa: SIM115
     rows = (Row("covey", (2e6,), {"lost": 0.0, "sender": 3.14159}), Row("other", (1e6,), {"lost": 21.5}))
     shown = (("lost", "%"), ("sender", "µs/msg"))
-    console.print(summary_table(dataclasses.replace(summary(covey=(2e6,)), rows=rows, shown=shown)))
+    console.print(summary_table(dataclasses.replace(summary(covey=(2e6,)), rows=rows, extra_columns=shown)))
     console.file.close()
     text = console.export_text()
     lines = {line.split()[0]: line.split() for line in text.splitlines() if line.strip()}

@@ -64,7 +64,7 @@ async def test_a_dead_worker_is_reported_as_the_reason() -> None:
 async def test_a_hung_case_times_out_with_its_workers_errors() -> None:
     spec = plan("push-pull", "pyzmq").spec
     nothing_to_do = dataclasses.replace(spec, role="client", rendezvous={"endpoint": "tcp://127.0.0.1:1"})
-    with pytest.raises(BenchFailed, match="no result in time"):
+    with pytest.raises(BenchFailed, match="timed out waiting for a result"):
         await measure(nothing_to_do, has_client=False, timeout_margin=0.3)
 
 

@@ -33,17 +33,17 @@ def receive(spec: PeerSpec) -> None:
 
 def send(spec: PeerSpec) -> None:
     """Publish until killed."""
-    emit = _zmq_emitter(spec) if spec.implementation == "libzmq" else _lcm_emitter()
+    send_one = _zmq_sender(spec) if spec.implementation == "libzmq" else _lcm_sender()
     print_json(ready=True)
     sys.stdin.readline()
     if not spec.rate:
         for batch in batches(spec.size):
             for message in batch:
-                emit(message)
+                send_one(message)
     pacer = Pacer(spec)
     while True:
         for _ in range(pacer.due()):
-            emit(stamped(pacer.sent, spec.size))
+            send_one(stamped(pacer.sent, spec.size))
             pacer.sent += 1
         time.sleep(spec.tick)
 
@@ -81,34 +81,34 @@ def _zmq_receiver(spec: PeerSpec) -> Callable[[], Sequence[bytes]]:
     return receive_batch
 
 
-def _zmq_emitter(spec: PeerSpec) -> Callable[[bytes], object]:
+def _zmq_sender(spec: PeerSpec) -> Callable[[bytes], object]:
     import zmq
 
     sock = _open_zmq(spec, "XPUB")
     sock.setsockopt(zmq.XPUB_NODROP, 1)
     sock.bind(f"epgm://{spec.address};{GROUP}:{PORT}")
-    emit: Callable[[bytes], object] = sock.send
-    return emit
+    send_one: Callable[[bytes], object] = sock.send
+    return send_one
 
 
 def _lcm_receiver() -> Callable[[], Sequence[bytes]]:
     import lcm
 
-    link, messages = lcm.LCM(LCM_ADDRESS), list[bytes]()
-    subscription = link.subscribe(CHANNEL, lambda _channel, data: messages.append(data))
+    client, messages = lcm.LCM(LCM_ADDRESS), list[bytes]()
+    subscription = client.subscribe(CHANNEL, lambda _channel, data: messages.append(data))
     subscription.set_queue_capacity(0)
 
     def receive_batch() -> list[bytes]:
         messages.clear()
-        link.handle_timeout(POLL_MS)
+        client.handle_timeout(POLL_MS)
         return messages
 
     return receive_batch
 
 
-def _lcm_emitter() -> Callable[[bytes], object]:
+def _lcm_sender() -> Callable[[bytes], object]:
     """Return a function that publishes over LCM, which does not repair losses."""
     import lcm
 
-    link = lcm.LCM(LCM_ADDRESS)
-    return lambda message: link.publish(CHANNEL, message)
+    client = lcm.LCM(LCM_ADDRESS)
+    return lambda message: client.publish(CHANNEL, message)

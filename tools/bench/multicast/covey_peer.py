@@ -37,7 +37,7 @@ def receive(spec: PeerSpec) -> None:
 
 
 def send(spec: PeerSpec) -> None:
-    """Publish until killed; report the cost on request."""
+    """Publish until killed; report CPU time and counters on request."""
     asyncio.run(_send(spec))
 
 
@@ -47,7 +47,7 @@ async def _receive(spec: PeerSpec) -> None:
         await sub.connect(_endpoint(spec))
         print_json(ready=True)
         observer = Observer(spec)
-        receive_batch = _receive_many if spec.implementation == "covey-batch" else _receive_singly
+        receive_batch = _receive_many if spec.implementation == "covey-batch" else _receive_individually
         while not observer.is_done:
             try:
                 async with asyncio.timeout(STALL_TIMEOUT):
@@ -62,7 +62,7 @@ async def _receive_many(sub: Any, _spec: PeerSpec) -> Sequence[bytes]:
     return messages
 
 
-async def _receive_singly(sub: Any, spec: PeerSpec) -> Sequence[bytes]:
+async def _receive_individually(sub: Any, spec: PeerSpec) -> Sequence[bytes]:
     receive = sub.recv
     return [await receive() for _ in range(1 if spec.rate else max(1, min(MAX_BATCH, BURST // spec.size)))]
 
@@ -88,8 +88,8 @@ async def _send(spec: PeerSpec) -> None:
 
 def _on_input(pub: Any, go: asyncio.Event) -> None:
     """Start sending at the first line of input, and print the counters at every line."""
-    word = sys.stdin.readline()
-    if not word:
+    line = sys.stdin.readline()
+    if not line:
         asyncio.get_running_loop().remove_reader(sys.stdin.fileno())
         return
     go.set()
@@ -107,7 +107,7 @@ async def _flood(pub: Any, spec: PeerSpec) -> None:
     if spec.implementation == "covey-batch":
         for batch in batches(spec.size):
             await pub.send_many(batch)
-    emit = pub.send
+    send_one = pub.send
     for batch in batches(spec.size):
         for message in batch:
-            await emit(message)
+            await send_one(message)

@@ -31,11 +31,11 @@ from .segment import NamespaceError, Segment
 from .stream import PeerSpec
 
 KIB = 1024
-_TICKS = 100
+_CLOCK_TICKS = 100
 """Clock ticks per second of CPU time in Linux's /proc."""
 PACED_RATE = 5e6
 """Rate of the paced streams, in bytes per second."""
-MANY = 20
+MANY_RECEIVERS = 20
 MANY_RATE = 1e6
 """A rate in bytes per second that twenty receiving processes can handle on a small machine."""
 MANY_TICK = 0.01
@@ -43,7 +43,7 @@ MANY_TICK = 0.01
 
 
 @dataclass(frozen=True, slots=True)
-class MulticastRun:
+class Scenario:
     """One multicast case."""
 
     name: str
@@ -58,49 +58,49 @@ class MulticastRun:
     """Seconds between bursts of a paced stream."""
     receivers: int = 1
     parity: int = 0
-    figure: str = "rate"
-    """The field of the result that is reported: `rate`, `median` (of the delay) or `repairs`."""
+    metric: str = "rate"
+    """The field of the result that is reported: `rate`, `median` (latency) or `repairs`."""
 
     @property
     def unit(self) -> str:
         """The unit of the result."""
-        return {"rate": "msg/s", "median": "ms", "repairs": "%"}[self.figure]
+        return {"rate": "msg/s", "median": "ms", "repairs": "%"}[self.metric]
 
 
 SCENARIOS = (
-    MulticastRun("multicast-32", "one sender, one receiver, no packet loss", 32),
-    MulticastRun("multicast-1k", "one sender, one receiver, no packet loss", KIB),
-    MulticastRun("multicast-64k", "one sender, one receiver, no packet loss", 64 * KIB),
+    Scenario("multicast-32", "one sender, one receiver, no packet loss", 32),
+    Scenario("multicast-1k", "one sender, one receiver, no packet loss", KIB),
+    Scenario("multicast-64k", "one sender, one receiver, no packet loss", 64 * KIB),
     *(
-        MulticastRun(
+        Scenario(
             f"multicast-loss-{percent}",
-            f"as fast as possible, {percent} % packet loss",
+            f"as fast as possible, {percent}% packet loss",
             KIB,
             percent,
         )
         for percent in (1, 5, 10)
     ),
     *(
-        MulticastRun(
+        Scenario(
             f"multicast-delay-{percent}",
-            f"median delay at a steady 5 MB/s, {percent} % packet loss",
+            f"median latency at a steady 5 MB/s, {percent}% packet loss",
             KIB,
             percent,
             PACED_RATE,
-            figure="median",
+            metric="median",
         )
         for percent in (0, 1, 5, 10)
     ),
-    MulticastRun(
+    Scenario(
         "multicast-many",
-        "repairs as a share of the data, with parity; each receiver loses a different 2 % of the packets",
+        "repair overhead with parity; each receiver independently loses 2% of the packets",
         KIB,
         2,
         MANY_RATE,
         tick=MANY_TICK,
-        receivers=MANY,
+        receivers=MANY_RECEIVERS,
         parity=32,
-        figure="repairs",
+        metric="repairs",
     ),
 )
 
@@ -112,7 +112,7 @@ from covey.tools.bench.multicast import {} as peer, stream
 peer.{}(stream.PeerSpec.from_json(sys.stdin.readline()))
 """
 """Imports this covey, not an installed one. Its directory then goes last, so that the interpreter uses its own zmq."""
-TESTS = {"libzmq": "import zmq; assert zmq.has('pgm')", "lcm": "import lcm"}
+IMPORT_CHECKS = {"libzmq": "import zmq; assert zmq.has('pgm')", "lcm": "import lcm"}
 PYTHONS = (sys.executable, "/usr/bin/python3")
 
 
@@ -124,16 +124,16 @@ def interpreters(wanted: tuple[str, ...]) -> dict[str, str]:
     """Return an interpreter for each implementation, omitting those that are not installed."""
     found: dict[str, str] = {}
     for implementation in wanted:
-        test = TESTS.get(implementation, "")
-        for python in PYTHONS if test else (sys.executable,):
-            if Path(python).exists() and _runs(python, test):
+        check = IMPORT_CHECKS.get(implementation, "")
+        for python in PYTHONS if check else (sys.executable,):
+            if Path(python).exists() and _succeeds(python, check):
                 found[implementation] = python
                 break
     return found
 
 
-def _runs(python: str, test: str) -> bool:
-    return subprocess.run([python, "-Esc", test], capture_output=True, check=False).returncode == 0
+def _succeeds(python: str, code: str) -> bool:
+    return subprocess.run([python, "-Esc", code], capture_output=True, check=False).returncode == 0
 
 
 class MeasuredPeer:
@@ -145,7 +145,7 @@ class MeasuredPeer:
 
     @classmethod
     async def start(cls, segment: Segment, host: int, python: str, role: str, spec: PeerSpec) -> Self:
-        """Start a program with the role `receive` or `send`."""
+        """Start a process with the role `receive` or `send`."""
         module = "covey_peer" if spec.implementation in COVEY else "blocking_peers"
         argv = [python, "-Esc", _START.format(module, role), str(Path(covey.__file__).parent.parent)]
         process = await asyncio.create_subprocess_exec(
@@ -158,13 +158,13 @@ class MeasuredPeer:
         """Return the user and system CPU time used so far, in seconds."""
         fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
         user, system = fields[11:13]
-        return (int(user) + int(system)) / _TICKS
+        return (int(user) + int(system)) / _CLOCK_TICKS
 
     async def read_json(self, key: str) -> dict[str, Any]:
         """Return the next object that it prints, which must have this key.
 
         Raises:
-            PeerFailed: the key is missing, or the program ended.
+            PeerFailed: the key is missing, or the process exited.
         """
         try:
             return await children.read_json(self.process, key)
@@ -180,7 +180,7 @@ TIMEOUT_MARGIN = 30.0
 
 async def measure_scenario(
     segment: Segment,
-    scenario: MulticastRun,
+    scenario: Scenario,
     pythons: Mapping[str, str],
     rounds: int,
     seconds: float,
@@ -189,55 +189,55 @@ async def measure_scenario(
     """Measure one scenario, alternating between implementations; `pythons` has the interpreter for each.
 
     Raises:
-        PeerFailed: a program died or hung.
+        PeerFailed: a process died or hung.
     """
     chosen = [implementation for implementation in pythons if _supports(implementation, scenario)]
     runs: dict[str, list[dict[str, float]]] = {implementation: [] for implementation in chosen}
     await asyncio.to_thread(segment.set_loss, scenario.loss)
     for number in range(rounds):
-        turn = number % len(chosen)
-        for implementation in chosen[turn:] + chosen[:turn]:
+        offset = number % len(chosen)
+        for implementation in chosen[offset:] + chosen[:offset]:
             report(f"{scenario.name}: round {number + 1} of {rounds}, {implementation}")
             try:
                 async with asyncio.timeout(TIMEOUT_MARGIN + 4 * seconds):
                     run = _Run(segment, scenario, implementation, pythons[implementation], seconds)
                     runs[implementation].append(await run.measure())
             except TimeoutError:
-                raise PeerFailed(f"{scenario.name} with {implementation}: no result in time") from None
+                raise PeerFailed(
+                    f"{scenario.name} with {implementation}: timed out waiting for a result"
+                ) from None
     return Summary(
         name=scenario.name,
         title=scenario.title,
         unit=scenario.unit,
-        more_is_better=scenario.figure == "rate",
-        in_bytes=scenario.figure == "rate",
+        higher_is_better=scenario.metric == "rate",
+        shows_bytes=scenario.metric == "rate",
         size=scenario.size,
         mixed=False,
         peers=scenario.receivers,
-        peers_are="receivers",
+        peer_label="receivers",
         rounds=rounds,
         rows=tuple(
             Row(implementation, *_figures(scenario, runs[implementation])) for implementation in chosen
         ),
-        shown=EXTRA_COLUMNS,
+        extra_columns=EXTRA_COLUMNS,
     )
 
 
-def _supports(implementation: str, scenario: MulticastRun) -> bool:
+def _supports(implementation: str, scenario: Scenario) -> bool:
     """Whether an implementation can be measured in a scenario: only covey supports parity and many receivers."""
-    if scenario.figure == "repairs":
+    if scenario.metric == "repairs":
         return implementation == "covey"
-    if scenario.figure == "median":
+    if scenario.metric == "median":
         return implementation in ("covey", "libzmq")
     return implementation != "lcm" or not scenario.loss
 
 
-def _figures(
-    scenario: MulticastRun, runs: list[dict[str, float]]
-) -> tuple[tuple[float, ...], dict[str, float]]:
-    details = {key: value for key, value in runs[-1].items() if key != scenario.figure}
+def _figures(scenario: Scenario, runs: list[dict[str, float]]) -> tuple[tuple[float, ...], dict[str, float]]:
+    details = {key: value for key, value in runs[-1].items() if key != scenario.metric}
     details["lost"] = max(run["lost"] for run in runs)
     details["misplaced"] = sum(run["misplaced"] for run in runs)
-    return tuple(run[scenario.figure] for run in runs), details
+    return tuple(run[scenario.metric] for run in runs), details
 
 
 @dataclass(frozen=True, slots=True)
@@ -245,7 +245,7 @@ class _Run:
     """One stream from the first host to the others."""
 
     segment: Segment
-    scenario: MulticastRun
+    scenario: Scenario
     implementation: str
     python: str
     seconds: float
@@ -269,8 +269,8 @@ class _Run:
         return peer
 
     async def measure(self) -> dict[str, float]:
-        """Run the programs and return the results."""
-        if self.scenario.figure != "repairs":
+        """Run the sender and receivers, and return the results."""
+        if self.scenario.metric != "repairs":
             return (await self._stream(1))[0]
         _, single = await self._stream(1)
         result, costs = await self._stream(self.scenario.receivers)
@@ -287,10 +287,10 @@ class _Run:
             before = await source.read_json("cpu") if reports_costs else {}
             results = [(await sink.read_json("result"))["result"] for sink in sinks]
             # A receiver reports its own CPU time, because it may exit after printing its result.
-            ended = await asyncio.to_thread(source.cpu_time), results[0].pop("used")
+            ended = await asyncio.to_thread(source.cpu_time), results[0].pop("cpu_time")
             costs: dict[str, float] = {}
             if reports_costs and self.scenario.rate:
-                children.send_line(source.process, "how much")
+                children.send_line(source.process, "report")
                 costs = _costs(before, await source.read_json("cpu"))
             messages = max(results[0].pop("total"), 1.0)
             cpu_per_message = {
@@ -324,8 +324,8 @@ IMPLEMENTATIONS = ("covey", "covey-batch", "libzmq", "lcm")
 NAMES = ("multicast", *(scenario.name for scenario in SCENARIOS))
 """`multicast` selects all the others."""
 MISSING = {
-    "libzmq": "no Python here has a pyzmq with OpenPGM (`apt install python3-zmq`), so libzmq is skipped",
-    "lcm": "LCM is not installed, so it is skipped (`pip install lcm`)",
+    "libzmq": "skipping libzmq: found no pyzmq with OpenPGM support (`apt install python3-zmq`)",
+    "lcm": "skipping LCM: it is not installed (`pip install lcm`)",
 }
 FAILED = 2
 """Exit status if a case gave no result."""
@@ -358,9 +358,9 @@ def run_multicast(
     if not pythons:
         raise click.UsageError("nothing to measure")
     if "covey" in pythons and find_spec("numpy") is None:
-        write_notice("without numpy covey is slower here (`pip install 'covey[fast-multicast]'`)")
+        write_notice("multicast is slower without numpy (`pip install 'covey[fast-multicast]'`)")
 
-    async def measure(segment: Segment, scenarios: Iterable[MulticastRun]) -> int:
+    async def measure(segment: Segment, scenarios: Iterable[Scenario]) -> int:
         status = 0
         for scenario in scenarios:
             try:

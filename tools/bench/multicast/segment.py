@@ -17,12 +17,12 @@ SYSTEM_PATH = ":/usr/local/sbin:/usr/sbin:/sbin"
 REQUIREMENTS = (
     "it creates a virtual network, which needs root or user namespaces, and iproute2, nftables and util-linux"
 )
-SAMPLES = 1_000_000
-END = "--end-of-script--"
+LOSS_RESOLUTION = 1_000_000
+END_MARKER = "--end-of-script--"
 
 
 class NamespaceError(CoveyError):
-    """This machine does not permit virtual networks, or lacks the programs for them."""
+    """This machine does not permit virtual networks, or lacks the required tools."""
 
 
 class Shell:
@@ -49,10 +49,10 @@ class Shell:
         return self.collect()
 
     def send(self, script: str) -> None:
-        """Start a script without waiting; each call needs one later call of `collect`."""
+        """Start a script without waiting; each call must be paired with a later `collect`."""
         assert self._process.stdin is not None
         with suppress(BrokenPipeError):
-            self._process.stdin.write(f'( set -e\n{script}\n) </dev/null\necho "{END} $?"\n')
+            self._process.stdin.write(f'( set -e\n{script}\n) </dev/null\necho "{END_MARKER} $?"\n')
             self._process.stdin.flush()
 
     def collect(self) -> str:
@@ -64,12 +64,12 @@ class Shell:
         assert self._process.stdout is not None
         printed: list[str] = []
         for line in self._process.stdout:
-            if line.startswith(END):
+            if line.startswith(END_MARKER):
                 if line.split()[-1] != "0":
                     break
                 return "".join(printed)
             printed.append(line)
-        raise NamespaceError(" ".join("".join(printed).split()) or "the namespace's shell ended")
+        raise NamespaceError(" ".join("".join(printed).split()) or "the namespace's shell exited")
 
     def close(self) -> None:
         """Terminate the shell, which removes the namespaces."""
@@ -133,7 +133,7 @@ class Segment:
         for number in range(1, self._count + 1):
             switch.run(
                 f"for _ in $(seq 500); do bridge link show dev p{number} | grep -q 'state forwarding' && exit 0\n"
-                "sleep 0.01; done; echo a port of the bridge does not come up; exit 1"
+                "sleep 0.01; done; echo a bridge port did not come up; exit 1"
             )
 
     def address(self, number: int) -> str:
@@ -158,7 +158,7 @@ class Segment:
             host.run(f"ip link set dev eth0 gso_max_segs {segments}")
         script = ["table netdev bench", "delete table netdev bench"]
         if percent:
-            chance = f"numgen random mod {SAMPLES} < {round(percent * SAMPLES / 100)} "
+            chance = f"numgen random mod {LOSS_RESOLUTION} < {round(percent * LOSS_RESOLUTION / 100)} "
             drop = f"{chance if percent < 100 else ''}drop"
             script.append("table netdev bench {")
             for number in range(2, self._count + 1):

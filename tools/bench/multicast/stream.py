@@ -25,14 +25,14 @@ WARM_UP = 0.3
 MAX_BATCH = 1024
 MAX_BATCH_BYTES = 1 << 20
 STALL_TIMEOUT = 3.0
-"""Seconds without a message after which a stream counts as stuck."""
+"""Seconds without a message after which a stream counts as stalled."""
 HEADER = Struct("!QQ")
 NUMBER = Struct("!Q")
 
 
 @dataclass(frozen=True, slots=True)
 class PeerSpec:
-    """The settings of one program."""
+    """The settings of one sender or receiver process."""
 
     implementation: str
     address: str
@@ -86,7 +86,7 @@ def batches(size: int) -> Iterator[list[bytes]]:
 
 
 class Pacer:
-    """Calculates how many messages are due, for a sender with a given rate."""
+    """Calculates how many messages a rate-limited sender should send."""
 
     def __init__(self, spec: PeerSpec) -> None:
         self._interval = spec.size / spec.rate
@@ -153,7 +153,7 @@ class Observer:
             self._expected += ahead + 1
 
     def check_stalled(self) -> bool:
-        """Note that no message arrived for a while; return whether the stream is stuck."""
+        """Handle a receive timeout; return whether the stream has stalled."""
         if self._window is not None and time.monotonic() - self._last_received > STALL_TIMEOUT:
             self.is_done = True
         return self.is_done
@@ -168,7 +168,7 @@ class Observer:
             "lost": 100 * self.missing / sent,
             "misplaced": float(self.misplaced),
             "total": float(self.total),
-            "used": time.process_time(),
+            "cpu_time": time.process_time(),
         }
         if self.delays:
             ordered = sorted(self.delays)
