@@ -20,6 +20,13 @@ from .facts import Finding, fault, ok
 from .probe_host import look_up
 from .protocol import TIMEOUT, try_tcp
 
+_FAILURES = {
+    "silent": "does not respond",
+    "unreachable": "is unreachable",
+    "barred": "is blocked by this machine's firewall or routes",
+}
+"""How to describe the other results of `try_tcp` than "connected" and "refused"."""
+
 
 async def check_hubs(addresses: Sequence[str]) -> list[Finding]:
     """Connect to each seed and gossip hub; return the findings.
@@ -60,7 +67,7 @@ async def _check_port(address: TcpAddress) -> Finding | None:
         return fault("seed", f"there is no seed or hub at {address}", remedy)
     if outcome != "connected":
         remedy = f"covey doctor {address.host}; a firewall may drop TCP port {address.port}"
-        return fault("seed", f"the seed or hub at {address} is {outcome}", remedy)
+        return fault("seed", f"the seed or hub at {address} {_FAILURES[outcome]}", remedy)
     return None
 
 
@@ -162,7 +169,7 @@ async def _explain_failure(url: str, error: CoveyError) -> tuple[str, str]:
         return f"{start}nothing is listening on {host}:{port}", remedy
     if outcome != "connected":
         return (
-            f"{start}{host}:{port} is {outcome}",
+            f"{start}{host}:{port} {_FAILURES[outcome]}",
             f"check cable, routes and firewalls for TCP port {port}",
         )
     is_tls = await _speaks_tls(host, port)
