@@ -43,6 +43,10 @@ class Liveness(enum.StrEnum):
     """It said goodbye or expired; only seen in events."""
 
 
+ExpulsionReason: TypeAlias = Literal[
+    "unpinned", "revoked", "certificate expired", "certificate not kept", "no guest any more"
+]
+"""Why a peer's key is no longer accepted; only with pinned keys or an authority."""
 ExitReason: TypeAlias = Literal[
     "goodbye",
     "withdrawn",  # TIPC reports that its process ended
@@ -54,12 +58,7 @@ ExitReason: TypeAlias = Literal[
     "not responding",
     "restarted",
     "replaced",
-    # only with pinned keys or an authority
-    "unpinned",
-    "revoked",
-    "certificate expired",
-    "certificate not kept",
-    "no guest any more",
+    ExpulsionReason,
 ]
 """Why a peer is gone."""
 

@@ -26,7 +26,7 @@ from covey.transports.transport import ListeningSocket
 
 from .events import AnyEvent, Entered, Exited, Offered, Withdrew
 from .links.ports import listen
-from .peer import ExitReason
+from .peer import ExpulsionReason
 
 if TYPE_CHECKING:
     from .node import Node
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _SERVICE: Final = re.compile(r"mesh://[^ ]+ [A-Z]+ [0-9]{1,5}")
-_EXPELLED: Final = frozenset(get_args(ExitReason)[-5:])
+_EXPELLED: Final = frozenset(get_args(ExpulsionReason))
 """Exit reasons that require closing the peer's connections."""
 
 
