@@ -6,6 +6,7 @@ import asyncio
 import os
 import subprocess
 import sys
+import threading
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -15,7 +16,9 @@ import pytest
 
 import covey
 import covey.blocking
+from covey import mesh_names
 from tests.blocking.both import on_asyncio, on_blocking
+from tests.waiting import until
 
 
 class Mesh:
@@ -166,6 +169,23 @@ async def test_names_and_nodes_are_checked(mesh: Mesh) -> None:
     async with covey.Pull(node="here") as pull:
         with pytest.raises(covey.OptionError, match="must be a covey"):
             await pull.bind("mesh://jobs")
+
+
+async def test_a_shared_node_leaves_although_its_only_user_was_cancelled(monkeypatch, loopback) -> None:
+    monkeypatch.setattr(mesh_names, "_IDLE_TIMEOUT", 0.01)
+    node, may_start = (
+        covey.Node("shared", secret=covey.Secret.generate(), interface=loopback),
+        threading.Event(),
+    )
+    monkeypatch.setattr(covey.Node, "from_environment", lambda: may_start.wait(60) and node)
+    before = set(mesh_names._shared_nodes)
+    asking = asyncio.create_task(mesh_names._names_of(None))
+    await until(lambda: set(mesh_names._shared_nodes) - before)
+    asking.cancel()
+    await asyncio.wait([asking])
+    may_start.set()
+    await until(lambda: node._hub.ended)
+    assert set(mesh_names._shared_nodes) <= before
 
 
 async def unbound_and_bound_again(covey: Any, secret: Any) -> None:

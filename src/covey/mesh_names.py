@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from covey.blocking.program import Program, program
 from covey.endpoint import split_endpoint
@@ -81,25 +81,18 @@ async def _names_of(node: object) -> SocketNames:
 
 # -- nodes that several sockets share; all of this runs in the event loop of `covey.blocking`
 
-_shared_nodes: dict[tuple[Program, frozenset[tuple[str, str]]], asyncio.Task[SocketNames]] = {}
+_Key: TypeAlias = tuple[Program, frozenset[tuple[str, str]]]
+_shared_nodes: dict[_Key, asyncio.Task[SocketNames]] = {}
 """Shared nodes, keyed by their environment variables."""
 
 
 async def _shared(running: Program) -> SocketNames:
     variables = {**os.environ, TEST_PORT: str(isolation_port())}
-    settings = frozenset(item for item in variables.items() if item[0].startswith("COVEY_"))
-    key = running, settings
+    key = running, frozenset(item for item in variables.items() if item[0].startswith("COVEY_"))
     starting = _shared_nodes.get(key)
     if starting is None:
-        starting = _shared_nodes[key] = asyncio.create_task(_start(running))
+        starting = _shared_nodes[key] = asyncio.create_task(_start(running, key))
         starting.add_done_callback(lambda task: _shared_nodes.pop(key) if _failed(task) else None)
-        names = await asyncio.shield(starting)
-
-        def unused() -> None:
-            running.call_later(_IDLE_TIMEOUT, _leave_unused, running, key, names)
-
-        names.unused = unused
-        return names
     return await asyncio.shield(starting)
 
 
@@ -107,19 +100,24 @@ def _failed(task: asyncio.Task[SocketNames]) -> bool:
     return task.cancelled() or task.exception() is not None
 
 
-async def _start(running: Program) -> SocketNames:
-    node = await asyncio.to_thread(Node.from_environment)
+async def _start(running: Program, key: _Key) -> SocketNames:
+    """Start a shared node, which leaves again when it is idle."""
+    node, entry = await asyncio.to_thread(Node.from_environment), _shared_nodes[key]
     await node.__aenter__()
     running.opened(node)
-    return await SocketNames.of(node)
+    names = await SocketNames.of(node)
 
+    def leave_if_unused() -> None:
+        if not names.is_used and _shared_nodes.get(key) is entry:
+            del _shared_nodes[key]
+            running.spawn(_leave(running, node))
 
-def _leave_unused(
-    running: Program, key: tuple[Program, frozenset[tuple[str, str]]], names: SocketNames
-) -> None:
-    if not names.is_used and key in _shared_nodes:
-        del _shared_nodes[key]
-        running.spawn(_leave(running, names.node))
+    def check_later() -> None:
+        running.call_later(_IDLE_TIMEOUT, leave_if_unused)
+
+    names.unused = check_later
+    check_later()  # The socket that asked for the node may have been cancelled.
+    return names
 
 
 async def _leave(running: Program, node: Node) -> None:
