@@ -58,7 +58,8 @@ async def test_a_node_that_accepts_no_connections_makes_them_itself(remote, lan,
 
 async def test_the_doctor_says_how_a_seed_sees_this_host(lan):
     server, laptop, _ = two_sites(lan)
-    await server.start([sys.executable, "-m", "covey", "agent", "--gossip-bind", "tcp://*:5670"])
+    seed = await server.start([sys.executable, "-m", "covey", "agent", "--gossip-bind", "tcp://*:5670"])
+    await seed.read_until("started")
     command = [sys.executable, "-m", "covey", "doctor", "--wait", "3", "--seed", server.address]
     found = await laptop.run(command, check=False, timeout=60)
     assert "this host is behind NAT" in found.output, found

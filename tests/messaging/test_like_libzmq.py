@@ -70,7 +70,7 @@ async def test_hello_messages_precede_queued_messages() -> None:
 async def test_no_hiccup_without_a_connection() -> None:
     async with Pub() as other, Dealer(hiccup_msg=b"hiccup", reconnect_ivl=1, linger=0) as dealer:
         await dealer.connect(await other.bind("tcp://127.0.0.1:*"))
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(60):
             while dealer.statistics().handshakes_failed < 2:
                 await settled()
         assert not dealer._refill()

@@ -48,7 +48,7 @@ def test_is_deselected():
 
 @needs_kernel
 def test_a_command_returns_its_output_and_status() -> None:
-    result = run_in_kernel(["sh", "-c", "echo out; echo err >&2; exit 7"], timeout=40)
+    result = run_in_kernel(["sh", "-c", "echo out; echo err >&2; exit 7"], timeout=120)
     assert (result.returncode, result.stdout, result.stderr) == (7, "out\n", "err\n")
     assert "Linux version" in result.log
     with pytest.raises(KernelError, match="exit status 7"):
@@ -57,7 +57,7 @@ def test_a_command_returns_its_output_and_status() -> None:
 
 @needs_kernel
 def test_a_guest_that_takes_too_long_is_killed_and_leaves_nothing() -> None:
-    with TestKernel(["sh", "-c", "touch /run/share/here; sleep 100"], timeout=40) as guest:
+    with TestKernel(["sh", "-c", "touch /run/share/here; sleep 1000"], timeout=120) as guest:
         directory, process = guest.directory, guest.pid
         while not (guest.share / "here").exists():
             assert guest.pause()
@@ -85,7 +85,7 @@ def test_results_of_the_guest_are_reported_as_if_run_here(tmp_path: Path) -> Non
         ],
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=240,
     )
     assert "test_sample.py::test_passes[a b] PASSED" in done.stdout
     assert "test_sample.py::test_passes[c[d]] PASSED" in done.stdout

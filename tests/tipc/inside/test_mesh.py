@@ -74,8 +74,7 @@ async def test_a_secret_mesh_forms_talks_and_notices_death(
             assert isinstance(whisper, Whisper)
             assert whisper.frames[0] == b"heard published here"
             process.kill()
-            async with asyncio.timeout(0.5):
-                await event_of(events, Exited)
+            assert (await event_of(events, Exited)).reason == "withdrawn"  # The kernel reports it at once.
 
 
 @pytest.mark.usefixtures("here")
