@@ -174,6 +174,10 @@ class Announcer:
         """Whether this node and all known ones are on the ring, so that none relies on frequent announcements."""
         return not self._off_ring and self.advertisement is not None and self.advertisement.probe_interval > 0
 
+    def is_present(self, uuid: UUID) -> bool:
+        """Whether a node has proved its presence, and has not been forgotten since."""
+        return uuid in self._known
+
     def knows(self, uuid: UUID, now: float) -> bool:
         """Whether a node is present, or to be ignored for now."""
         return uuid in self._known or self._departed.is_ignored(uuid, now)
@@ -197,10 +201,13 @@ class Announcer:
         return known is not None and known.acked_version < self._tokens.version
 
     def off_link_places(self) -> list[Place]:
-        """Return the UDP addresses of the nodes that do not receive our broadcasts."""
-        return [
-            known.place for known in self._known.values() if known.is_off_link and known.place.relay is None
-        ]
+        """Return the UDP addresses of the nodes that do not receive our broadcasts.
+
+        That includes those that are still being queried, if our echo may have made them meet this node.
+        """
+        answered = [challenge for challenge in self._challenges.values() if challenge.echo != NO_TOKEN]
+        nodes: list[ProvenNode | Challenge] = [*self._known.values(), *answered]
+        return [node.place for node in nodes if node.is_off_link and node.place.relay is None]
 
     def direct_place(self, uuid: UUID) -> Place | None:
         """Return the last UDP address that a known node has proved; None if it has only been heard through hubs."""

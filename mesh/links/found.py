@@ -110,6 +110,8 @@ class FoundNodes(AnnouncementListener):
         if not is_retry and uuid not in links.table and links.announcer.has_met(uuid):
             self._lost.reported_again(uuid)
         record = links.table.records.get(uuid)
+        if record is None and links.announcer.is_present(uuid):
+            links.announcer.forget(uuid, self._loop.time())  # Its record was removed before it became a peer.
         if record is None and self._retry_through_hub(sighting, is_reported=not is_retry):
             return
         if (record is None or record.is_connected) and not self._query_by_datagram(sighting):
@@ -133,8 +135,9 @@ class FoundNodes(AnnouncementListener):
         if sighting.via == "mdns" or sighting.out_of_reach:
             return is_known
         links.announcer.forget(uuid, now + self._config.timings.departed)
-        if is_known:
-            links.table.exit(links.table.records[uuid], "goodbye")
+        if (record := links.table.records.get(uuid)) is not None and not is_connected:
+            links.arrivals.resolve(uuid)
+            links.table.exit(record, "goodbye")
             links.process_actions()
         return False
 
@@ -366,7 +369,6 @@ class FoundNodes(AnnouncementListener):
             links.reach(uuid)
             return
         if advertisement is not None:
-            record.has_no_subscriptions = advertisement.has_no_subscriptions
             if not partial:
                 links.wifi.update(record, advertisement.headers)
             if not advertisement.is_silent:

@@ -128,7 +128,7 @@ class FailureDetector:
         self._schedule.start_estimate(record, now)
         self._join_ring(record, now)
         self.plan(record, now if record.needs_ping else self._first_ping_at(record))
-        if record.uuid in self._early_goodbyes:
+        if record.is_ready and record.uuid in self._early_goodbyes:
             self.said_goodbye(record.uuid, now)
 
     def advertised(self, record: PeerRecord, advertisement: Advertisement, now: float) -> None:
@@ -309,7 +309,7 @@ class FailureDetector:
     def said_goodbye(self, uuid: UUID, now: float) -> None:
         """Verify an unauthenticated goodbye: if it is forged, the peer still replies, or its port is open."""
         record = self._peers.records.get(uuid)
-        if record is None:
+        if record is None or not record.is_ready:
             self._early_goodbyes.append(uuid)
         elif record.leaving_since == inf:
             self._goodbyes.start(record, now)
@@ -325,8 +325,8 @@ class FailureDetector:
         if has_fixed_times(record):
             if found is Evidence.REFUSED and record.is_ready and record.link is LinkState.LOST:
                 self._peers.exit(record, "link lost")
-        elif found is Evidence.REFUSED and self._goodbyes.is_recent(record, now):
-            self._peers.exit(record, "goodbye")
+        elif found is Evidence.REFUSED and not record.is_connected and self._goodbyes.is_recent(record, now):
+            self._peers.exit(record, "goodbye")  # The last messages of a connected peer may still be unread.
         elif record.leaving_since < inf:
             self._goodbyes.probed(record, found, now)
         elif record.is_suspect or (record.pings and found is Evidence.REFUSED):

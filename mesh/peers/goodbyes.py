@@ -36,12 +36,11 @@ class GoodbyeChecks:
 
         Its last pings arrive on another socket and may be read after the goodbye, and a busy peer closes its port late.
         """
-        return record.leaving_since < inf or now < record.goodbye_at + _MEMORY * self._schedule.interval(
-            record
-        )
+        expires_at = record.goodbye_at + _MEMORY * self._schedule.interval(record)
+        return record.leaving_since < inf or now < expires_at
 
     def probed(self, record: PeerRecord, found: Evidence, now: float) -> None:
-        """Handle the result of a probe that did not find the port closed."""
+        """Handle the result of a probe."""
         record.evidence = found
         record.probe_at = (
             now + _CLOSING * self._schedule.interval(record) if found is Evidence.GREETS else inf

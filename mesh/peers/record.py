@@ -87,6 +87,8 @@ class PeerRecord:
     """Whether its port has been found unreachable, so that a connection must be requested through a hub."""
     is_silent = has_no_subscriptions = False
     """Whether it announced that it has published nothing so far, and that it subscribes to no topic."""
+    sends_subscription_flag = False
+    """Whether its connection carries `has_no_subscriptions`, which then overrides possibly older announcements."""
     subscriptions_unknown_since = inf
     """When its HELLO arrived, if it says neither there nor in announcements whether it subscribes."""
 

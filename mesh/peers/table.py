@@ -253,7 +253,8 @@ class PeerTable:
         record.groups, record.services = set(advertisement.groups), frozenset(advertisement.services)
         record.status = advertisement.status
         self.detector.advertised(record, advertisement, now)
-        record.is_silent = advertisement.is_silent
+        # A connected peer does not ping this node when it starts to publish.
+        record.is_silent = advertisement.is_silent and not record.is_connected
         record.has_no_subscriptions = advertisement.has_no_subscriptions
         record.awaits_hello = record.is_connected
         if is_reached or record.is_connected:
@@ -270,6 +271,8 @@ class PeerTable:
         self.detector.heard(record, now)
         if advertisement is not None:
             self.detector.advertised(record, advertisement, now)
+            if not record.sends_subscription_flag:
+                record.has_no_subscriptions = advertisement.has_no_subscriptions
             if not record.is_connected:  # otherwise it reports changes over the connection
                 record.status = advertisement.status
                 self.restate(record, advertisement.groups, advertisement.services)

@@ -449,11 +449,10 @@ class ZreCore:
         record.headers = MappingProxyType(dict(hello.headers))
         record.status = hello.status
         record.hello_size = size
-        if record.interval is None:  # Otherwise announcements carry the flag; older nodes send it only there.
-            record.has_no_subscriptions = bool(hello.has_no_subscriptions)
-            record.subscriptions_unknown_since = (
-                record.heard_at if hello.has_no_subscriptions is None else inf
-            )
+        if hello.has_no_subscriptions is not None:
+            record.has_no_subscriptions, record.sends_subscription_flag = hello.has_no_subscriptions, True
+        elif record.interval is None:  # Older nodes send the flag only in announcements.
+            record.subscriptions_unknown_since = record.heard_at
         record.groups = {group for group in hello.groups if self._permits(record, Join, group)}
 
     def _proven_key(self, uuid: UUID, hello: Hello) -> bytes | None:

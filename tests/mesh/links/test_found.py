@@ -9,9 +9,13 @@ from math import inf
 import pytest
 
 from covey.discovery.beacon.sockets import BeaconSockets
+from covey.discovery.sighting import Sighting
+from covey.mesh import Node
+from covey.mesh.events import Exited
 from covey.mesh.links import found
 from covey.mesh.peers.ping_schedule import PingSchedule
-from tests.waiting import until
+from covey.mesh.peers.record import LinkState
+from tests.waiting import TIMEOUT, event_of, until
 
 pytestmark = pytest.mark.integration
 
@@ -25,8 +29,19 @@ async def nodes(enter, monkeypatch):
     return await enter("watcher"), await enter("joiner")
 
 
+@pytest.fixture
+def visit(loopback, secret):
+    """Return a function that creates a node which the test enters and leaves itself."""
+    return partial(Node, "visitor", mesh="lab", secret=secret, interface=loopback)
+
+
 async def introduce(node, other):
     await node.connect(other.endpoint, uuid=other.uuid, public_key=other.public_key)
+
+
+async def meet(node, other):
+    await introduce(node, other)
+    await until(lambda: node.peers() and other.peers())
 
 
 def groups_seen_by(node):
@@ -48,8 +63,7 @@ async def test_a_change_that_is_made_before_a_node_becomes_a_peer_reaches_it(nod
 
 async def test_a_lost_change_is_repeated_although_the_peer_is_heard_meanwhile(nodes, monkeypatch):
     watcher, joiner = nodes
-    await introduce(watcher, joiner)
-    await until(lambda: watcher.peers() and joiner.peers())
+    await meet(watcher, joiner)
     links = joiner._running.links
     ping = links.announcer.ping
 
@@ -62,3 +76,80 @@ async def test_a_lost_change_is_repeated_although_the_peer_is_heard_meanwhile(no
     monkeypatch.setattr(links.announcer, "ping", lose_ping)
     await joiner.join("g")
     await until(lambda: groups_seen_by(watcher) == [{"g"}])
+
+
+def hold(monkeypatch, owner, method):
+    """Postpone the calls of a method. Return them, and a function that makes them and stops postponing."""
+    original, calls = getattr(owner, method), []
+    monkeypatch.setattr(owner, method, lambda *given: calls.append(given))
+
+    def release():
+        monkeypatch.setattr(owner, method, original)
+        for given in calls:
+            original(*given)
+
+    return calls, release
+
+
+async def test_a_peer_that_is_met_while_its_hello_is_in_flight_may_still_publish(nodes, monkeypatch):
+    watcher, publisher = nodes
+    links = watcher._running.links
+    async with watcher.subscribe("t"):
+        hellos, release = hold(monkeypatch, links.core, "receive")
+        key = publisher._running.public_key
+        links.sighted(Sighting(publisher.uuid, "manual", publisher.endpoint, key))
+        await until(lambda: hellos and links.table.records[publisher.uuid].link is LinkState.UP)
+        await introduce(watcher, publisher)
+        await until(watcher.peers)
+        release()
+        await publisher.wait_subscribed("t", timeout=TIMEOUT)
+
+
+async def test_a_connection_carries_the_subscription_flag_that_a_lost_ping_had(nodes, monkeypatch):
+    publisher, subscriber = nodes
+    await meet(publisher, subscriber)
+    table, links = publisher._running.links.table, subscriber._running.links
+    outdated = links.announcer.advertisement
+    hold(monkeypatch, links.announcer, "ping")
+    async with subscriber.subscribe("t"):
+        await subscriber.whisper("watcher", b"")
+        await until(table.subscribers)
+        publisher._running._found.heard(subscriber.uuid, outdated, partial=False)
+        assert table.subscribers() == [subscriber.uuid]
+
+
+async def test_a_node_that_leaves_during_the_handshake_says_goodbye(nodes, visit, monkeypatch):
+    watcher, _ = nodes
+    events = watcher.events()
+    async with visit() as visitor:
+        hold(monkeypatch, visitor._running.links.announcer, "_meet")
+        await introduce(watcher, visitor)
+        await until(watcher.peers)
+    assert (await event_of(events, Exited)).reason == "goodbye"
+
+
+async def test_a_goodbye_during_the_port_check_counts(nodes, visit, monkeypatch):
+    watcher, _ = nodes
+    results, release = hold(monkeypatch, watcher._running._found._reach_checks, "_report")
+    goodbyes = []
+    sighted = watcher._running._found.sighted
+    monkeypatch.setattr(
+        watcher._running._found, "sighted", lambda seen: (sighted(seen), goodbyes.append(seen.is_departure))
+    )
+    async with visit() as visitor:
+        await introduce(watcher, visitor)
+        await until(lambda: results and visitor.peers())
+    await until(lambda: any(goodbyes))
+    release()
+    await until(lambda: not watcher._running.links.table.records)
+
+
+async def test_nodes_whose_first_meeting_failed_can_meet_again(nodes, monkeypatch):
+    checks = [hold(monkeypatch, node._running._found._reach_checks, "_report") for node in nodes]
+    await introduce(*nodes)
+    await until(lambda: all(results for results, _ in checks))
+    for node, (_, release) in zip(nodes, checks, strict=True):
+        table = node._running.links.table
+        table.exit(*table.records.values(), "expired")
+        release()
+    await meet(*nodes)

@@ -446,6 +446,32 @@ def test_a_goodbye_counts_although_a_busy_peer_closes_its_port_late() -> None:
     assert watch.names()[-1] == "Exited goodbye"
 
 
+def test_a_goodbye_during_the_port_check_is_verified_as_soon_as_the_node_enters() -> None:
+    watch = Watch(interval=60.0)
+    advertisement = replace(ADVERTISEMENT, interval=60.0)
+    record = watch.table.met(ONE, advertisement, PLACE, watch.now, "seed", is_reached=False)
+    watch.machine = (Evidence.REFUSED, 0.01)
+    watch.detector.said_goodbye(ONE, watch.now)
+    watch.pass_time(0.1)
+    watch.table.enter(record, watch.now)
+    watch.pass_time(0.1)
+    assert watch.names() == ["Entered", "Exited goodbye"]
+
+
+def test_a_closed_port_does_not_cut_off_the_messages_that_a_goodbye_has_overtaken() -> None:
+    watch = Watch()
+    watch.meet(ONE)
+    watch.machine = (Evidence.REFUSED, 0.01)
+    watch.detector.said_goodbye(ONE, watch.now)
+    record = watch.table.records[ONE]
+    record.link, record.session = LinkState.CONNECTING, PeerSession()  # Its HELLO is read.
+    watch.detector.heard(record, watch.now)
+    watch.pass_time(0.2)
+    assert watch.names() == ["Entered"]
+    watch.pass_time(4.0)
+    assert watch.names()[-1] == "Exited goodbye"
+
+
 def test_a_forged_goodbye_does_not_disguise_a_later_crash() -> None:
     watch = Watch()
     watch.meet(ONE)
