@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -18,7 +19,7 @@ import covey
 import covey.blocking
 from covey import mesh_names
 from tests.blocking.both import on_asyncio, on_blocking
-from tests.waiting import until
+from tests.waiting import blocking_until, until
 
 
 class Mesh:
@@ -171,21 +172,28 @@ async def test_names_and_nodes_are_checked(mesh: Mesh) -> None:
             await pull.bind("mesh://jobs")
 
 
-async def test_a_shared_node_leaves_although_its_only_user_was_cancelled(monkeypatch, loopback) -> None:
+@pytest.mark.parametrize("user", ["cancelled", "blocked"])
+async def test_a_shared_node_stays_as_long_as_its_first_user_needs_it(monkeypatch, loopback, user) -> None:
     monkeypatch.setattr(mesh_names, "_IDLE_TIMEOUT", 0.01)
-    node, may_start = (
-        covey.Node("shared", secret=covey.Secret.generate(), interface=loopback),
-        threading.Event(),
-    )
+    monkeypatch.setattr(mesh_names, "_shared_nodes", shared := {})
+    node = covey.Node("shared", secret=covey.Secret.generate(), interface=loopback)
+    may_start = threading.Event()
     monkeypatch.setattr(covey.Node, "from_environment", lambda: may_start.wait(60) and node)
-    before = set(mesh_names._shared_nodes)
-    asking = asyncio.create_task(mesh_names._names_of(None))
-    await until(lambda: set(mesh_names._shared_nodes) - before)
-    asking.cancel()
-    await asyncio.wait([asking])
-    may_start.set()
+    async with covey.Pull() as pull:
+        binding = asyncio.create_task(pull.bind("mesh://jobs"))
+        (starting,) = await until(lambda: [*shared.values()])
+        if user == "cancelled":
+            binding.cancel()
+            await asyncio.wait([binding])
+            may_start.set()
+        else:
+            may_start.set()
+            blocking_until(starting.done)
+            time.sleep(0.2)  # noqa: ASYNC251 - the program computes for longer than the idle timeout
+            assert await binding == "mesh://jobs"
+            assert shared
     await until(lambda: node._hub.ended)
-    assert set(mesh_names._shared_nodes) <= before
+    assert not shared
 
 
 async def unbound_and_bound_again(covey: Any, secret: Any) -> None:

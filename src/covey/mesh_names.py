@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, TypeAlias
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from covey.blocking.program import Program, program
 from covey.endpoint import split_endpoint
@@ -24,6 +24,7 @@ from covey.mesh.sockets import SocketNames, run_in
 if TYPE_CHECKING:
     from covey.transports.names import BoundName, BoundSocket
 
+T = TypeVar("T")
 _MAX_NAME_BYTES: Final = 200
 """Leaves room in the service name for the socket type and port."""
 _IDLE_TIMEOUT: Final = 10.0
@@ -50,20 +51,19 @@ class MeshNames:
         self, endpoint: str, socket_type: str, node: object, refuse: Callable[[str], None]
     ) -> BoundName:
         """Listen on a free port, and announce it under the name."""
-        names = await _names_of(node)
         loop = asyncio.get_running_loop()
-        return await run_in(names.loop, names.offer(endpoint, socket_type, loop, refuse))
+        return await _with_names(node, lambda names: names.offer(endpoint, socket_type, loop, refuse))
 
     async def follow(
         self, endpoint: str, node: object, found: Callable[[Sequence[BoundSocket]], None]
     ) -> Callable[[], None]:
         """Call `found` with the sockets that are bound to a name; return a function that unsubscribes."""
-        names = await _names_of(node)
-        return await run_in(names.loop, names.follow(endpoint, asyncio.get_running_loop(), found))
+        loop = asyncio.get_running_loop()
+        return await _with_names(node, lambda names: names.follow(endpoint, loop, found))
 
 
-async def _names_of(node: object) -> SocketNames:
-    """Return the socket names of a node's mesh.
+async def _with_names(node: object, use: Callable[[SocketNames], Coroutine[Any, Any, T]]) -> T:
+    """Call `use` with the socket names of a node's mesh, in the node's event loop.
 
     Raises:
         OptionError: the argument is not a node.
@@ -72,11 +72,12 @@ async def _names_of(node: object) -> SocketNames:
     """
     if node is None:
         running = program()
-        return await run_in(running, _shared(running))
+        return await run_in(running, _with_shared(running, use))
     node = getattr(node, "_inner", node)  # a node of `covey.blocking`
     if not isinstance(node, Node):
         raise OptionError("node", f"must be a covey.Node, not {type(node).__name__}")
-    return await run_in(event_loop_of(node), SocketNames.of(node))
+    names = await run_in(event_loop_of(node), SocketNames.of(node))
+    return await run_in(names.loop, use(names))
 
 
 # -- nodes that several sockets share; all of this runs in the event loop of `covey.blocking`
@@ -86,14 +87,20 @@ _shared_nodes: dict[_Key, asyncio.Task[SocketNames]] = {}
 """Shared nodes, keyed by their environment variables."""
 
 
-async def _shared(running: Program) -> SocketNames:
+async def _with_shared(running: Program, use: Callable[[SocketNames], Awaitable[T]]) -> T:
+    """Get the shared node and use it in one step, so that it cannot leave while the caller's loop is busy."""
     variables = {**os.environ, TEST_PORT: str(isolation_port())}
     key = running, frozenset(item for item in variables.items() if item[0].startswith("COVEY_"))
     starting = _shared_nodes.get(key)
     if starting is None:
         starting = _shared_nodes[key] = asyncio.create_task(_start(running, key))
         starting.add_done_callback(lambda task: _shared_nodes.pop(key) if _failed(task) else None)
-    return await asyncio.shield(starting)
+    try:
+        return await use(await asyncio.shield(starting))
+    except BaseException:
+        # This may have been the node's only user.
+        starting.add_done_callback(lambda task: None if _failed(task) else task.result().unused())
+        raise
 
 
 def _failed(task: asyncio.Task[SocketNames]) -> bool:
@@ -116,7 +123,6 @@ async def _start(running: Program, key: _Key) -> SocketNames:
         running.call_later(_IDLE_TIMEOUT, leave_if_unused)
 
     names.unused = check_later
-    check_later()  # The socket that asked for the node may have been cancelled.
     return names
 
 
