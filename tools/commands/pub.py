@@ -66,8 +66,9 @@ def command(topic: str, data: str, options: MeshOptions, wait: float, *, keep: b
     """Publish DATA on TOPIC and print how many nodes received it.
 
     DATA is JSON, such as 21.5 or '{"x": 1}', or any other text; `-` publishes each line of standard input as
-    one message. Without DATA the message is empty. The command first waits up to --wait seconds for all
-    subscribing nodes to connect. The exit status is 1 if a message reached no node.
+    one message. Without DATA the message is empty. The command first waits up to --wait seconds until all
+    subscribing nodes have connected and one of them subscribes to TOPIC. The exit status is 1 if a message
+    reached no node.
     """
     node = open_node(options, explains_itself=True)
 
