@@ -82,7 +82,7 @@ class Successor(Value):
 class Secret:
     """32 random bytes; every program that has them is a member of the meshes that use them.
 
-    `covey secret new FILE` or `Secret.generate().save(path)` makes one, `Secret.load(path)` reads it.
+    `covey secret new FILE` or `Secret.generate().save(path)` creates one, and `Secret.load(path)` reads it.
 
     The file is text: one line has `covey-secret-1` and 64 hexadecimal digits, and lines that begin with
     `#` are comments. The bytes do not leak by accident: `repr` hides them, comparison takes constant

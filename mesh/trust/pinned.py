@@ -85,5 +85,5 @@ class PinnedTrust(KeyTrust):
                 _log.warning("an invalid file among the pinned certificates: %s", fault)
         self._pins, self._faults = pins, faults
         self._pin_keys.use(pins)
-        # Certificates of covey nodes contain a signing key, those of libzmq programs do not.
+        # Certificates of covey nodes contain a signing key; those of libzmq programs do not.
         self.guests = frozenset(key for key, pin in pins.items() if pin.signing_key is None)

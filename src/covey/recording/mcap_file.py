@@ -347,13 +347,12 @@ class McapFile:
 
     def _remove_gap(self) -> None:
         tail = self._encode_tail(self.size, self._entries, self._totals)
+        end = self.size + len(tail)
         try:
-            if (
-                self.size + len(tail) > self._tail_at
-            ):  # Indexed readers need the old tail until the truncation.
-                self._grow_gap(self.size + len(tail))
+            if end > self._tail_at:  # Indexed readers need the old tail until the truncation.
+                self._grow_gap(end)
             self._write(self.size, tail)
-            os.ftruncate(self._descriptor, self.size + len(tail))
+            os.ftruncate(self._descriptor, end)
             self._tail = tail
         except OSError:  # The disk is full, so the gap remains.
             self._write(self.size, _gap(self.size, self._tail_at))

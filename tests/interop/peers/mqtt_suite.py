@@ -1,4 +1,4 @@
-"""Runs paho-mqtt's tests of brokers, which are in its source package: `mqtt_suite.py FOLDER PORT PART PARTS`."""
+"""Runs the broker tests from paho-mqtt's source package: `mqtt_suite.py FOLDER PORT PART PARTS`."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ suite.Test.test_subscribe_failure = unittest.expectedFailure(suite.Test.test_sub
 
 
 def load_tests(loader: unittest.TestLoader, _tests: Any, _pattern: Any) -> unittest.TestSuite:
-    """Return a part of all tests."""
+    """Return one shard of the tests."""
     kinds = [
         item for item in vars(suite).values() if isinstance(item, type) and issubclass(item, suite._TestBase)
     ]

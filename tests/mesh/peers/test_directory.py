@@ -1,4 +1,4 @@
-"""The directory of a node, and trying lost nodes again."""
+"""The directory of a node, and its retries of lost nodes."""
 
 from __future__ import annotations
 
@@ -27,65 +27,65 @@ def met() -> list[Sighting]:
 
 
 @pytest.fixture
-async def book(met: list[Sighting]) -> AsyncIterator[PeerDirectory]:
-    made = PeerDirectory(met.append, first_retry=0.01)
-    yield made
-    made.close()
+async def directory(met: list[Sighting]) -> AsyncIterator[PeerDirectory]:
+    directory = PeerDirectory(met.append, first_retry=0.01)
+    yield directory
+    directory.close()
 
 
-async def lose(book: PeerDirectory, via: str, reason: str) -> None:
+async def lose(directory: PeerDirectory, via: str, reason: str) -> None:
     now = asyncio.get_running_loop().time()
-    book.sighted(Sighting(A, via, HOME), now)
-    book.sighted(Sighting(A, via, AWAY), now)
-    book.handle_event(Entered(PEER), now)
-    book.handle_event(Exited(PEER, reason), now)
+    directory.sighted(Sighting(A, via, HOME), now)
+    directory.sighted(Sighting(A, via, AWAY), now)
+    directory.handle_event(Entered(PEER), now)
+    directory.handle_event(Exited(PEER, reason), now)
     await asyncio.sleep(0.05)
 
 
 async def test_a_lost_gossip_peer_is_retried_at_every_endpoint(
-    book: PeerDirectory, met: list[Sighting]
+    directory: PeerDirectory, met: list[Sighting]
 ) -> None:
-    await lose(book, "gossip", "link lost")
+    await lose(directory, "gossip", "link lost")
     await until(lambda: {record.endpoint for record in met} == {HOME, AWAY})
-    book.handle_event(Entered(PEER), asyncio.get_running_loop().time())
+    directory.handle_event(Entered(PEER), asyncio.get_running_loop().time())
     tried = len(met)
     await asyncio.sleep(0.1)
     assert len(met) == tried
 
 
 async def test_when_one_comes_back_the_others_are_tried_at_once(met: list[Sighting]) -> None:
-    book = PeerDirectory(met.append, first_retry=3600.0, retry_all=0.05)
+    directory = PeerDirectory(met.append, first_retry=3600.0, retry_all=0.05)
     lost = [Peer(UUID(int=number), f"n{number}", f"tcp://10.0.0.{number}:1") for number in range(1, 4)]
     now = asyncio.get_running_loop().time()
     for peer in lost:
-        book.sighted(Sighting(peer.uuid, "gossip", peer.endpoint), now)
-        book.handle_event(Entered(peer), now)
-        book.handle_event(Exited(peer, "expired"), now)
-    book.handle_event(Entered(lost[0]), now)
+        directory.sighted(Sighting(peer.uuid, "gossip", peer.endpoint), now)
+        directory.handle_event(Entered(peer), now)
+        directory.handle_event(Exited(peer, "expired"), now)
+    directory.handle_event(Entered(lost[0]), now)
     await until(lambda: {record.uuid for record in met} == {peer.uuid for peer in lost[1:]})
-    book.close()
+    directory.close()
 
 
 @pytest.mark.parametrize(("via", "reason"), [("gossip", "goodbye"), ("gossip", "restarted")])
 async def test_departed_and_returned_peers_are_not_retried(
-    book: PeerDirectory, met: list[Sighting], via: str, reason: str
+    directory: PeerDirectory, met: list[Sighting], via: str, reason: str
 ) -> None:
-    await lose(book, via, reason)
+    await lose(directory, via, reason)
     assert met == []
 
 
 @pytest.mark.parametrize("restarted", [True, False])
 async def test_duplicate_names_are_reported_except_after_a_restart(*, restarted: bool) -> None:
-    book = PeerDirectory(lambda sighting: None, namesake_after=0.01)
-    changes = book.changes()
+    directory = PeerDirectory(lambda sighting: None, namesake_after=0.01)
+    changes = directory.changes()
     for number in (1, 2):
-        book.handle_event(Entered(Peer(UUID(int=number), "a", f"tcp://10.0.0.1:{number}")), 0.0)
+        directory.handle_event(Entered(Peer(UUID(int=number), "a", f"tcp://10.0.0.1:{number}")), 0.0)
     if restarted:
-        book.handle_event(Exited(PEER, "link lost"), 0.0)
+        directory.handle_event(Exited(PEER, "link lost"), 0.0)
     await asyncio.sleep(0.05)
-    book.close()
-    told = [change.record.uuid async for change in changes if change.kind is ChangeKind.NAMESAKE]
-    assert told == ([] if restarted else [UUID(int=2)])
+    directory.close()
+    reported = [change.record.uuid async for change in changes if change.kind is ChangeKind.NAMESAKE]
+    assert reported == ([] if restarted else [UUID(int=2)])
 
 
 async def test_a_node_lists_known_nodes_and_their_changes() -> None:

@@ -22,9 +22,9 @@ def test_an_existing_file_is_left_unchanged(tmp_path: Path, capsys: pytest.Captu
     path.write_text("precious")
     assert run(["secret", "new", str(path)]) == 2
     assert path.read_text() == "precious"
-    complaint = capsys.readouterr().err
-    assert complaint.count("\n") == 1
-    assert "choose another name" in complaint
+    error = capsys.readouterr().err
+    assert error.count("\n") == 1
+    assert "choose another name" in error
 
 
 def test_a_secret_is_replaced_after_an_overlap(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -15,14 +15,14 @@ from covey.tools.demo.progress import (
 )
 
 
-def member(name: str, *words: dict[str, Any]) -> NodeProgress:
-    made = NodeProgress(name)
-    for number, step in enumerate(words):
-        made.update(step, 100.0 + number)
-    return made
+def member(name: str, *reports: dict[str, Any]) -> NodeProgress:
+    node = NodeProgress(name)
+    for number, report in enumerate(reports):
+        node.update(report, 100.0 + number)
+    return node
 
 
-def told(name: str, sent: int, received: int, **account: Any) -> NodeProgress:
+def finished_member(name: str, sent: int, received: int, **account: Any) -> NodeProgress:
     defaults = {"missing": {}, "faults": 0, "latencies": [0.001]}
     return member(
         name,
@@ -35,20 +35,20 @@ def told(name: str, sent: int, received: int, **account: Any) -> NodeProgress:
 
 def test_rates_come_from_two_reports() -> None:
     progress = {"say": "progress", "peers": 1, "heard": 1, "sent": 10, "received": 20}
-    made = member("a", progress, {**progress, "sent": 60, "received": 220})
-    assert (made.send_rate, made.receive_rate) == (50.0, 200.0)
+    node = member("a", progress, {**progress, "sent": 60, "received": 220})
+    assert (node.send_rate, node.receive_rate) == (50.0, 200.0)
 
 
 def test_a_phase_ends_when_every_node_completes_it() -> None:
-    progress = Progress([told("a", 3, 4), NodeProgress("b")])
+    progress = Progress([finished_member("a", 3, 4), NodeProgress("b")])
     assert not any(progress.is_over(phase) for phase in PHASES)
-    progress.members[1] = told("b", 4, 3)
+    progress.members[1] = finished_member("b", 4, 3)
     assert all(progress.is_over(phase) for phase in PHASES)
     assert progress.sent_by() == {"uuid-a": 3, "uuid-b": 4}
 
 
 def test_a_demo_that_lost_nothing_is_a_success() -> None:
-    progress = Progress([told("a", 3, 4), told("b", 4, 3)], full_mesh_after=0.5)
+    progress = Progress([finished_member("a", 3, 4), finished_member("b", 4, 3)], full_mesh_after=0.5)
     summary = progress.summary()
     assert (summary.sent, summary.expected, summary.received, summary.lost) == (7, 7, 7, 0)
     assert summary.latency_ms == 1.0
@@ -57,29 +57,33 @@ def test_a_demo_that_lost_nothing_is_a_success() -> None:
 
 
 def test_a_lost_reading_is_a_failure() -> None:
-    summary = Progress([told("a", 3, 3, missing={"uuid-b": 1}), told("b", 4, 3)]).summary()
+    summary = Progress(
+        [finished_member("a", 3, 3, missing={"uuid-b": 1}), finished_member("b", 4, 3)]
+    ).summary()
     assert summary.lost == 1
     assert not summary.is_success
 
 
 def test_a_repeated_reading_is_a_failure() -> None:
-    summary = Progress([told("a", 3, 4, faults=1), told("b", 4, 3)]).summary()
+    summary = Progress([finished_member("a", 3, 4, faults=1), finished_member("b", 4, 3)]).summary()
     assert not summary.is_success
     assert "1 repeated or out of order" in summary_lines(summary)[1]
 
 
 def test_a_demo_without_messages_is_a_failure() -> None:
-    assert not Progress([told("a", 0, 0), told("b", 0, 0)]).summary().is_success
+    assert not Progress([finished_member("a", 0, 0), finished_member("b", 0, 0)]).summary().is_success
 
 
 def test_the_table_has_a_row_per_member_and_a_total() -> None:
-    table = progress_table(Progress([told("a", 3, 4), told("b", 4, 3)], phase="publishing"))
+    table = progress_table(
+        Progress([finished_member("a", 3, 4), finished_member("b", 4, 3)], phase="publishing")
+    )
     assert table.row_count == 2
     assert [column.footer for column in table.columns][-2:] == ["7", "7"]
 
 
 def test_each_phase_is_printed_once(capsys: pytest.CaptureFixture[str]) -> None:
-    view, progress = LineView(), Progress([told("a", 3, 4), told("b", 4, 3)])
+    view, progress = LineView(), Progress([finished_member("a", 3, 4), finished_member("b", 4, 3)])
     view.show(progress)
     view.show(progress)
     progress.phase = "publishing"
@@ -90,7 +94,7 @@ def test_each_phase_is_printed_once(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_the_live_table_is_drawn_at_each_phase(capsys: pytest.CaptureFixture[str]) -> None:
-    progress = Progress([told("a", 3, 4), told("b", 4, 3)])
+    progress = Progress([finished_member("a", 3, 4), finished_member("b", 4, 3)])
     with live_view() as draw:
         draw(progress)
         progress.phase = "counting"
