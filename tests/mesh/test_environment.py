@@ -71,7 +71,7 @@ def mesh_scheme():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(covey.Node, "__aenter__", intercept)
         try:
-            asyncio.run(mesh_names._start(None))
+            asyncio.run(mesh_names._start(None, None))
         except Created as created:
             return created.args[0]
 
