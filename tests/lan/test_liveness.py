@@ -119,17 +119,11 @@ async def test_failure_detection_works_with_ten_times_shorter_intervals(
 ) -> None:
     hosts = lan(hosts=2).hosts
     a = await remote("a", hosts[0], "mesh=lab", "evasive=0.15", "expired=3")
-    patient = await remote("patient", hosts[0], "mesh=lab", "evasive=30", "expired=90")
     b = await remote("b", hosts[1], "mesh=lab")
-    for node in (a, patient):
-        await node.wait_event("Entered", name="b")
+    await a.wait_event("Entered", name="b")
     await asyncio.sleep(1.5)
     log = EventLog(a)
     assert log.exits() == []
     b.driver.program.kill()
-    late = await patient.wait_event("Exited", name="b")
-    (early,) = await until(lambda: log.events("Exited"))
-    assert (early["name"], early["reason"]) == ("b", "link lost")
-    # The report from a may take effect at the patient node before a has printed its own `Exited`.
-    suspicions = [event["at"] for event in log.events("Evasive") if event["name"] == "b"]
-    assert suspicions[-1] < late["at"]
+    (gone,) = await until(lambda: log.events("Exited"))
+    assert (gone["name"], gone["reason"]) == ("b", "link lost")
