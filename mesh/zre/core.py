@@ -431,10 +431,12 @@ class ZreCore:
         is_first, before = record.awaits_hello, record.groups
         record.add_endpoint(hello.endpoint)
         self._outbound.adopt_session(record, hello.session)
-        if not is_first and not hello.heard:
-            self._outbound.send_hello(record)
         if not is_first:
-            # The peer has dropped its record of us, and skips our retransmitted offers as duplicates.
+            # The peer has dropped its record of us, and skips our retransmitted offers and PINGs as duplicates.
+            if hello.heard:
+                self._outbound.send_subscription_flag(record)
+            else:
+                self._outbound.send_hello(record)
             self.table.actions.append(Introduce(record.uuid))
         self._store_hello(record, hello, size)
         self.table.detector.heard(record, now)

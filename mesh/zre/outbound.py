@@ -153,7 +153,11 @@ class Outbound:
         self._has_no_subscriptions = not subscribes
         for record in self.table.records.values():
             if record.is_connected and (record.speaks_covey or not record.hello_size):
-                self.ping(record, has_no_subscriptions=not subscribes)
+                self.send_subscription_flag(record)
+
+    def send_subscription_flag(self, record: PeerRecord) -> None:
+        """Tell a peer in a PING whether this node subscribes to any topic."""
+        self.ping(record, has_no_subscriptions=self._has_no_subscriptions)
 
     def redial(self, record: PeerRecord) -> None:
         """Replace a broken or dead connection, and continue the session."""

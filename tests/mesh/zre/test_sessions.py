@@ -151,6 +151,21 @@ def test_a_peer_that_dropped_us_gets_our_current_groups_despite_a_stale_hello() 
     assert (b.members("g"), b.members("left")) == ([a.uuid], [])
 
 
+@pytest.mark.parametrize("subscribes", [True, False])
+def test_a_peer_that_dropped_us_gets_our_subscription_flag_despite_a_stale_hello(subscribes) -> None:
+    a, b = SimNode(1, "a"), SimNode(2, "b")
+    net = Network(a, b)
+    a.core.set_subscribing(subscribes=not subscribes)
+    net.sight_all()
+    net.settle()
+    a.core.set_subscribing(subscribes=subscribes)
+    net.settle()
+    b.core.abandon(a.uuid)
+    a.core.link_lost(b.uuid, net.now)
+    net.settle()
+    assert b.core.table.subscribers() == [a.uuid] * subscribes
+
+
 def test_late_messages_from_an_old_connection_do_not_affect_a_new_session() -> None:
     a, b, net = met()
     a.core.whisper(b.uuid, [b"delayed"])
