@@ -28,6 +28,7 @@ from math import inf
 from typing import Protocol
 from uuid import UUID
 
+from covey.bounded import BoundedTable
 from covey.discovery.announce.precautions import RttEstimator
 from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.unexpected import note
@@ -117,7 +118,7 @@ class FailureDetector:
         self._mass_failure = MassFailure()
         self._timers = TimerHeap()
         self._lost_neighbours: list[PeerRecord] = []
-        self._early_goodbyes: deque[UUID] = deque(maxlen=_EARLY_GOODBYES)
+        self._early_goodbyes: BoundedTable[UUID, None] = BoundedTable(_EARLY_GOODBYES)
         """Nodes whose goodbye arrived before they entered; the reply that proved their presence may predate it."""
 
     # -- membership
@@ -129,6 +130,7 @@ class FailureDetector:
         self._join_ring(record, now)
         self.plan(record, now if record.needs_ping else self._first_ping_at(record))
         if record.is_ready and record.uuid in self._early_goodbyes:
+            del self._early_goodbyes[record.uuid]
             self.said_goodbye(record.uuid, now)
 
     def advertised(self, record: PeerRecord, advertisement: Advertisement, now: float) -> None:
@@ -310,7 +312,7 @@ class FailureDetector:
         """Verify an unauthenticated goodbye: if it is forged, the peer still replies, or its port is open."""
         record = self._peers.records.get(uuid)
         if record is None or not record.is_ready:
-            self._early_goodbyes.append(uuid)
+            self._early_goodbyes[uuid] = None
         elif record.leaving_since == inf:
             self._goodbyes.start(record, now)
             self.plan(record, now)

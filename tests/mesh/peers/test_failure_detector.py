@@ -401,6 +401,17 @@ def test_a_goodbye_that_came_before_the_answer_that_made_a_peer_known_is_checked
     assert watch.names() == ["Entered", "Entered", "Exited goodbye"]
 
 
+def test_a_forged_early_goodbye_is_not_held_against_a_peer_each_time_it_enters() -> None:
+    watch = Watch()
+    watch.machine = (Evidence.SILENT, 9.0)
+    for _ in range(3):
+        watch.detector.said_goodbye(ONE, watch.now)
+    for _ in range(2):
+        watch.meet(ONE)
+        watch.pass_time(0.5)
+    assert watch.names() == ["Entered", "Exited goodbye", "Entered"]
+
+
 def test_a_peer_that_said_goodbye_exits_when_it_stays_silent() -> None:
     watch = Watch()
     watch.meet(ONE)
