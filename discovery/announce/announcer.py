@@ -407,12 +407,14 @@ class Announcer:
             self._challenge(notice, place, now)
 
     def _handle_stale(self, known: ProvenNode | None, notice: Notice, place: Place, now: float) -> None:
-        """Discard a replayed or reordered datagram, but answer a recent query that asks for the path through a hub."""
+        """Discard a replayed or reordered datagram, except a goodbye, or a recent query for the path through a hub."""
         self.discarded += 1
         uuid = notice.uuid
         is_past = known.is_past(notice.sequence) if known else not self._departed.is_ignored(uuid, now)
         if is_past and place.relay is None and self.replayed is not None:
             self.replayed(place)
+        elif known and notice.kind == KIND_GOODBYE:  # It is final, so its order does not matter.
+            self._listener.said_goodbye(uuid)
         elif known and not is_past and notice.flags & WANTS_REPLY and self._is_new_hub_path(known, place):
             # The node's own UDP datagrams keep overtaking a busy hub, so all its forwarded queries may look stale.
             self._reroute(known, place)

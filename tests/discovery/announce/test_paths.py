@@ -59,6 +59,18 @@ def test_a_forwarded_query_moves_both_nodes_although_udp_has_overtaken_it(pair):
     assert pair.deliver() == [THIRD, THIRD]
 
 
+def test_a_forwarded_goodbye_counts_although_udp_has_overtaken_it(pair):
+    a, b = pair.nodes
+    goodbyes = []
+    b.said_goodbye = goodbyes.append
+    a.announcer.query(b.uuid, Place.through(THIRD), pair.air.now)
+    pair.deliver()
+    a.announcer.forward_goodbyes(pair.air.now)
+    a.announcer.query(b.uuid, b.place, pair.air.now)
+    pair.deliver()
+    assert goodbyes == [a.uuid]
+
+
 def test_an_old_forwarded_query_moves_nothing(pair):
     a, b = pair.nodes
     a.announcer.query(b.uuid, Place.through(THIRD), pair.air.now)
