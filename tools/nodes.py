@@ -69,6 +69,11 @@ def secret_of(node: Node) -> Secret | None:
     return trust.secret if isinstance(trust, SecretTrust) else None
 
 
+def require_publish_permission(node: Node, topic: str) -> None:
+    """Raise PermissionDenied if the certificate of a running node does not permit it to publish on `topic`."""
+    node._running.authorize("publish", topic)
+
+
 async def wait_until_found(
     node: Node, wait: float, pause: float, ready: Callable[[], Awaitable[object]] | None = None
 ) -> None:

@@ -106,6 +106,8 @@ async def test_the_guide_creates_joins_restricts_and_revokes(lan: LanFactory, tm
         refusal = REFUSALS.get((name, verb, command.split()[2]), "")
         # The default of two seconds is too short for a starved machine.
         wait = " --wait 20" if verb in ("pub", "call") and not refusal else ""
+        if verb == "pub" and refusal:
+            wait = " --wait 3600"  # The permission is checked first.
         done = await story.run(name, command + wait)
         if isinstance(done, Program):
             running[verb] = done

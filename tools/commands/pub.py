@@ -14,7 +14,7 @@ import msgspec
 
 from covey.tools.advice import printable
 from covey.tools.input import messages_from
-from covey.tools.nodes import no_peers_text, open_node, wait_until_found
+from covey.tools.nodes import no_peers_text, open_node, require_publish_permission, wait_until_found
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
@@ -68,12 +68,13 @@ def command(topic: str, data: str, options: MeshOptions, wait: float, *, keep: b
     DATA is JSON, such as 21.5 or '{"x": 1}', or any other text; `-` publishes each line of standard input as
     one message. Without DATA the message is empty. The command first waits up to --wait seconds until all
     subscribing nodes have connected and one of them subscribes to TOPIC. The exit status is 1 if a message
-    reached no node.
+    reached no node. A node that connects only after --wait may still get a message, but is not counted.
     """
     node = open_node(options, explains_itself=True)
 
     async def publish() -> int:
         async with node:
+            require_publish_permission(node, topic)
             if not keep:
                 deadline = time.monotonic() + wait
                 await wait_for_subscribers(node, wait)
