@@ -186,7 +186,10 @@ class ZreCore:
         elif record is None:
             self._handle_new_node(sighting, endpoint, now)
         elif record.is_connected and (not self._own.secret or sighting.public_key == record.public_key):
-            self.table.detector.sighted(record, endpoint, now, sighting.interval)
+            if record.is_ready or record.link is not LinkState.UP or sighting.via == "beacon":
+                self.table.detector.sighted(record, endpoint, now, sighting.interval)
+            else:  # It may have given up on our HELLO. The record has to expire, so that a later report starts over.
+                record.add_endpoint(endpoint)
             self._wake_for(record)
 
     def _handle_new_node(self, sighting: Sighting, endpoint: str, now: float) -> None:

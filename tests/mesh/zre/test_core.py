@@ -225,6 +225,17 @@ def test_a_peer_whose_hello_was_lost_is_greeted_again() -> None:
     assert a.names() == {"b"}
 
 
+def test_a_node_that_never_answers_our_hello_is_greeted_again_while_a_seed_reports_it() -> None:
+    a, b, net = two()
+    net.lose = 1
+    for _ in range(3):
+        assert a.names() == b.names() == set()
+        a.core.sighting(b.sighting(via="seed"), net.now)
+        net.settle()
+        net.pass_time(20, beacons=False)
+    assert (a.names(), b.names()) == ({"b"}, {"a"})
+
+
 def test_our_own_sightings_and_messages_are_ignored() -> None:
     a, _b, net = two()
     net.sight(a, a)
