@@ -186,11 +186,21 @@ class ZreCore:
         elif record is None:
             self._handle_new_node(sighting, endpoint, now)
         elif record.is_connected and (not self._own.secret or sighting.public_key == record.public_key):
-            if record.is_ready or record.link is not LinkState.UP or sighting.via == "beacon":
-                self.table.detector.sighted(record, endpoint, now, sighting.interval)
-            else:  # It may have given up on our HELLO. The record has to expire, so that a later report starts over.
-                record.add_endpoint(endpoint)
+            if sighting.via != "beacon" and self._is_hello_unanswered(record, now):
+                met_at, record = record.met_at, self._greet_again(record, now)
+                record.met_at = met_at  # `Node.unreached` keeps listing it.
+            self.table.detector.sighted(record, endpoint, now, sighting.interval)
             self._wake_for(record)
+
+    def _is_hello_unanswered(self, record: PeerRecord, now: float) -> bool:
+        """Whether a node got our HELLO so long ago that it must have given up connecting back."""
+        is_waiting = not record.is_ready and record.link is LinkState.UP
+        return is_waiting and now >= record.link_since + self._timings.expired
+
+    def _greet_again(self, record: PeerRecord, now: float) -> PeerRecord:
+        """Start over with a node that is not a peer yet; return its new record."""
+        self.table.drop(record)
+        return self._outbound.greet(record.uuid, record.endpoint, now, via=record.via, key=record.public_key)
 
     def _handle_new_node(self, sighting: Sighting, endpoint: str, now: float) -> None:
         uuid, key = sighting.uuid, sighting.public_key
@@ -290,8 +300,7 @@ class ZreCore:
         Waits first, because the previous connection's last messages may arrive while the new one is being set up.
         """
         if now >= record.met_at + self._timings.evasive:
-            self.table.drop(record)
-            self._outbound.greet(record.uuid, record.endpoint, now, via=record.via, key=record.public_key)
+            self._greet_again(record, now)
 
     def link_up(self, uuid: UUID, now: float) -> None:
         """Handle an established connection to a peer."""
@@ -390,8 +399,9 @@ class ZreCore:
         if record.awaits_hello or _can_resume(record, hello, now):
             self._resume_session(record, hello, now, size)
         else:
+            previous = record.session if record.is_ready else None
             self.table.exit(record, "restarted")
-            self._handle_first_hello(uuid, hello, key, now, size, previous=record.session)
+            self._handle_first_hello(uuid, hello, key, now, size, previous=previous)
 
     def _handle_first_hello(
         self,
@@ -402,7 +412,7 @@ class ZreCore:
         size: int,
         previous: PeerSession | None = None,
     ) -> None:
-        """Handle the first HELLO of a node; `previous` is its session before it restarted."""
+        """Handle the first HELLO of a node; `previous` is its session if it was a peer until it restarted."""
         out, record = self._outbound, self.table.records.get(uuid)
         if record is None:
             if out.is_full:

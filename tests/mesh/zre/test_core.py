@@ -233,6 +233,7 @@ def test_a_node_that_never_answers_our_hello_is_greeted_again_while_a_seed_repor
         a.core.sighting(b.sighting(via="seed"), net.now)
         net.settle()
         net.pass_time(20, beacons=False)
+        assert b.uuid in a.core.table.records
     assert (a.names(), b.names()) == ({"b"}, {"a"})
 
 
@@ -398,6 +399,15 @@ def test_a_node_that_sent_hello_but_is_unreachable_does_not_enter(speaks: bool) 
     net.pass_time(1, beacons=False)
     last = [("Entered", "ghost"), *[("Whisper", "ghost")] * 19, ("Exited", "ghost", "expired")]
     assert summarize(a.take()) == (last if speaks else [])
+
+
+def test_a_second_hello_does_not_make_an_unreachable_node_enter() -> None:
+    a, _b, net = two()
+    ghost = b"\x01" + UUID(int=9).bytes
+    for _ in range(2):
+        a.core.receive([ghost, *encode(Hello("tcp://10.0.0.99:1", name="ghost"), 1)], net.now)
+        net.pass_time(4, beacons=False)
+    assert summarize(a.take()) == []
 
 
 def test_a_killed_peer_is_evasive_at_once_and_then_gone() -> None:
