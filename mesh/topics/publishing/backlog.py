@@ -56,13 +56,14 @@ class Backlog:
         self._frames.append((frames, 0))
         self.feed()
 
-    def add(self, frame: Message, messages: int = 0, *, always: bool = True) -> bool:
-        """Queue a frame. Unless `always` is set, return False instead if too many messages are waiting."""
-        if self._messages + messages > _MAX_MESSAGES and not always:
-            return False
+    def accepts(self, messages: int) -> bool:
+        """Whether a catch-up is in progress, and this many live messages still fit behind it."""
+        return self.is_behind and self._messages + messages <= _MAX_MESSAGES
+
+    def add(self, frame: Message, messages: int = 0) -> None:
+        """Queue a frame that has this many live messages, regardless of the limit."""
         self._frames.append((frame, messages))
         self._messages += messages
-        return True
 
     @property
     def messages(self) -> int:

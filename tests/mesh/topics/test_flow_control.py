@@ -81,6 +81,19 @@ async def test_an_unread_subscription_does_not_stall_other_topics(subscribe, pub
     assert log.dropped == (0 if flags else 960)
 
 
+async def test_a_message_with_wait_reports_the_messages_that_were_dropped_before_it(subscribe, publisher):
+    heard = await subscribe("t")
+    while publisher.publish("t", bytes(20_000)):
+        pass
+    publisher.publish("t", b"end", WAITED)
+    reported = 0
+    async for message in heard:
+        reported += message.missed
+        if message.data == b"end":
+            break
+    assert reported == 1 + heard.dropped
+
+
 @pytest.mark.usefixtures("short_queues")
 async def test_a_publisher_waits_until_the_slow_subscription_is_read_or_closed(
     subscribe, publisher, monkeypatch
