@@ -18,7 +18,9 @@ from covey.mesh.topics.latest import LatestSubscription
 from covey.mesh.topics.message import message_of
 from covey.mesh.topics.properties import WAITED
 from covey.mesh.topics.publishing.publisher import TopicPublisher
+from covey.mesh.topics.publishing.request_handler import RequestHandler
 from covey.mesh.topics.subscription import Subscription
+from covey.mesh.topics.wire import Kind
 from tests.waiting import until
 
 PEER = Peer(UUID(int=1), "a", "")
@@ -92,6 +94,25 @@ async def test_a_message_with_wait_reports_the_messages_that_were_dropped_before
         if message.data == b"end":
             break
     assert reported == 1 + heard.dropped
+
+
+async def test_a_subscriber_without_checkpoints_learns_of_dropped_messages_after_a_reconnect(
+    subscribe, publisher, monkeypatch
+):
+    monkeypatch.delitem(RequestHandler._HANDLERS, Kind.MARK)
+    heard, published = await subscribe("t"), 1
+    while publisher.publish("t", bytes(20_000)):
+        published += 1
+    publisher.publish("t", b"", WAITED)
+    (pipe,) = publisher.table.subscribers
+    publisher.pipe_refused(pipe, "cut by the test")
+    received = []
+
+    def count_accounted():
+        received.extend(heard.take_all())
+        return len(received) + heard.missed + heard.dropped
+
+    await until(lambda: count_accounted() == published + 1)
 
 
 @pytest.mark.usefixtures("short_queues")
