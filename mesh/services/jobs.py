@@ -26,13 +26,13 @@ from covey.errors import CallTimeout, InvalidValue, ProviderGone, StateError
 from covey.system.threads import ThreadedIterator
 from covey.values import Value
 
-from ..config import content
 from ..events import AnyEvent, Evasive, Exited, Offered, Recovered, Withdrew
 from ..peer import Liveness, Peer
 from ..streams import EventHub
-from ..topics.values import decode_value, encode_value
+from ..topics.values import EncodingName
 from .client import Caller, NotStarted
 from .messages import Answer, Request
+from .values import encode_request, read_value
 
 J = TypeVar("J")
 if TYPE_CHECKING:
@@ -83,10 +83,9 @@ class _Job:
 
     __slots__ = ("attempts", "content", "encoding", "losses", "request")
 
-    def __init__(self, request: object) -> None:
+    def __init__(self, request: object, encoding: EncodingName | None) -> None:
         self.request = request
-        self.encoding, data = encode_value(request)
-        self.content = content(data)
+        self.encoding, self.content = encode_request(request, encoding)
         self.attempts: list[_Attempt] = []
         self.losses = 0
 
@@ -166,6 +165,7 @@ class Jobs(Generic[J, R]):
         *,
         attempts: int,
         timeout: float | None,
+        encoding: EncodingName | None,
         kind: Any,
     ) -> None:
         self._caller: Caller = services.caller
@@ -173,6 +173,7 @@ class Jobs(Generic[J, R]):
         self._service = service
         self._max_attempts = attempts
         self._timeout = timeout
+        self._encoding = encoding
         self._kind = kind
         self._source: Iterator[J] | AsyncIterator[J] | None = (
             aiter(jobs) if isinstance(jobs, AsyncIterable) else iter(jobs)
@@ -306,7 +307,7 @@ class Jobs(Generic[J, R]):
     def _add(self, request: J) -> None:
         """Queue a job, or report that it cannot be sent."""
         try:
-            job = _Job(request)
+            job = _Job(request, self._encoding)
         except Exception as error:
             self._results.append(JobResult(request, error=error))
             self._changed.set()
@@ -501,7 +502,7 @@ class Jobs(Generic[J, R]):
     def _handle_answer(self, attempt: _Attempt, answer: Answer) -> None:
         attempt.worker.capacity = max(1, answer.capacity)
         try:
-            value = decode_value(answer.encoding, answer.data, self._kind)
+            value = read_value(answer.encoding, answer.data, self._kind)
         except InvalidValue as error:
             self._finish(attempt, error=error)
         else:

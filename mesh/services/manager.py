@@ -8,16 +8,17 @@ from uuid import UUID
 
 from covey.errors import NoRoute, NoService, OptionError
 
-from ..config import as_tuple, checked_group, checked_timeout, content
+from ..config import as_tuple, checked_group, checked_timeout
 from ..links.links import Links
 from ..peer import Peer
 from ..streams import EventHub
-from ..topics.values import decode_value, encode_value
+from ..topics.values import EncodingName
 from ..trust_mode import Trust
 from .dispatcher import ServiceDispatcher
 from .fan_out import Answers, recipients
 from .jobs import DEFAULT_ATTEMPTS, Jobs
 from .server import Handler, Serving
+from .values import encode_request, read_value
 
 J = TypeVar("J")
 
@@ -46,16 +47,22 @@ class Services:
         return self._dispatcher.serve(name, handler, limit, thread=thread)
 
     async def call(
-        self, service: str, data: object, peer: Peer | UUID | str | None, timeout: float | None, kind: Any
+        self,
+        service: str,
+        data: object,
+        peer: Peer | UUID | str | None,
+        timeout: float | None,
+        encoding: EncodingName | None,
+        kind: Any,
     ) -> Any:
         """Implement `Node.call`."""
         checked_timeout(timeout)
         provider = None
         if peer is not None and (provider := self._links.peer(self._links.resolve(peer))) is None:
             raise NoRoute(peer)
-        encoding, request = encode_value(data)
-        answer = await self._dispatcher.call(service, content(request), provider, timeout, encoding)
-        return decode_value(answer.encoding, answer.data, kind)
+        code, request = encode_request(data, encoding)
+        answer = await self._dispatcher.call(service, request, provider, timeout, code)
+        return read_value(answer.encoding, answer.data, kind)
 
     def map(
         self,
@@ -65,6 +72,7 @@ class Services:
         retry: bool,
         attempts: int | None,
         timeout: float | None,
+        encoding: EncodingName | None,
         kind: Any,
     ) -> Jobs[J, Any]:
         """Implement `Node.map`."""
@@ -73,7 +81,17 @@ class Services:
             attempts = DEFAULT_ATTEMPTS if retry else 1
         elif attempts < 1:
             raise OptionError("attempts", f"must be at least 1; got {attempts}")
-        return Jobs(self._dispatcher, self._hub, service, jobs, attempts=attempts, timeout=timeout, kind=kind)
+        encode_request(b"", encoding)  # An unknown encoding is the caller's mistake, not a job's.
+        return Jobs(
+            self._dispatcher,
+            self._hub,
+            service,
+            jobs,
+            attempts=attempts,
+            timeout=timeout,
+            encoding=encoding,
+            kind=kind,
+        )
 
     def call_all(
         self,
@@ -81,14 +99,14 @@ class Services:
         data: object,
         tags: str | Iterable[str],
         timeout: float | None,
+        encoding: EncodingName | None,
         kind: Any,
         wait_settled: Callable[[], Awaitable[None]],
     ) -> Answers[Any]:
         """Implement `Node.call_all`."""
         groups = [checked_group(tag) for tag in as_tuple(tags)]
         checked_timeout(timeout)
-        encoding, encoded = encode_value(data)
-        request = content(encoded)
+        code, request = encode_request(data, encoding)
 
         async def choose() -> list[Peer]:
             await wait_settled()
@@ -99,8 +117,8 @@ class Services:
             return chosen
 
         async def call(peer: Peer) -> Any:
-            answer = await self._dispatcher.call(service, request, peer, timeout, encoding)
-            return decode_value(answer.encoding, answer.data, kind)
+            answer = await self._dispatcher.call(service, request, peer, timeout, code)
+            return read_value(answer.encoding, answer.data, kind)
 
         return Answers(data, choose, call)
 

@@ -1,0 +1,37 @@
+"""Encodes requests and reads requests and answers, with the functions that topics use."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from covey.errors import InvalidValue
+
+from ..topics.encoding import encode_message
+from ..topics.values import Encoding, EncodingName, decode_value
+
+
+def encode_request(value: object, encoding: EncodingName | None) -> tuple[int, bytes]:
+    """Return a request as (encoding, data), as `Node.publish` would encode it.
+
+    Raises:
+        TypeError: the value cannot be encoded.
+        OptionError: the encoding is unknown.
+        MessageTooLarge: providers would not accept it.
+    """
+    return encode_message(value, encoding, None)
+
+
+def read_value(encoding: int, data: bytes, kind: Any) -> Any:
+    """Return a request or an answer as an object of a type.
+
+    Commands, programs and MQTT clients send plain bytes. If another type is expected, they are read as JSON or text.
+
+    Raises:
+        InvalidValue: the data is invalid, or the value has another type.
+    """
+    try:
+        return decode_value(encoding, data, kind)
+    except InvalidValue:
+        if encoding != Encoding.BYTES:
+            raise
+    return decode_value(Encoding.ANY, data, kind)
