@@ -138,12 +138,10 @@ class FakeNode:
     async def wait_for_service(self, service: str, count: int = 1, *, timeout: float | None = None) -> None:
         raise TimeoutError
 
-    async def call(
-        self, service: str, data: bytes, *, peer: str | None = None, timeout: float | None = None
-    ) -> bytes:
+    async def call(self, service: str, data: bytes, **options: object) -> bytes:
         raise NoService(service)
 
-    def serve(self, name: str, handler: Handler, *, limit: int = 16) -> AbstractAsyncContextManager[object]:
+    def serve(self, name: str, handler: Handler, **options: object) -> AbstractAsyncContextManager[object]:
         return nullcontext()
 
     def subscribe(self, pattern: str) -> FakeSubscription:

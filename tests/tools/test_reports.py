@@ -161,3 +161,9 @@ def test_values_are_readable(value: object, line: str, plain: object) -> None:
     message = TopicMessage("t", data, peer(), encoding=encoding)
     assert message_line(message) == line
     assert message_fields(message)["value"] == plain
+
+
+def test_messagepack_is_never_shown_as_text() -> None:
+    encoding, data = encode_value(50)
+    fields = message_fields(TopicMessage("t", data, peer(), encoding=encoding))
+    assert (fields["value"], fields["data_base64"], "data" in fields) == (50, "Mg==", False)

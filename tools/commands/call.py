@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -13,21 +12,24 @@ import click
 
 from covey.errors import CallFailed, InvalidValue, NoRoute, NoService
 from covey.tools.advice import printable
+from covey.tools.calls import answer_fields, answer_text, value_option
 from covey.tools.input import messages_from
 from covey.tools.nodes import find_peer, no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
-from covey.tools.output import data_fields, data_text, write_json, write_line, write_notice
+from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
 
 if TYPE_CHECKING:
     from uuid import UUID
 
     from covey.mesh.node import Node
+    from covey.mesh.topics.values import EncodingName
 
 
 @click.command(cls=MeshCommand, short_help="Call a service.")
 @click.argument("service")
 @click.argument("data", default="")
+@value_option
 @mesh_options
 @click.option(
     "--peer",
@@ -60,6 +62,7 @@ if TYPE_CHECKING:
 def command(
     service: str,
     data: str,
+    encoding: EncodingName | None,
     options: MeshOptions,
     peer: str | None,
     tags: tuple[str, ...],
@@ -71,10 +74,10 @@ def command(
 ) -> int:
     r"""Call SERVICE with DATA and print the answer.
 
-    DATA is text; `-` makes one call for each line of standard input. Each answer is one line; bytes that are not text
-    are shown as \xNN, and numbers, lists and dicts as JSON. With --json, the answer is in `data`, or in `data_base64`
-    if it is not UTF-8; numbers, lists and dicts are also in `value`. The exit status is 1 if a call failed; standard
-    error says why.
+    DATA is sent as bytes, unless --value is given; `-` makes one call for each line of standard input. Each answer is
+    one line; bytes that are not text are shown as \xNN, and numbers, lists and dicts as JSON. With --json, the answer
+    is in `data`, or in `data_base64` if it is not UTF-8; numbers, lists and dicts are also in `value`. The exit status
+    is 1 if a call failed; standard error says why.
     """
     if tags and not calls_all:
         raise click.UsageError("--tag needs --all")
@@ -92,9 +95,13 @@ def command(
                 return 1
             async for message in messages_from(data, sys.stdin):
                 if calls_all:
-                    has_succeeded = await call_all(node, service, message, tags, timeout, as_json=as_json)
+                    has_succeeded = await call_all(
+                        node, service, message, tags, timeout, encoding, as_json=as_json
+                    )
                 else:
-                    has_succeeded = await call_once(node, service, message, target, timeout, as_json=as_json)
+                    has_succeeded = await call_once(
+                        node, service, message, target, timeout, encoding, as_json=as_json
+                    )
                 status |= not has_succeeded
         return status
 
@@ -121,11 +128,18 @@ async def find_provider(node: Node, service: str, peer: str | None, wait: float)
 
 
 async def call_once(
-    node: Node, service: str, data: bytes, peer: UUID | None, timeout: float, *, as_json: bool
+    node: Node,
+    service: str,
+    data: bytes,
+    peer: UUID | None,
+    timeout: float,
+    encoding: EncodingName | None = None,
+    *,
+    as_json: bool,
 ) -> bool:
     """Call once, print the answer or the error, and return whether there was an answer."""
     try:
-        answer = await node.call(service, data, peer=peer, timeout=timeout)
+        answer = await node.call(service, data, peer=peer, timeout=timeout, encoding=encoding)
     except (CallFailed, InvalidValue, NoRoute) as error:
         report_failure(service, error, no_peers_text(node) or str(error), as_json=as_json)
         return False
@@ -134,12 +148,19 @@ async def call_once(
 
 
 async def call_all(
-    node: Node, service: str, data: bytes, tags: Sequence[str], timeout: float, *, as_json: bool
+    node: Node,
+    service: str,
+    data: bytes,
+    tags: Sequence[str],
+    timeout: float,
+    encoding: EncodingName | None = None,
+    *,
+    as_json: bool,
 ) -> bool:
     """Call every provider, print each answer or error as it arrives, and return whether all have answered."""
     has_succeeded = True
     try:
-        async with node.call_all(service, data, tags=tags, timeout=timeout) as results:
+        async with node.call_all(service, data, tags=tags, timeout=timeout, encoding=encoding) as results:
             async for result in results:
                 if result.error is None:
                     report_answer(service, result.value, result.worker, as_json=as_json)
@@ -155,14 +176,10 @@ async def call_all(
 
 def report_answer(service: str, answer: object, provider: str | None = None, *, as_json: bool) -> None:
     """Print an answer, prefixed with the provider's name if one is given."""
-    from covey.mesh.topics.json_values import value_payload
-
-    payload = value_payload(answer)
     if as_json:
-        value = {} if isinstance(answer, bytes | str) else {"value": json.loads(payload)}
-        write_json({**_origin(service, provider), **value, **data_fields(payload)})
+        write_json({**_origin(service, provider), **answer_fields(answer)})
     else:
-        write_line(("" if provider is None else f"{printable(provider)}\t") + data_text(payload))
+        write_line(("" if provider is None else f"{printable(provider)}\t") + answer_text(answer))
 
 
 def report_failure(

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Self, TextIO
 
 import click
 
+from covey.tools.calls import answer_fields, answer_text, value_option
 from covey.tools.input import messages_from
 from covey.tools.nodes import open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 
     from covey.mesh.node import Node
     from covey.mesh.services.jobs import JobResult
+    from covey.mesh.topics.values import EncodingName
 
 _READ_AHEAD = 16 << 20
 """Maximum bytes of input to read ahead, so that the progress bar knows the total."""
@@ -38,6 +40,7 @@ _BAR_WIDTH = 20
 
 @click.command(cls=MeshCommand, short_help="Distribute jobs over the nodes that offer a service.")
 @click.argument("service")
+@value_option
 @mesh_options
 @click.option(
     "--timeout",
@@ -60,6 +63,7 @@ _BAR_WIDTH = 20
 @json_option
 def command(
     service: str,
+    encoding: EncodingName | None,
     options: MeshOptions,
     timeout: float | None,
     attempts: int | None,
@@ -72,7 +76,7 @@ def command(
     Each line of output has the job and its answer, with a tab between them. Nodes that offer the service later get
     jobs, too. The exit status is 1 if a job failed; standard error says why.
 
-    A worker gets the line without its newline; see `covey serve --newline`.
+    A worker gets the line without its newline, as bytes unless --value is given; see `covey serve --newline`.
 
     Example: ls *.blend | covey map render
     """
@@ -82,7 +86,15 @@ def command(
 
     async def work() -> int:
         async with node:
-            return await run(node, service, retry=retry, attempts=attempts, timeout=timeout, as_json=as_json)
+            return await run(
+                node,
+                service,
+                retry=retry,
+                attempts=attempts,
+                timeout=timeout,
+                encoding=encoding,
+                as_json=as_json,
+            )
 
     return run_interruptible(work)
 
@@ -95,6 +107,7 @@ async def run(
     timeout: float | None,
     as_json: bool,
     attempts: int | None = None,
+    encoding: EncodingName | None = None,
 ) -> int:
     """Run the jobs from standard input; return the exit status."""
     jobs = _Input(messages_from("-", sys.stdin))
@@ -102,7 +115,9 @@ async def run(
     async with (
         jobs.reading(),
         progress.shown(),
-        node.map(service, jobs, retry=retry, attempts=attempts, timeout=timeout) as results,
+        node.map(
+            service, jobs, retry=retry, attempts=attempts, timeout=timeout, encoding=encoding
+        ) as results,
     ):
         async for result in results:
             async with progress.counting(has_failed=result.error is not None):
@@ -112,17 +127,15 @@ async def run(
 
 def show(result: JobResult[bytes], *, as_json: bool) -> None:
     """Print the answer to a job, or why it failed."""
-    from covey.mesh.topics.json_values import value_payload
-
     job = data_text(result.job)
     if as_json:
         fields: dict[str, Any] = {**data_fields(result.job, "job"), "worker": result.worker}
         if result.error is None:
-            write_json({**fields, **data_fields(value_payload(result.value))})
+            write_json({**fields, **answer_fields(result.value)})
         else:
             write_json({**fields, "error": type(result.error).__name__, "reason": str(result.error)})
     elif result.error is None:
-        write_line(f"{job}\t{data_text(value_payload(result.value))}")
+        write_line(f"{job}\t{answer_text(result.value)}")
     if result.error is not None:
         for line in str(result.error).splitlines() or [""]:
             write_notice(f"{job}: {line}")

@@ -13,6 +13,7 @@ import click
 
 from covey.errors import ServiceError
 from covey.mesh.services.server import Call, Handler
+from covey.mesh.topics.json_values import to_payload
 from covey.system.processes import kill_group, start_detached
 from covey.system.threads import run_in_thread
 from covey.tools import nodes
@@ -49,10 +50,10 @@ def command(
 ) -> int:
     """Offer SERVICE to a mesh, and run COMMAND for each call, until Ctrl-C or SIGTERM.
 
-    COMMAND gets the call's data on standard input. Its output is the answer, without the final newline. An exit
-    status other than 0 fails the call, and the caller gets the last 4 KiB of standard error. The variables COVEY_CALLER
-    and COVEY_CALLER_UUID identify the caller; a node can choose its name freely. If the caller stops waiting,
-    COMMAND is killed along with the processes that it started.
+    COMMAND gets the request on standard input: bytes and text unchanged, and numbers, lists and dicts as JSON. Its
+    output is the answer, without the final newline. An exit status other than 0 fails the call, and the caller gets
+    the last 4 KiB of standard error. The variables COVEY_CALLER and COVEY_CALLER_UUID identify the caller; a node can
+    choose its name freely. If the caller stops waiting, COMMAND is killed along with the processes that it started.
 
     Example: covey serve upper -- tr a-z A-Z
     """
@@ -98,14 +99,16 @@ def program_handler(program: tuple[str, ...], *, as_json: bool, newline: bool = 
 
 
 async def run(program: tuple[str, ...], call: Call, *, newline: bool = False) -> bytes:
-    """Run a program on the data of a call and return its output.
+    """Run a program on the request of a call and return its output.
 
     Cancelling kills its process group.
 
     Raises:
         ServiceError: the program failed, or could not be started.
     """
-    data = call.data + b"\n" if newline and not call.data.endswith(b"\n") else call.data
+    data = to_payload(call.encoding, call.data)
+    if newline and not data.endswith(b"\n"):
+        data += b"\n"
     errors = bytearray()
     try:
         reader, writer = os.pipe()
@@ -146,8 +149,9 @@ def _copy_stderr(descriptor: int, tail: bytearray) -> None:
 
 
 def _print_call(call: Call, fields: dict[str, str], text: str, *, as_json: bool) -> None:
+    request = to_payload(call.encoding, call.data)
     if as_json:
         who = {"caller": call.peer.name, "uuid": str(call.peer.uuid)}
-        write_json({"event": "call", "service": call.service, **who, **data_fields(call.data), **fields})
+        write_json({"event": "call", "service": call.service, **who, **data_fields(request), **fields})
     else:
-        write_line(f"{printable(call.peer.name)} {data_text(call.data)} -> {text}")
+        write_line(f"{printable(call.peer.name)} {data_text(request)} -> {text}")

@@ -201,10 +201,10 @@ class Broker:
         self.exchange.publish_locally(batch)
         self.write()
 
-    async def call(self, guest: Guest, service: str, data: bytes) -> Any:
+    async def call(self, guest: Guest, service: str, data: bytes, encoding: EncodingName) -> Any:
         """Call a service, and return the answer as `Node.call` does."""
         self.gate.check_message(guest, Batch(f"{CALL}{service}/", [data]))
-        return await self.exchange.services.call(service, data)
+        return await self.exchange.services.call(service, data, encoding)
 
     @asynccontextmanager
     async def while_admitted(self, guest: Guest) -> AsyncIterator[None]:

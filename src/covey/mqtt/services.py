@@ -14,14 +14,25 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from covey.errors import CoveyError, ServiceError
+from covey.errors import CoveyError, InvalidValue, ServiceError
 from covey.mesh.topics.json_values import to_payload, value_payload
+from covey.mesh.topics.values import EncodingName, decode_value, encode_value
 from covey.unexpected import contained
 
+from .content_types import decode_content
 from .filters import ANSWER, CALL, ERROR, SERVE
 from .gate import called_service
 from .messages import SERVICE, Batch
-from .packets import CORRELATION, NOT_AUTHORIZED, QUOTA, RESPONSE_TOPIC, USER, PacketRefused, encode_property
+from .packets import (
+    CONTENT_TYPE,
+    CORRELATION,
+    NOT_AUTHORIZED,
+    QUOTA,
+    RESPONSE_TOPIC,
+    USER,
+    PacketRefused,
+    encode_property,
+)
 from .properties import decode_properties
 from .router import Router
 from .session import ClientSession, Route, Subscription
@@ -59,7 +70,7 @@ class Services:
         self._call_bytes = 0
         self._offers: dict[str, tuple[asyncio.Task[None], asyncio.Event]] = {}
         """For each offered service, its task and an event that is set when the last provider has gone."""
-        self._asked: dict[ClientSession, dict[str, asyncio.Future[bytes]]] = {}
+        self._asked: dict[ClientSession, dict[str, asyncio.Future[Batch]]] = {}
         """The calls that each provider has to answer, keyed by the last level of their topic."""
 
     # -- clients as callers
@@ -90,23 +101,24 @@ class Services:
         if batch.topic.startswith(ERROR):
             answer.set_exception(ServiceError(batch.payloads[0].decode(errors="replace")))
         else:
-            answer.set_result(batch.payloads[0])
+            answer.set_result(batch)
 
     def _call_ended(self, task: asyncio.Task[None]) -> None:
         self._call_bytes -= self._calls.pop(task)[1]
 
-    async def call(self, service: str, data: bytes) -> Any:
+    async def call(self, service: str, data: bytes, encoding: EncodingName) -> Any:
         """Call a client of this broker if one offers the service, or else a member of the mesh."""
         if self._providers(service):
             return await self._ask(service, data)
-        return await self._node.call(service, data)
+        return await self._node.call(service, data, encoding=encoding)
 
     async def _call_and_answer(self, session: ClientSession, request: Batch) -> None:
         with contained("a call from an MQTT client"):
             label, asked = request.topic.rpartition("/")[2], decode_properties(request.properties)
             properties = encode_property(CORRELATION, asked[CORRELATION]) if CORRELATION in asked else b""
             try:
-                answer = value_payload(await self.call(called_service(request.topic), request.payloads[0]))
+                encoding, data = _content_of(request, "any")
+                answer = value_payload(await self.call(called_service(request.topic), data, encoding))
                 topics = [asked.get(RESPONSE_TOPIC) or ANSWER + label]
             except CoveyError as error:
                 answer, properties = value_payload(str(error)), properties + _ERROR_MARK
@@ -155,7 +167,7 @@ class Services:
         finally:
             del self._offers[service]
 
-    async def _handle_call(self, service: str, call: Call) -> bytes:
+    async def _handle_call(self, service: str, call: Call) -> Any:
         return await self._ask(service, to_payload(call.encoding, call.data))
 
     def _providers(self, service: str) -> list[Subscription]:
@@ -167,19 +179,24 @@ class Services:
             if subscriber.session.outlet is not None
         ]
 
-    async def _ask(self, service: str, data: bytes) -> bytes:
-        """Let one of the providers answer a call."""
+    async def _ask(self, service: str, data: bytes) -> Any:
+        """Let one of the providers answer a call. Without a content type, its answer is bytes, like a program's."""
         providers, label = self._providers(service), os.urandom(8).hex()
         if not providers:
             raise ServiceError("the MQTT client that offers this service is offline")
         provider = providers[int(label, 16) % len(providers)]
         session, asked = provider.session, self._asked.setdefault(provider.session, {})
-        answer = asked[label] = asyncio.Future[bytes]()
+        answer = asked[label] = asyncio.Future[Batch]()
         try:
             session.deliver(Batch(f"{SERVE}{service}/{label}", [data], 1), Route.of([provider]))
             self._write()
             async with asyncio.timeout(_ANSWER_TIMEOUT):
-                return await answer
+                encoding, answered = _content_of(await answer, "bytes")
+            return decode_value(*encode_value(answered, encoding))
+        except InvalidValue as error:
+            raise ServiceError(
+                f"the MQTT client {session.client[:80]!r} sent an invalid answer: {error}"
+            ) from None
         except TimeoutError:
             raise ServiceError(f"the MQTT client {session.client[:80]!r} did not answer in time") from None
         finally:
@@ -197,6 +214,12 @@ class Services:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def _content_of(message: Batch, default: EncodingName) -> tuple[EncodingName, bytes]:
+    """Return the encoding and the data of a request or an answer. Raises InvalidValue if its content type is wrong."""
+    content_type, payload = decode_properties(message.properties).get(CONTENT_TYPE), message.payloads[0]
+    return decode_content(content_type, payload) if content_type else (default, payload)
 
 
 def _offered_service(name: str) -> str:

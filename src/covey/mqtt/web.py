@@ -9,8 +9,6 @@ import zlib
 from base64 import b64decode, urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
-from encodings import normalize_encoding
-from encodings.aliases import aliases
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
@@ -19,11 +17,12 @@ import msgspec
 from aiohttp import web
 
 from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, PermissionDenied
-from covey.mesh.topics.json_values import compact_json, to_json, to_payload, value_payload
+from covey.mesh.topics.json_values import to_json, to_payload, value_payload
 from covey.mesh.topics.values import Encoding, EncodingName
 from covey.security.sodium import AeadKey
 
 from .access import Guest
+from .content_types import decode_content, detect_encoding
 from .http_listener import admit
 from .packets import BAD_PASSWORD, NOT_AUTHORIZED, QUOTA, TOO_LARGE, PacketRefused
 from .websocket import serve_websocket
@@ -61,8 +60,6 @@ _CONTENT_TYPES = {
     "text": "text/plain; charset=utf-8",
     "bytes": "application/octet-stream",
 }
-_FORM = "application/x-www-form-urlencoded"
-"""The content type that `curl -d` declares, whatever it sends."""
 _STATUS_BY_REASON = {NOT_AUTHORIZED: 403, TOO_LARGE: 413, QUOTA: 507}
 _STATUS_BY_ERROR = ((NoService, 404), (PermissionDenied, 403), (CallFailed, 502), (MessageTooLarge, 413))
 
@@ -207,7 +204,8 @@ class WebApi:
 
     async def _call(self, request: web.Request, guest: Guest) -> web.StreamResponse:
         async with self._body(request) as body:
-            answer = await self._broker.call(guest, request.match_info["name"], body)
+            encoding, data = _decode_body(request, body)
+            answer = await self._broker.call(guest, request.match_info["name"], data, encoding)
         kind = "bytes" if isinstance(answer, bytes) else "text" if isinstance(answer, str) else "json"
         return await self._respond(request, kind, value_payload(answer))
 
@@ -415,42 +413,13 @@ def _inflater_for(request: web.Request) -> zlib._Decompress | None:
 
 
 def _decode_body(request: web.Request, body: bytes) -> tuple[EncodingName, bytes]:
-    """Return the encoding that corresponds to a request's Content-Type, and the data to publish."""
-    content_type = request.content_type
-    if content_type.endswith(("/json", "+json")):
-        if compact_json(body) is None:
-            raise web.HTTPBadRequest(text="The body is not valid JSON.\n")
-        return "json", body
-    if content_type.startswith("text/"):
-        try:
-            return "text", body.decode(_charset_of(request)).encode()
-        except (ValueError, LookupError):
-            raise web.HTTPBadRequest(
-                text="The body is not text in its charset, by default UTF-8.\n"
-            ) from None
-    return _detect_kind(body) if content_type == _FORM or "json" in content_type else "bytes", body
-
-
-def _charset_of(request: web.Request) -> str:
-    """Return the charset's codec, by default UTF-8. Python's other codecs are excluded: some take quadratic time."""
-    name = normalize_encoding((request.charset or "").lower())
-    return name if name in aliases or name in aliases.values() else "utf-8"
-
-
-def _detect_kind(data: bytes) -> EncodingName:
-    if compact_json(data) is not None:
-        return "json"
-    try:
-        data.decode()
-    except UnicodeDecodeError:
-        return "bytes"
-    return "text"
+    return decode_content(request.headers.get("Content-Type", ""), body)
 
 
 def _kind_of(message: TopicMessage[Any]) -> str:
     """Return the kind of a message's payload: json, text or bytes."""
     if message.encoding in (Encoding.ANY, Encoding.JSON):
-        return _detect_kind(message.data)
+        return detect_encoding(message.data)
     kinds: dict[int, str] = {Encoding.TEXT: "text", Encoding.MSGPACK: "json"}
     return kinds.get(message.encoding, "bytes")
 

@@ -1,0 +1,182 @@
+"""One rule for values: every kind of caller reaches every kind of provider, and both read what the other meant."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import AsyncExitStack
+from subprocess import DEVNULL, PIPE
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from aiohttp import ClientSession, web
+
+import covey
+from covey.mqtt.access import OpenAccess
+from covey.mqtt.broker import ClientLimits
+from covey.mqtt.http_listener import HttpListener
+from covey.mqtt.packets import CONTENT_TYPE
+from covey.mqtt.server import MqttServer
+from covey.mqtt.web import WebApi
+from covey.tools.commands.serve import program_handler
+from tests.mqtt.helpers import Client
+from tests.tools.cli import covey_command, covey_environment
+
+pytestmark = pytest.mark.integration
+
+VALUES = [49, {"gain": 2.5}, [1, None], "open"]
+"""As MessagePack, 49 is the character `1`."""
+PROVIDERS = ["python", "typed", "program", "mqtt", "mqtt5"]
+JSON = "application/json"
+
+
+def as_text(value):
+    return value if isinstance(value, str) else json.dumps(value)
+
+
+def from_text(text):
+    return "open" if text in ("open", b"open") else json.loads(text)
+
+
+def content_type(value):
+    return "text/plain" if isinstance(value, str) else JSON
+
+
+async def provide_by_mqtt(client, properties):
+    while True:
+        topic, data, _ = await client.message()
+        answer = json.dumps([from_text(data)]).encode()
+        client.publish("$answer/" + topic.rpartition("/")[2], answer, properties=properties)
+
+
+WRAP = 'read -r r; [ "$r" = open ] && r=\\"open\\"; echo "[$r]"'
+
+
+@pytest.fixture
+async def site(loopback):
+    """A mesh with each kind of provider. All of them answer with a list that holds the request as they read it."""
+    async with AsyncExitStack() as stack:
+        enter = stack.enter_async_context
+        caller, provider, node = [await enter(covey.Node(name, interface=loopback)) for name in "abc"]
+        await enter(provider.serve("python", lambda call: [call.value]))
+        await enter(provider.serve("typed", lambda call: [call.value_as(int | dict | list | str)]))
+        await enter(provider.serve("raw", lambda call: repr(call.value)))
+        await enter(
+            provider.serve("program", program_handler(("sh", "-c", WRAP), as_json=True, newline=True))
+        )
+        server = await enter(MqttServer(node, OpenAccess(), ClientLimits()))
+        mqtt_port, application = await server.listen("127.0.0.1", 0), web.Application()
+        WebApi(node, server.broker).add_to(application)
+        listener = HttpListener(application, None, server.broker.admission)
+        stack.push_async_callback(listener.close)
+        http = await enter(ClientSession(f"http://127.0.0.1:{await listener.listen('127.0.0.1', 0)}"))
+        clients = {
+            name: await Client.connect(mqtt_port, name, version=5) for name in ("mqtt", "mqtt5", "caller")
+        }
+        for client in clients.values():
+            stack.callback(client.writer.close)
+        await clients["caller"].subscribe("$answer/+", "$error/+")
+        for name, properties in (("mqtt", {}), ("mqtt5", {CONTENT_TYPE: JSON})):
+            await clients[name].subscribe(f"$serve/{name}/+")
+            stack.callback(asyncio.create_task(provide_by_mqtt(clients[name], properties)).cancel)
+        for name in PROVIDERS:
+            await caller.wait_for_service(name, timeout=60)
+        await node.wait_for_service("program", timeout=60)
+        yield SimpleNamespace(node=caller, http=http, mqtt=clients["caller"], interface=loopback)
+
+
+async def by_call(site, service):
+    return [await site.node.call(service, value, type=list[Any]) for value in VALUES]
+
+
+async def by_encoded_call(site, service):
+    return [await site.node.call(service, as_text(value), encoding="any", type=list[Any]) for value in VALUES]
+
+
+async def by_call_all(site, service):
+    return [(await anext(site.node.call_all(service, value, type=list[Any]))).value for value in VALUES]
+
+
+async def by_map(site, service):
+    results = [result async for result in site.node.map(service, VALUES, type=list[Any])]
+    return [result.value for result in sorted(results, key=lambda result: VALUES.index(result.job))]
+
+
+async def run_command(site, *arguments):
+    command = covey_command(*arguments, "--json", "--interface", site.interface)
+    process = await asyncio.create_subprocess_exec(
+        *command, stdin=PIPE, stdout=PIPE, stderr=DEVNULL, env=covey_environment()
+    )
+    output, _ = await process.communicate("\n".join(map(as_text, VALUES)).encode())
+    return [json.loads(line) for line in output.splitlines()]
+
+
+async def by_call_command(site, service):
+    options = [] if service == "typed" else ["--value"]
+    lines = await run_command(site, "call", service, "-", "--wait", "60", *options)
+    return [json.loads(line["data"]) for line in lines]
+
+
+async def by_map_command(site, service):
+    lines = await run_command(site, "map", service, *([] if service == "typed" else ["--value"]))
+    answers = {line["job"]: json.loads(line["data"]) for line in lines}
+    return [answers[as_text(value)] for value in VALUES]
+
+
+async def post(site, service, body, kind):
+    async with site.http.post(f"/services/{service}", data=body, headers={"Content-Type": kind}) as response:
+        return response.status, await response.read()
+
+
+async def by_http(site, service):
+    return [
+        json.loads((await post(site, service, as_text(value), content_type(value)))[1]) for value in VALUES
+    ]
+
+
+async def by_curl_default(site, service):
+    form = "application/x-www-form-urlencoded"
+    return [json.loads((await post(site, service, as_text(value), form))[1]) for value in VALUES]
+
+
+async def publish_call(site, service, payload, kind=None):
+    site.mqtt.publish(f"$call/{service}/1", payload, properties={CONTENT_TYPE: kind} if kind else {})
+    return (await site.mqtt.message())[:2]
+
+
+async def by_mqtt(site, service):
+    return [json.loads((await publish_call(site, service, as_text(value).encode()))[1]) for value in VALUES]
+
+
+async def by_mqtt5(site, service):
+    return [
+        json.loads((await publish_call(site, service, as_text(value).encode(), content_type(value)))[1])
+        for value in VALUES
+    ]
+
+
+CALLERS = [by_call, by_encoded_call, by_call_all, by_map, by_call_command, by_map_command]
+CALLERS += [by_http, by_curl_default, by_mqtt, by_mqtt5]
+
+
+@pytest.mark.parametrize("call", CALLERS)
+async def test_every_caller_exchanges_values_with_every_provider(site, call):
+    answers = {service: await call(site, service) for service in PROVIDERS}
+    assert answers == {service: [[value] for value in VALUES] for service in PROVIDERS}
+
+
+async def test_bytes_stay_bytes_unless_a_type_or_a_content_type_says_otherwise(site):
+    assert await site.node.call("program", 49) == await site.node.call("mqtt", 49) == b"[49]"
+    assert await site.node.call("mqtt5", 49) == [49]
+    assert (await run_command(site, "call", "raw", "49", "--wait", "60"))[0]["data"] == "b'49'"
+    for kind, body, read in (
+        ("application/octet-stream", b"49", "b'49'"),
+        ("text/plain", b"49", "'49'"),
+        ('Text/Plain; charset="ISO-8859-1"', b"\xe9", "'é'"),
+        (JSON, b"49", "49"),
+    ):
+        assert await post(site, "raw", body, kind) == (200, read.encode())
+        assert await publish_call(site, "raw", body, kind) == ("$answer/1", read.encode())
+    assert await post(site, "raw", b"{", JSON) == (400, b"The body is not valid JSON.\n")
+    assert await publish_call(site, "raw", b"{", JSON) == ("$error/1", b"The body is not valid JSON.")

@@ -1,0 +1,33 @@
+"""What `covey call` and `covey map` share: how requests are sent, and how answers are printed."""
+
+from __future__ import annotations
+
+import json
+
+import click
+
+from .output import data_fields, data_text
+
+value_option = click.option(
+    "--value",
+    "encoding",
+    flag_value="any",
+    default=None,
+    help="Send a value instead of bytes, as `covey pub` does: JSON if it is valid, else text.",
+)
+
+
+def answer_text(answer: object) -> str:
+    """Return an answer as one readable line."""
+    from covey.mesh.topics.json_values import value_payload
+
+    return data_text(value_payload(answer))
+
+
+def answer_fields(answer: object) -> dict[str, object]:
+    """Return an answer as JSON fields; numbers, lists and dicts are also in `value`."""
+    from covey.mesh.topics.json_values import value_payload
+
+    payload = value_payload(answer)
+    value = {} if isinstance(answer, bytes | str) else {"value": json.loads(payload)}
+    return {**value, **data_fields(payload)}
