@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import importlib
 import logging
-import os
 import re
 import sys
 from collections.abc import Sequence
+from contextlib import ExitStack
 
 import click
 
 from covey.errors import CoveyError
-from covey.tools.output import write_notice
 
 from .advice import REMEDIES, one_line, printable
-from .output import prepare_streams
+from .output import prepare_streams, settle_streams, write_log, write_notice
 
 USAGE_ERROR = 2
 """Exit status for errors that the user can correct."""
@@ -93,6 +92,16 @@ class _Formatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         return "\n".join(map(printable, super().format(record).split("\n")))
+
+
+class _Handler(logging.Handler):
+    """Writes to whatever standard error is at the time, because daemons replace it."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            write_log(self.format(record))
+        except Exception:
+            self.handleError(record)
 
 
 class LazyGroup(click.Group):
@@ -207,12 +216,14 @@ def run(argv: Sequence[str]) -> int:
     if argv[:1] == ["-m"] and getattr(sys, "frozen", False):  # a child of this program (`children.start`)
         return int(importlib.import_module(argv[1]).main() or 0)
     prepare_streams()
-    logging.basicConfig(level=logging.WARNING)
+    logging.basicConfig(level=logging.WARNING, handlers=[_Handler()])
     logging.getLogger().handlers[0].setFormatter(_Formatter("covey: %(message)s"))
-    try:
-        status = _covey.main(args=list(argv), prog_name="covey", standalone_mode=False)
-    except BaseException as error:  # unexpected errors are re-raised
-        return status_of(error)
+    with ExitStack() as stack:
+        stack.callback(settle_streams)
+        try:
+            status = _covey.main(args=list(argv), prog_name="covey", standalone_mode=False, obj=stack)
+        except BaseException as error:  # unexpected errors are re-raised
+            return status_of(error)
     return status if isinstance(status, int) else 0
 
 
@@ -222,7 +233,6 @@ def status_of(error: BaseException) -> int:
     if isinstance(error, SystemExit):  # click exits by itself after shell completion and for a broken pipe
         return error.code if isinstance(error.code, int) else 0
     if isinstance(error, BrokenPipeError):
-        _discard_output()
         return BROKEN_PIPE
     if isinstance(error, (KeyboardInterrupt, click.Abort)):
         return INTERRUPTED
@@ -232,17 +242,8 @@ def status_of(error: BaseException) -> int:
     if isinstance(error, (CoveyError, click.ClickException)) or _is_correctable(error):
         write_notice(f"{one_line(error)}")
         logging.getLogger(__name__).debug("traceback", exc_info=error)
-        try:
-            sys.stdout.flush()
-        except OSError:  # a full disk would fail again when the interpreter exits
-            _discard_output()
         return USAGE_ERROR
     raise error
-
-
-def _discard_output() -> None:
-    """Redirect standard output to the null device, so that flushing at exit cannot fail."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def _is_correctable(error: BaseException) -> bool:

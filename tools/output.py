@@ -15,6 +15,7 @@ import sys
 import threading
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self, TextIO
 
@@ -47,6 +48,15 @@ def prepare_streams() -> None:
     sys.excepthook = _print_traceback
 
 
+def settle_streams() -> None:
+    """Redirect a standard stream that cannot be flushed to the null device, or it would fail again at exit."""
+    for stream in (sys.stdout, sys.stderr):
+        try:
+            stream.flush()
+        except OSError:
+            os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
+
+
 def _print_traceback(kind: type[BaseException], error: BaseException, trace: TracebackType | None, /) -> None:
     """Print an unexpected error, whose text may contain what a peer sent."""
     import traceback
@@ -66,7 +76,13 @@ def write_line(text: str) -> None:
 
 def write_notice(text: str) -> None:
     """Print a diagnostic message to standard error."""
-    _print(sys.stderr, [f"covey: {printable(text)}"])
+    write_log(f"covey: {printable(text)}")
+
+
+def write_log(text: str) -> None:
+    """Print one or more lines to standard error. A command does not fail because they cannot be written."""
+    with suppress(OSError):
+        _print(sys.stderr, text.split("\n"))
 
 
 def write_progress(text: str) -> None:

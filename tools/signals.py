@@ -1,95 +1,107 @@
-"""Runs a coroutine until it finishes or a signal stops it, allowing for a graceful shutdown."""
+"""Runs a command until it finishes or a signal stops it.
+
+A stop signal cancels the command, so that every `async with` inside unwinds cleanly. A second one cancels the cleanup.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
-from collections.abc import Callable, Coroutine
-from types import FrameType
+import sys
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
-from covey.system.terminal import on_console_close
+import click
 
+from covey.system.signals import StopSignals
+from covey.system.terminal import has_terminal, on_console_close
+
+from .output import write_notice
+
+Main = Callable[[], Coroutine[Any, Any, int]]
 GRACE = 0.8
-"""Seconds allowed for cleanup after a signal, before the cleanup itself is cancelled."""
-_CLOSING = ("SIGHUP", "SIGBREAK")
-"""The signals for a closed terminal, and for Ctrl-Break on Windows."""
+"""Seconds that a short command may spend on cleanup after a signal."""
+_STOP_SIGNALS = ("SIGINT", "SIGTERM", "SIGHUP", "SIGBREAK")
+"""SIGHUP reports a closed terminal, and SIGBREAK is Ctrl-Break on Windows."""
+_hangup_handlers: list[Callable[[], object]] = []
 
 
-def run_interruptible(
-    main: Callable[[], Coroutine[Any, Any, int]], *, stopped: int | None = None, grace: float = GRACE
-) -> int:
-    """Run `main()` and return its status.
+def run_interruptible(main: Main, *, grace: float = GRACE, stopped: int | None = None) -> int:
+    """Run a command that ends by itself, and return its status, or 128 plus the number of the signal that stopped it.
 
-    SIGINT, SIGTERM or a closed terminal cancels it, so that every `async with` inside unwinds cleanly. The
-    status is then `stopped`, or 128 plus the signal number if that is None. SIGHUP stays ignored under
-    `nohup`.
-
-    Cleanup is cancelled in turn after `grace` seconds, or by a second signal.
+    Its cleanup is cancelled after `grace` seconds.
     """
-    stop = _Stop(grace)
-    numbers = [signal.SIGINT, signal.SIGTERM]
-    closing = [getattr(signal, name) for name in _CLOSING if hasattr(signal, name)]
-    numbers += [number for number in closing if signal.getsignal(number) is not signal.SIG_IGN]
-    # Install the handlers before the loop exists. Its add_signal_handler would import `inspect` at every
-    # startup.
-    previous = {
-        number: signal.signal(number, stop)
-        for number in numbers
-        if signal.getsignal(number) is not signal.SIG_IGN
-    }
-    on_console_close(lambda: stop(signal.SIGTERM, None))
-    try:
-        return asyncio.run(_run_main(main, stopped, stop))
-    finally:
-        for number, handler in previous.items():
-            signal.signal(number, handler)
+    if stopped is not None:
+        return run_daemon(main)
+    return _run(main, is_daemon=False, grace=grace)
 
 
-async def _run_main(main: Callable[[], Coroutine[Any, Any, int]], stopped: int | None, stop: _Stop) -> int:
-    loop = asyncio.get_running_loop()
-    task = loop.create_task(main(), name="main")
-    stop.attach(loop, task)
-    try:
-        return await task
-    except asyncio.CancelledError:
-        if not stop.received:
-            raise
-        return 128 + stop.received[0] if stopped is None else stopped
-    finally:
-        stop.detach()
+def run_daemon(main: Main, *, prints_data: bool = False) -> int:
+    """Run a command that continues until it is stopped, and return its status, which is 0 after a signal.
 
+    Its cleanup takes as long as it needs, because the deadline belongs to the service manager. Without a terminal,
+    SIGHUP does not stop it; see `on_hangup`. Neither does a log that is full, closed or stalled.
 
-class _Stop:
-    """A signal handler that cancels a task from within its event loop.
-
-    Attributes:
-        received: numbers of the received signals.
+    Args:
+        prints_data: whether standard output is the command's result instead of a log. The command then waits for its
+            reader, and ends with it.
     """
+    from .log_buffer import buffer_logs
 
-    def __init__(self, grace: float) -> None:
-        self.received: list[int] = []
-        self._grace = grace
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._cancel: Callable[[], object] = lambda: None
+    with ExitStack() as stack:
+        # The command line has its own stack, which also covers a command's final report and its error.
+        context = click.get_current_context(silent=True)
+        buffer_logs((context and context.find_object(ExitStack)) or stack, with_stdout=not prints_data)
+        return _run(main, is_daemon=True, grace=None)
 
-    def attach(self, loop: asyncio.AbstractEventLoop, task: asyncio.Task[int]) -> None:
-        """Cancel this task on a signal, or immediately if one has already arrived."""
-        self._loop, self._cancel = loop, task.cancel
-        if self.received:
-            self._stop()
 
-    def detach(self) -> None:
-        """Stop cancelling."""
-        self._loop = None
+@contextmanager
+def on_hangup(handler: Callable[[], object]) -> Iterator[None]:
+    """Inside this block, call a function in the event loop when a daemon without a terminal gets SIGHUP."""
+    _hangup_handlers.append(handler)
+    try:
+        yield
+    finally:
+        _hangup_handlers.remove(handler)
 
-    def __call__(self, number: int, _frame: FrameType | None, /) -> None:
-        """Handle a signal. This may run at any point in the program."""
-        self.received.append(number)
-        if self._loop is not None:
-            self._loop.call_soon_threadsafe(self._stop)
 
-    def _stop(self) -> None:
-        self._cancel()
-        if len(self.received) == 1 and self._loop is not None:
-            self._loop.call_later(self._grace, self._cancel)
+def _run(main: Main, *, is_daemon: bool, grace: float | None) -> int:
+    # Ignored signals stay ignored, such as SIGHUP under `nohup`.
+    numbers = [getattr(signal, name) for name in _STOP_SIGNALS if hasattr(signal, name)]
+    numbers = [number for number in numbers if signal.getsignal(number) is not signal.SIG_IGN]
+    hangup = getattr(signal, "SIGHUP", None)
+    reloads = is_daemon and hangup in numbers and not has_terminal()
+    if reloads:
+        numbers.remove(hangup)
+
+    async def run() -> int:
+        loop, reaping = asyncio.get_running_loop(), None
+        if reloads and sys.platform != "win32":
+            loop.add_signal_handler(signal.SIGHUP, _handle_hangup)
+        if os.getpid() == 1:
+            from covey.system.orphans import reap_orphans
+
+            reaping = loop.create_task(reap_orphans(), name="orphans")
+        try:
+            return await stop.run(main())
+        finally:
+            if reaping is not None:
+                reaping.cancel()
+
+    with StopSignals(numbers, grace) as stop:
+        on_console_close(lambda: stop(signal.SIGTERM))
+        try:
+            return asyncio.run(run())
+        except asyncio.CancelledError:
+            if not stop.received:
+                raise
+            return 0 if is_daemon else 128 + stop.received[0]
+
+
+def _handle_hangup() -> None:
+    if not _hangup_handlers:
+        write_notice("got SIGHUP, but has nothing to reload; SIGTERM stops this command")
+    for handler in _hangup_handlers[:]:
+        handler()

@@ -1,12 +1,15 @@
-"""`covey.run`: `asyncio.run` for programs that exit without a traceback on Ctrl-C."""
+"""`covey.run`: `asyncio.run` for programs that stop in order on Ctrl-C and SIGTERM."""
 
 from __future__ import annotations
 
 import asyncio
 import signal
 import sys
+import threading
 from collections.abc import Coroutine
 from typing import Any, TypeVar
+
+from covey.system.signals import StopSignals
 
 T = TypeVar("T")
 
@@ -21,13 +24,24 @@ def run(main: Coroutine[Any, Any, T], *, debug: bool | None = None) -> T:
     Ctrl-C cancels the coroutine, so that everything it opened is closed, and raises `KeyboardInterrupt`. If the program
     does not catch it, the process exits with status 130 and prints no traceback.
 
+    SIGTERM cancels it too, unless the program has its own handler, and then exits with status 143. Nodes publish their
+    last words as they leave. A second signal cancels the cleanup.
+
     Args:
         main: the coroutine.
         debug: asyncio's debug mode, in which Ctrl-C prints a traceback.
     """
-    try:
-        return asyncio.run(main, debug=debug)
-    except KeyboardInterrupt:
-        if debug or hasattr(sys, "ps1"):  # an interactive session must not exit
-            raise
-        raise _Interrupted(128 + signal.SIGINT) from None
+    is_main_thread = threading.current_thread() is threading.main_thread()
+    is_unhandled = is_main_thread and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+    with StopSignals([signal.SIGTERM] if is_unhandled else []) as stop:
+        try:
+            # What is not a coroutine gets asyncio's own error.
+            return asyncio.run(stop.run(main) if asyncio.iscoroutine(main) else main, debug=debug)
+        except asyncio.CancelledError:
+            if not stop.received:
+                raise
+            raise SystemExit(128 + signal.SIGTERM) from None
+        except KeyboardInterrupt:
+            if debug or hasattr(sys, "ps1"):  # an interactive session must not exit
+                raise
+            raise _Interrupted(128 + signal.SIGINT) from None

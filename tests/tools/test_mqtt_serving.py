@@ -87,11 +87,10 @@ async def test_other_machines_send_passwords_in_clear_text_only_with_plain(lan, 
 )
 def test_an_option_that_would_be_ignored_or_unsafe_is_refused(command, line, message, monkeypatch):
     def fail(work, **_):
-        getattr(work, "close", lambda: None)()
         pytest.fail("the command started")
 
-    monkeypatch.setattr("covey.run", fail)
-    monkeypatch.setattr(agent, "run_interruptible", fail)
+    monkeypatch.setattr(mqtt, "run_daemon", fail)
+    monkeypatch.setattr(agent, "run_daemon", fail)
     result = CliRunner().invoke(command.command, line.split())
     assert message in result.output + str(result.exception)
 
@@ -120,13 +119,12 @@ def test_an_option_without_effect_is_reported_and_the_command_starts(
     started = []
 
     def start(work, **_):
-        getattr(work, "close", lambda: None)()
         started.append(work)
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    monkeypatch.setattr("covey.run", start)
-    monkeypatch.setattr(agent, "run_interruptible", start)
+    monkeypatch.setattr(mqtt, "run_daemon", start)
+    monkeypatch.setattr(agent, "run_daemon", start)
     Secret.generate().save("secret")
     result = CliRunner().invoke(command.command, line.split())
     assert started, (result.output, result.exception)

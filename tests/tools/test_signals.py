@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from covey.tools.signals import run_interruptible
+from covey.tools.signals import run_daemon, run_interruptible
 
 
 def test_a_coroutine_that_ends_gives_its_status() -> None:
@@ -41,7 +41,7 @@ def test_a_command_that_runs_until_a_signal_has_its_own_status() -> None:
         await asyncio.Event().wait()
         return 1
 
-    assert run_interruptible(main, stopped=0) == 0
+    assert run_daemon(main) == 0
 
 
 def test_a_hanging_cleanup_is_cancelled() -> None:
@@ -53,7 +53,7 @@ def test_a_hanging_cleanup_is_cancelled() -> None:
             await asyncio.Event().wait()
         return 1
 
-    assert run_interruptible(main, stopped=0, grace=0.01) == 0
+    assert run_interruptible(main, grace=0.01) == 143
 
 
 def test_a_cancellation_without_a_signal_propagates() -> None:
@@ -61,7 +61,7 @@ def test_a_cancellation_without_a_signal_propagates() -> None:
         raise asyncio.CancelledError
 
     with pytest.raises(asyncio.CancelledError):
-        run_interruptible(main, stopped=0)
+        run_daemon(main)
 
 
 def test_a_signal_before_anything_runs_is_not_lost() -> None:
@@ -73,7 +73,7 @@ def test_a_signal_before_anything_runs_is_not_lost() -> None:
         await asyncio.Event().wait()
         return 1
 
-    assert run_interruptible(main, stopped=0) == 0
+    assert run_daemon(main) == 0
 
 
 def test_signal_handlers_are_restored() -> None:

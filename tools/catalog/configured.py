@@ -52,6 +52,7 @@ class Configured:
         self._offers: dict[tuple[str, str, int], Offer] = {}
         self._servings: dict[str, Serving] = {}
         self._task: asyncio.Task[None] | None = None
+        self._is_reload_requested = False
 
     async def __aenter__(self) -> Self:
         """Apply the configuration.
@@ -75,6 +76,10 @@ class Configured:
         if self._task is not None:
             await stop_task(self._task)
 
+    def request_reload(self) -> None:
+        """Apply the file again at its next read, even if it has not changed."""
+        self._is_reload_requested = True
+
     async def _watch(self, file: str, content: bytes) -> None:
         handled: bytes | str = content
         previous = handled
@@ -84,8 +89,8 @@ class Configured:
                 current: bytes | str = await asyncio.to_thread(_read, file)
             except ResourceError as error:
                 current = str(error)
-            if current == previous != handled:
-                handled = current
+            if current == previous and (current != handled or self._is_reload_requested):
+                handled, self._is_reload_requested = current, False
                 await self._reload(file, current)
             previous = current
 

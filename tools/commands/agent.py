@@ -36,7 +36,7 @@ from covey.tools.reports import (
     started_fields,
     started_line,
 )
-from covey.tools.signals import run_interruptible
+from covey.tools.signals import on_hangup, run_daemon
 from covey.values import Value
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ if TYPE_CHECKING:
     metavar="FILE",
     envvar="COVEY_CONFIG",
     show_envvar=True,
-    help="A TOML file with tags, offers with their checks, and services. It is reloaded when it changes.",
+    help="A TOML file with tags, offers with their checks, and services. A change or SIGHUP reloads it.",
 )
 @click.option(
     "--dns",
@@ -159,7 +159,9 @@ def command(
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(node)
             # The agent's own ports come first, so that no answer lacks them.
-            await stack.enter_async_context(Configured(node, fixed, file, run_program))
+            configured = await stack.enter_async_context(Configured(node, fixed, file, run_program))
+            if file is not None:
+                stack.enter_context(on_hangup(configured.request_reload))
             if dns is not None:
                 place = await stack.enter_async_context(dns.serving(catalog_of(node), options.interfaces))
                 doctor = f"covey doctor --dns {shlex.quote(str(place))} --dns-domain {dns.domain}"
@@ -175,7 +177,7 @@ def command(
             await report(node, Machine(*tipc, classified_interfaces(options.interfaces)))
         return 0
 
-    return run_interruptible(run, stopped=0)
+    return run_daemon(run)
 
 
 def _parse_offer(text: str) -> OfferSettings:

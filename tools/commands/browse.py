@@ -11,7 +11,7 @@ from covey.discovery.mdns.service import Service
 from covey.tools.advice import printable
 from covey.tools.options import json_option, wait_option
 from covey.tools.output import data_text, write_json, write_line, write_notice
-from covey.tools.signals import run_interruptible
+from covey.tools.signals import run_daemon, run_interruptible
 
 
 @click.command(short_help="List services that mDNS announces on the LAN.")
@@ -38,7 +38,7 @@ def command(
             raise click.UsageError("--follow needs a TYPE")
         return run_interruptible(lambda: _list_types(interfaces, wait, as_json=as_json))
     if follow:
-        return run_interruptible(lambda: _follow(service_type, interfaces, as_json=as_json), stopped=0)
+        return run_daemon(lambda: _follow(service_type, interfaces, as_json=as_json), prints_data=True)
     return run_interruptible(lambda: _list(service_type, interfaces, wait, as_json=as_json))
 
 

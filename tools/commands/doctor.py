@@ -13,7 +13,7 @@ from covey.tools.catalog.domain import DNS_PORT, domain_of
 from covey.tools.listening import where_to_serve
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import write_json, write_line
-from covey.tools.signals import run_interruptible
+from covey.tools.signals import run_daemon, run_interruptible
 
 if TYPE_CHECKING:
     from covey.tools.doctor.facts import Finding
@@ -68,7 +68,7 @@ def command(
         logging.getLogger("covey").setLevel(logging.ERROR)  # the findings repeat these warnings
     ours = own_mesh(options)
     if answers:
-        return run_interruptible(lambda: _answer(options, ours), stopped=0)
+        return run_daemon(lambda: _answer(options, ours))
     findings: list[Finding] = []
     dns_server, domain = where_to_serve(dns or str(DNS_PORT)), domain_of(ours.mesh, dns_domain)
 

@@ -20,7 +20,7 @@ from covey.tools.input import found_program
 from covey.tools.nodes import no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import write_json, write_line, write_notice
-from covey.tools.signals import run_interruptible
+from covey.tools.signals import run_daemon, run_interruptible
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -127,7 +127,7 @@ def command(
             write_notice(no_peers_text(node) or _shortage(node, name, tags, len(healthy(found)), count))
         return 1
 
-    return run_interruptible(keep_following, stopped=0) if follow else run_interruptible(find)
+    return run_daemon(keep_following, prints_data=True) if follow else run_interruptible(find)
 
 
 def show(instances: Sequence[Instance], form: str) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 import os
 import time
@@ -18,6 +17,7 @@ from covey.tools.durations import Duration
 from covey.tools.nodes import open_node
 from covey.tools.options import Command, MeshCommand, MeshOptions, mesh_options
 from covey.tools.output import write_notice
+from covey.tools.signals import run_daemon
 
 PORT = 1883
 TLS_PORT = 8883
@@ -166,7 +166,6 @@ def command(context: click.Context, /, options: MeshOptions, **given: Any) -> No
 
 
 def _run_broker(options: MeshOptions, given: dict[str, Any]) -> None:
-    import covey
     from covey.mqtt.broker import ClientLimits
     from covey.mqtt.server import MqttServer
     from covey.tools.mqtt_serving import PLAIN_HAS_NO_EFFECT, access_of, is_protected, load_tls, mqtt_ports
@@ -193,21 +192,20 @@ def _run_broker(options: MeshOptions, given: dict[str, Any]) -> None:
     )
     ports = {name: given[name] for name in ("port", "tls_port", "plain", "announce")}
 
-    async def run() -> None:
+    async def run() -> int:
         async with (
             node,
             MqttServer(node, access, limits, given["store"] or "") as server,
             mqtt_ports(server, options, tls=tls, **ports) as notice,
         ):
             write_notice(notice)
-            await asyncio.Event().wait()
+            await node.forever()
+        return 0
 
-    covey.run(run())
+    run_daemon(run)
 
 
 def _run_bridge(options: MeshOptions, given: dict[str, Any]) -> None:
-    import covey
-
     try:
         from covey.mqtt.bridge import Bridge, BrokerAddress, Route
     except ModuleNotFoundError:
@@ -231,12 +229,13 @@ def _run_bridge(options: MeshOptions, given: dict[str, Any]) -> None:
         )
     site = _site_of(options)
 
-    async def run() -> None:
+    async def run() -> int:
         async with open_node(options, headers=route.headers) as node:
             write_notice(f"joins mesh {node.mesh} with the MQTT broker {address}")
             await Bridge(node, route, tls=tls, client_id=given["client_id"] or "", site=site).run()
+        return 0
 
-    covey.run(run())
+    run_daemon(run)
 
 
 def _site_of(options: MeshOptions) -> str:

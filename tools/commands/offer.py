@@ -18,7 +18,7 @@ from covey.tools.input import found_program
 from covey.tools.nodes import machine_headers, open_node
 from covey.tools.options import MeshCommand, MeshOptions, mesh_options
 from covey.tools.output import write_notice
-from covey.tools.signals import GRACE, run_interruptible
+from covey.tools.signals import run_daemon
 
 _STOP_TIMEOUT = 10.0
 """Seconds between SIGTERM and SIGKILL for the program."""
@@ -103,7 +103,7 @@ def command(
                 raise
             return status if status >= 0 else 128 - status
 
-    return run_interruptible(run, stopped=0, grace=GRACE + (drain + _STOP_TIMEOUT if program else 0))
+    return run_daemon(run)
 
 
 def _settings(check: str | None, check_command: str | None, given: dict[str, Any]) -> OfferSettings:

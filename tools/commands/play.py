@@ -15,7 +15,7 @@ from covey.tools.advice import printable
 from covey.tools.nodes import no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, mesh_options, wait_option
 from covey.tools.output import on_terminal, write_line, write_notice
-from covey.tools.signals import run_interruptible
+from covey.tools.signals import run_daemon, run_interruptible
 
 from .pub import wait_for_subscribers
 
@@ -102,7 +102,7 @@ def command(
                 write_notice(printable(text))
         return 0 if player.deliveries and not player.too_large and not player.problem else 1
 
-    return run_interruptible(play, stopped=0 if loop else None)
+    return run_daemon(play) if loop else run_interruptible(play)
 
 
 def _open(options: MeshOptions) -> Node:

@@ -17,7 +17,7 @@ from covey.tools.input import messages_from
 from covey.tools.nodes import no_peers_text, open_node, require_publish_permission, wait_until_found
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import write_json, write_line, write_notice
-from covey.tools.signals import run_interruptible
+from covey.tools.signals import run_daemon, run_interruptible
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -87,7 +87,7 @@ def command(topic: str, data: str, options: MeshOptions, wait: float, *, keep: b
         report(receipt, why, as_json=as_json)
         return 0 if receipt.is_success else 1
 
-    return run_interruptible(publish, stopped=0 if keep else None)
+    return run_daemon(publish) if keep else run_interruptible(publish)
 
 
 def report(receipt: Receipt, why: str, *, as_json: bool) -> None:

@@ -19,7 +19,7 @@ from covey.tools.nodes import open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import json_line, write_line, write_notice, write_progress
 from covey.tools.reports import rate_text, size_text
-from covey.tools.signals import GRACE, run_interruptible
+from covey.tools.signals import run_daemon
 
 from .keep import Size
 
@@ -46,7 +46,7 @@ for fast publishers to drop messages."""
     type=click.Path(dir_okay=False, path_type=Path),
     default="covey.mcap",
     show_default=True,
-    help="File to write. It must not exist.",
+    help="File to write. If it exists, the next free name is used (-2, -3 ...).",
 )
 @click.option("--split-size", type=Size(), help="Start a new file (-2, -3 ...) at this size, such as 500M.")
 @click.option("--split-time", type=Duration(), help="Start a new file after this time, such as 10m.")
@@ -88,8 +88,6 @@ def command(
         raise click.UsageError("--last needs --trigger here, because this system has no SIGUSR1")
     if last and (split_size or split_time):
         raise click.UsageError("--last cannot be used with --split-size or --split-time")
-    if not last and os.path.lexists(output):
-        raise click.UsageError(f"{output} exists; choose another name, or remove it first")
     try:
         from covey.recording.writer import RecordingWriter
     except ModuleNotFoundError as error:
@@ -97,21 +95,21 @@ def command(
     node = open_node(options)
     if last:
         failed: list[Path] = []
-        status = run_interruptible(
-            lambda: _record_last(node, topic, last, memory, output, trigger, failed), stopped=0
-        )
+        status = run_daemon(lambda: _record_last(node, topic, last, memory, output, trigger, failed))
         return 1 if failed else status
 
     sys.setswitchinterval(_SWITCH_INTERVAL)
-    writer = RecordingWriter(output, split_size=split_size, split_time=split_time, notice=write_notice)
+    writer = RecordingWriter(
+        output, split_size=split_size, split_time=split_time, notice=write_notice, resume=True
+    )
+    if writer.paths[0] != output:
+        write_notice(f"{output} exists, and stays as it is")
     try:
-        status = run_interruptible(
-            lambda: _record(node, topic, writer, as_json=as_json), stopped=0, grace=_DRAIN_TIMEOUT + GRACE
-        )
+        status = run_daemon(lambda: _record(node, topic, writer, as_json=as_json))
     finally:
         writer.close()
         if not writer.messages and sys.exc_info()[0] is not None:  # the node could not start
-            output.unlink()
+            writer.paths[0].unlink()
     _report(writer, as_json=as_json)
     if writer.failure is not None and not status:
         status = _report_error(writer.failure, "recording has ended")

@@ -11,7 +11,7 @@ from covey.tools.nodes import open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import LineWriter, json_line, write_notice
 from covey.tools.reports import message_fields, message_line
-from covey.tools.signals import run_interruptible
+from covey.tools.signals import run_daemon, run_interruptible
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -40,7 +40,7 @@ def command(topic: str, options: MeshOptions, count: int | None, *, as_json: boo
             await print_messages(node, topic, count, as_json=as_json)
         return 0
 
-    return run_interruptible(listen, stopped=None if count else 0)
+    return run_interruptible(listen) if count else run_daemon(listen, prints_data=True)
 
 
 async def print_messages(node: Node, topic: str, count: int | None, *, as_json: bool) -> None:

@@ -65,6 +65,7 @@ class RecordingWriter:
         split_size: size in bytes after which the next file begins.
         split_time: seconds after which the next file begins.
         notice: called with messages for the user, in the writing thread.
+        resume: whether to begin with the next free name if `path` exists.
 
     Attributes:
         paths: paths of the files.
@@ -87,6 +88,7 @@ class RecordingWriter:
         split_size: int | None = None,
         split_time: float | None = None,
         notice: Callable[[str], None],
+        resume: bool = False,
     ) -> None:
         self.paths: list[Path] = []
         self.messages = self.missed = self.unwritten = 0
@@ -108,7 +110,7 @@ class RecordingWriter:
         self._has_work = threading.Event()
         self._is_closing = threading.Event()
         self._reset_builder()
-        self._open_file(path, self._channels)
+        self._open_file(free_path(path) if resume else path, self._channels)
         self._thread = threading.Thread(target=self._run, name="covey recording")
         self._thread.start()
 

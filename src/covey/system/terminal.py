@@ -38,6 +38,15 @@ def is_in_foreground(stream: TextIO) -> bool:
         return True
 
 
+def has_terminal() -> bool:
+    """Whether this program has a controlling terminal, and one of its standard streams is a terminal."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY))
+    except OSError:
+        return False
+    return any(map(os.isatty, range(3)))
+
+
 def on_console_close(close: Callable[[], object]) -> None:
     """On Windows, call `close` from another thread when the console closes, and let the program end by itself.
 

@@ -6,7 +6,6 @@ import json
 import os
 import shutil
 import signal
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -115,12 +114,14 @@ def test_a_recorder_that_cannot_write_ends(start: Start, options: list[str], tmp
     assert recorder.process.wait(TIMEOUT) == 1
 
 
-def test_existing_files_are_kept(tmp_path: Path) -> None:
+@pytest.mark.parametrize("splitting", [(), ("--split-time", "1h")])
+def test_a_restart_continues_with_the_next_free_name(start, tmp_path, splitting):
     path = tmp_path / "run.mcap"
     path.write_text("precious")
-    result: subprocess.CompletedProcess[str] = run_covey("record", "a", "-o", str(path))
-    assert result.returncode == 2
-    assert "exists; choose another name" in result.stderr
+    for name in ("run-2.mcap", "run-3.mcap"):
+        recorder = start("record", "a", "-o", str(path), "--json", *splitting)
+        assert json.loads(recorder.line())["files"] == [str(tmp_path / name)]
+        assert recorder.signal(signal.SIGTERM) == 0
     assert path.read_text() == "precious"
 
 

@@ -1,0 +1,98 @@
+"""Turns signals into the cancellation of a program's main task, and tells how the program is ending."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from collections.abc import Coroutine, Iterable
+from math import inf
+from time import monotonic
+from types import FrameType
+from typing import Any, Self, TypeVar
+
+T = TypeVar("T")
+_REPEAT_WINDOW = 0.1
+"""Seconds within which another SIGTERM counts as the same one. `timeout` signals the process, and then its group."""
+_active: list[StopSignals] = []
+
+
+def is_failure(error: BaseException | None) -> bool:
+    """Return whether a block that ends with this exception belongs to a program that failed or was terminated.
+
+    A normal end, `sys.exit(0)`, Ctrl-C and other cancellations are not failures.
+    """
+    if any(signal.SIGTERM in stop.received for stop in _active):
+        return True
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(is_failure, error.exceptions))
+    if isinstance(error, SystemExit) and not isinstance(error, KeyboardInterrupt):
+        return error.code not in (None, 0)
+    return isinstance(error, Exception)
+
+
+class StopSignals:
+    """Handles signals inside its `with` block. Each of them cancels the coroutine that was passed to `run`.
+
+    Args:
+        numbers: the signals.
+        grace: seconds after the first signal at which the cleanup is cancelled, too; None for never.
+
+    Attributes:
+        received: the signals so far.
+    """
+
+    def __init__(self, numbers: Iterable[int], grace: float | None = None) -> None:
+        self.received: list[int] = []
+        self._numbers = numbers
+        self._grace = grace
+        self._pid = os.getpid()
+        self._previous: dict[int, Any] = {}
+        self._task: asyncio.Task[Any] | None = None
+        self._received_at = -inf
+        self._has_cancelled = False
+
+    def __enter__(self) -> Self:
+        # The loop's add_signal_handler would import `inspect` at every startup, and does not exist on Windows.
+        self._previous = {number: signal.signal(number, self) for number in self._numbers}
+        _active.append(self)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        _active.remove(self)
+        for number, handler in self._previous.items():
+            if signal.getsignal(number) is self:  # The program may have installed its own.
+                signal.signal(number, handler)
+
+    async def run(self, main: Coroutine[Any, Any, T]) -> T:
+        """Await a coroutine. A signal that came earlier cancels it as soon as it waits."""
+        self._task = asyncio.current_task()
+        if self.received:
+            asyncio.get_running_loop().call_soon(self._cancel)
+        try:
+            return await main
+        finally:
+            self._task = None
+
+    def __call__(self, number: int, _frame: FrameType | None = None, /) -> None:
+        """Handle a signal. This may run at any point in the program."""
+        is_repeat = number == signal.SIGTERM and number in self.received
+        if is_repeat and monotonic() < self._received_at + _REPEAT_WINDOW:
+            return
+        # A forked child has no main task, and a loop that has not reacted to the first signal is blocked.
+        if os.getpid() != self._pid or (is_repeat and not self._has_cancelled):
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
+            return
+        self.received.append(number)
+        self._received_at = monotonic()
+        if (task := self._task) is not None:
+            task.get_loop().call_soon_threadsafe(self._cancel)
+
+    def _cancel(self) -> None:
+        if self._task is None:
+            return
+        self._task.cancel()
+        if not self._has_cancelled and self._grace is not None:
+            self._task.get_loop().call_later(self._grace, self._cancel)
+        self._has_cancelled = True

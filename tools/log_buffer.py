@@ -1,0 +1,139 @@
+"""Protects a daemon from its log: lines that cannot be written are dropped and counted, and never block or raise."""
+
+from __future__ import annotations
+
+import io
+import os
+import sys
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
+from typing import Any, TextIO
+
+from covey.system.terminal import unbuffered
+
+MAX_BUFFERED = 1 << 20
+"""Bytes that are held for a stalled reader. Further lines are dropped."""
+_STALL_TIMEOUT = 1.0
+"""Seconds without progress after which an exiting command abandons its buffered lines."""
+_RETRY_DELAY = 0.01
+"""Seconds before retrying a write that would block."""
+_WRITE_SIZE = 4096
+"""Bytes in one write, so that a slow reader shows its progress."""
+
+
+class LogBuffer(io.RawIOBase):
+    """Passes writes to a stream from a thread.
+
+    Args:
+        stream: the standard stream to write to.
+        report: gets the notice of dropped lines once the stream accepts data again. Default: the stream itself.
+    """
+
+    def __init__(self, stream: TextIO, report: Callable[[bytes], object] | None = None) -> None:
+        self._stream = stream
+        self._output = unbuffered(stream)
+        self._report = report or self.write
+        self._chunks: deque[bytes] = deque()
+        self._size = self._dropped = 0
+        self._is_mid_line = self._was_cut = self._is_finished = False
+        self._changed = threading.Condition()
+        threading.Thread(target=self._run, name="log", daemon=True).start()
+
+    def writable(self) -> bool:
+        """Return True."""
+        return True
+
+    def fileno(self) -> int:
+        """Return the descriptor of the stream."""
+        return self._stream.fileno()
+
+    def write(self, data: Any, /) -> int:
+        """Queue data, or drop it if the buffer is full."""
+        chunk = bytes(data)
+        with self._changed:
+            if self._size >= MAX_BUFFERED:
+                self._dropped += chunk.count(b"\n")
+            elif chunk:
+                self._chunks.append(chunk)
+                self._size += len(chunk)
+                self._changed.notify_all()
+        return len(chunk)
+
+    def finish(self) -> None:
+        """Wait for the queued data for as long as the reader makes progress, and end the thread."""
+        with self._changed:
+            while self._size and self._changed.wait(_STALL_TIMEOUT):
+                pass
+            self._is_finished = True
+            self._changed.notify_all()
+
+    def _run(self) -> None:
+        while True:
+            with self._changed:
+                self._changed.wait_for(lambda: self._chunks or self._is_finished)
+                if not self._chunks:
+                    return
+                chunk = self._chunks.popleft()
+            rest = self._write_out(chunk)
+            with self._changed:
+                self._size -= len(chunk)
+                self._dropped += rest.count(b"\n")
+                if self._dropped and not rest and not self._size and not self._is_mid_line:
+                    dropped, self._dropped = self._dropped, 0
+                    self._report(
+                        b"covey: %d lines were dropped, because the log was not writable\n" % dropped
+                    )
+                self._changed.notify_all()
+
+    def _write_out(self, chunk: bytes) -> bytes:
+        """Write a chunk, and return the part that was refused."""
+        at = 0
+        try:
+            if self._was_cut:  # The next line must not continue the one that a full disk cut off.
+                self._was_cut = not self._output.write(b"\n")
+            while at < len(chunk):
+                written = self._output.write(chunk[at : at + _WRITE_SIZE])
+                if not written:  # Another program that shares the stream has made it non-blocking.
+                    time.sleep(_RETRY_DELAY)
+                    continue
+                at += written
+                self._is_mid_line = chunk[at - 1 : at] != b"\n"
+                with self._changed:
+                    self._changed.notify_all()
+        except (OSError, ValueError):
+            self._was_cut = self._is_mid_line
+        return chunk[at:]
+
+
+def buffer_logs(stack: ExitStack, *, with_stdout: bool) -> None:
+    """Replace standard error, and optionally standard output, until the stack closes. Terminals stay as they are."""
+    errors = None
+    if _is_log(sys.stderr):
+        errors = stack.enter_context(_buffered(sys.stderr))
+        stack.enter_context(redirect_stderr(errors))
+    if with_stdout and _is_log(sys.stdout):
+        if errors is not None and os.path.sameopenfile(errors.fileno(), sys.stdout.fileno()):
+            output = errors  # One queue keeps the lines of both streams in order.
+        else:
+            output = stack.enter_context(_buffered(sys.stdout, unbuffered(sys.stderr).write))
+        stack.enter_context(redirect_stdout(output))
+
+
+@contextmanager
+def _buffered(stream: TextIO, report: Callable[[bytes], object] | None = None) -> Iterator[TextIO]:
+    buffer: Any = LogBuffer(stream, report)
+    try:
+        yield io.TextIOWrapper(buffer, stream.encoding, "backslashreplace", write_through=True)
+    finally:
+        buffer.finish()
+
+
+def _is_log(stream: TextIO) -> bool:
+    try:
+        stream.fileno()
+        return not stream.isatty()
+    except (OSError, ValueError):  # It is not a file.
+        return False
