@@ -1,0 +1,212 @@
+"""An event loop whose clock jumps to the next event. All simulated processes and kernels share it."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import itertools
+import selectors
+from asyncio.selector_events import BaseSelectorEventLoop
+from contextvars import ContextVar, copy_context
+from heapq import heappop, heappush
+
+PROCESS = ContextVar("process", default=None)
+"""The running process. Tasks and callbacks inherit it from the code that creates them."""
+
+BOOT_TIME = 1000.0
+"""The monotonic clock's first value."""
+_CALLBACK_TIME = 2e-6
+"""Every callback takes this long, so that a loop which polls the clock makes progress."""
+_THREAD_START_TIME = 1e-4
+_COLLECT_INTERVAL = 100_000
+"""Iterations between garbage collections. Automatic ones would run finalizers at unrepeatable moments."""
+
+
+class Deadlock(Exception):
+    """Everything waits, and no timer is set."""
+
+
+class _Task(asyncio.Task):
+    """A task whose place in a set does not depend on its address in memory."""
+
+    def __init__(self, coroutine, *, loop, **options):
+        self._number = next(loop.numbers)
+        super().__init__(coroutine, loop=loop, **options)
+
+    def __hash__(self):
+        return self._number
+
+
+class _SocketHandle(asyncio.Handle):
+    __slots__ = ()
+
+
+class Loop(BaseSelectorEventLoop):
+    def __init__(self, random):
+        super().__init__(selectors.SelectSelector())
+        self.set_debug(False)
+        self.now = BOOT_TIME
+        self.numbers = itertools.count()
+        self.sockets = {}
+        """Open sockets by descriptor."""
+        self.changed = {}
+        """The sockets that may be ready, as an ordered set."""
+        self.tasks = {}
+        """The process of each unfinished task. The references keep a killed process's tasks from being finalized."""
+        self.thread_time = None
+        """Seconds that the running thread has slept; None outside of threads."""
+        self._random = random
+        self._events = []
+        self._iterations = 0
+        self.set_task_factory(self._create_task)
+
+    def time(self):
+        return self.now
+
+    def schedule(self, when, function, *arguments):
+        """Call a function of the kernel or the network, which no stopped process can hold up."""
+        heappush(self._events, (when, next(self.numbers), function, arguments))
+
+    def call_at(self, when, callback, *arguments, context=None):
+        timer = asyncio.TimerHandle(when, callback, arguments, self, context)
+        heappush(self._events, (when, next(self.numbers), None, timer))
+        return timer
+
+    def _create_task(self, loop, coroutine, **options):
+        task = _Task(coroutine, loop=loop, **options)
+        self.tasks[task] = (options.get("context") or copy_context()).get(PROCESS)
+        task.add_done_callback(self.tasks.pop)
+        return task
+
+    def _run_once(self):
+        self._iterations += 1
+        if self._iterations % _COLLECT_INTERVAL == 0:
+            gc.collect(0)
+        timers = self._advance()
+        ready = self._ready
+        ready.extend(timers)
+        computed = {}
+        for _ in range(len(ready)):
+            handle = ready.popleft()
+            if handle._cancelled:
+                continue
+            process = handle._context.get(PROCESS)
+            if process is None or process.is_running:
+                self.now += _CALLBACK_TIME
+                handle._run()
+                if process is not None and process.callback_time:
+                    computed[process] = computed.get(process, 0.0) + process.callback_time
+            elif type(handle) is not _SocketHandle:  # A socket that is still ready is reported again.
+                process.held.append(handle)
+        for process, seconds in computed.items():
+            process.block(seconds)
+
+    def _advance(self):
+        """Move the clock until there is something to run. Queue the callbacks of sockets, and return the due timers."""
+        events, timers = self._events, []
+        while True:
+            while events and events[0][0] <= self.now:
+                _, _, function, argument = heappop(events)
+                if function is not None:
+                    function(*argument)
+                elif not argument._cancelled:
+                    timers.append(argument)
+            if self.changed:
+                self._poll()
+            if timers or self._ready or self._stopping:
+                return timers
+            if not events:
+                raise Deadlock("every task waits, and no timer is set")
+            self.now = events[0][0]
+
+    def _poll(self):
+        sockets, self.changed = list(self.changed), {}
+        if len(sockets) > 1:
+            self._random.shuffle(sockets)
+        for sock in sockets:
+            if not sock.process.is_running:
+                continue
+            if sock.reader is not None and sock.is_readable():
+                self._ready.append(sock.reader)
+                self.changed[sock] = None
+            if sock.writer is not None and sock.is_writable():
+                self._ready.append(sock.writer)
+                self.changed[sock] = None
+
+    def resume(self, handle):
+        """Queue a callback that was held while its process did not run."""
+        self._ready.append(handle)
+
+    def requeue(self, timer):
+        """Queue an overdue timer behind the callbacks of sockets."""
+        heappush(self._events, (self.now, next(self.numbers), None, timer))
+
+    # Sockets
+
+    def _watch(self, descriptor, role, handle):
+        sock = self.sockets.get(descriptor if isinstance(descriptor, int) else descriptor.fileno())
+        if sock is None:
+            return False
+        previous = getattr(sock, role)
+        setattr(sock, role, handle)
+        self.changed[sock] = None
+        if previous is not None:
+            previous.cancel()
+        return previous is not None
+
+    def _add_reader(self, descriptor, callback, *arguments):
+        self._watch(descriptor, "reader", handle := _SocketHandle(callback, arguments, self))
+        return handle
+
+    def _add_writer(self, descriptor, callback, *arguments):
+        self._watch(descriptor, "writer", handle := _SocketHandle(callback, arguments, self))
+        return handle
+
+    def _remove_reader(self, descriptor):
+        return self._watch(descriptor, "reader", None)
+
+    def _remove_writer(self, descriptor):
+        return self._watch(descriptor, "writer", None)
+
+    def _make_self_pipe(self):
+        """Do nothing, because no other thread has to wake this loop."""
+
+    _close_self_pipe = _write_to_self = _make_self_pipe
+
+    # Threads
+
+    def start_thread(self, function):
+        """Run a function soon, in one step. Its sleeps delay only the results that it passes to the loop."""
+        self.schedule(self.now + _THREAD_START_TIME, copy_context().run, self._run_thread, function)
+
+    def _run_thread(self, function):
+        self.thread_time = 0.0
+        asyncio._set_running_loop(None)
+        try:
+            function()
+        finally:
+            asyncio._set_running_loop(self)
+            self.thread_time = None
+
+    def call_soon_threadsafe(self, callback, *arguments, context=None):
+        if self.thread_time:
+            return self.call_later(self.thread_time, callback, *arguments, context=context)
+        return self.call_soon(callback, *arguments, context=context)
+
+    def run_in_executor(self, executor, function, *arguments):
+        future = self.create_future()
+
+        def finish(setter, outcome):
+            if not future.done():
+                setter(outcome)
+
+        def work():
+            if future.cancelled():
+                return
+            try:
+                self.call_soon_threadsafe(finish, future.set_result, function(*arguments))
+            except Exception as error:
+                self.call_soon_threadsafe(finish, future.set_exception, error)
+
+        self.start_thread(work)
+        return future

@@ -1,0 +1,244 @@
+"""Links, and the way of a packet from its sender through routers to its receivers.
+
+The whole way is computed when the packet is sent, so that it costs one event however many hops it has.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import lru_cache
+
+TCP, UDP, ICMP = "tcp", "udp", "icmp"
+MTU = 1500
+_HEADER_SIZE = 66
+_LOOPBACK_DELAY = 2e-5
+_MAX_HOPS = 8
+
+
+@lru_cache(4096)
+def subnet_of(address):
+    """Return the first three bytes of an address, since every subnet is a /24."""
+    return address.rpartition(".")[0]
+
+
+@lru_cache(4096)
+def is_multicast(address):
+    return "224" <= address[:3] <= "239" and address[3:4] == "."
+
+
+@lru_cache(4096)
+def is_for_many(address):
+    return address.endswith(".255") or is_multicast(address)
+
+
+class Packet:
+    """A datagram or TCP segment. `source` and `destination` are pairs of address and port, which NAT rewrites.
+
+    Attributes:
+        sender: the host that sent it.
+        process: the process whose socket sent it, or None for an answer of the kernel.
+        header: the `Segment` of a TCP packet.
+    """
+
+    __slots__ = ("data", "destination", "header", "process", "protocol", "sender", "source")
+
+    def __init__(self, protocol, source, destination, data, process=None, header=None):
+        self.protocol = protocol
+        self.source = source
+        self.destination = destination
+        self.data = data
+        self.process = process
+        self.header = header
+        self.sender = None
+
+    def __repr__(self):
+        ends = "{}:{} > {}:{}".format(*self.source, *self.destination)
+        return f"{self.protocol} {ends} {len(self.data)} bytes {self.header or ''}".rstrip()
+
+    @property
+    def is_multicast(self):
+        return is_multicast(self.destination[0])
+
+    @property
+    def is_broadcast(self):
+        return self.destination[0].endswith(".255")
+
+
+class Link:
+    """A switch with one /24 subnet. Its attributes may be changed at any time.
+
+    Attributes:
+        latency: seconds from one port to another, to which up to `jitter` seconds are added without reordering.
+        loss: the probability that a packet is lost, for each receiver separately.
+        reordering: the probability that a packet is up to `reordering_delay` seconds late, so that others overtake it.
+        duplication: the probability that a datagram arrives twice.
+        carries_multicast: False for a switch that drops multicast.
+        carries_broadcast: False for one that drops broadcasts.
+        router: the default gateway, if there is one.
+    """
+
+    def __init__(self, subnet, *, latency=2e-4, jitter=None, loss=0.0, reordering=0.0, bandwidth=None):
+        self.subnet = subnet
+        self.latency = latency
+        self.jitter = latency / 2 if jitter is None else jitter
+        self.loss = loss
+        self.reordering = reordering
+        self.reordering_delay = 0.01
+        self.duplication = 0.0
+        self.bandwidth = bandwidth
+        """The bandwidth that new interfaces get."""
+        self.carries_multicast = self.carries_broadcast = True
+        self.router = None
+        self.is_backbone = False
+        self.interfaces = {}
+        """By address."""
+        self.routes = {}
+        """The interfaces of the routers that lead to other subnets, by subnet."""
+        self._last_number = 1
+
+    def __repr__(self):
+        return f"<Link {self.subnet}.0/24>"
+
+    def new_address(self):
+        while True:
+            self._last_number = max(2, (self._last_number + 1) % 255)
+            if (address := f"{self.subnet}.{self._last_number}") not in self.interfaces:
+                return address
+
+
+class Rule:
+    """Applies to packets until it is removed, or until the end of a `with` block."""
+
+    def __init__(self, rules, delay_of):
+        self.delay_of = delay_of
+        """Takes a packet and the host that is about to get it; returns seconds of delay, or None to drop it."""
+        self._rules = rules
+        rules.append(self)
+
+    def remove(self):
+        if self in self._rules:
+            self._rules.remove(self)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.remove()
+
+
+class Network:
+    """Carries packets.
+
+    Attributes:
+        packets: how many were sent, by protocol.
+        taps: functions that see each packet once, as it is sent.
+    """
+
+    def __init__(self, loop, random):
+        self.rules = []
+        self.taps = []
+        self.packets = Counter()
+        self._loop = loop
+        self._random = random.random
+
+    def send(self, host, packet, interface=None, *, loops_back=True):
+        """Send a packet, through a certain interface if it is for many; return when it will have left the host."""
+        now, address = self._loop.now, packet.destination[0]
+        packet.sender = host
+        self.packets[packet.protocol] += 1
+        for tap in self.taps:
+            tap(packet)
+        if is_for_many(address):
+            if loops_back:
+                self._loop.schedule(now + _LOOPBACK_DELAY, host.receive, packet, interface)
+            return now if interface.link is None else self._flood(packet, interface)
+        if host.owns(address):
+            self._loop.schedule(now + _LOOPBACK_DELAY, host.receive, packet, host.interface_at(address))
+            return now
+        if host.firewall is not None:
+            host.firewall.note_outgoing(packet)
+        return self._route(host, packet)
+
+    def _flood(self, packet, interface):
+        link = interface.link
+        left_at = self._leave(packet, interface, self._loop.now)
+        if left_at is None:
+            return self._loop.now
+        if link.carries_multicast if packet.is_multicast else link.carries_broadcast:
+            group = packet.destination[0] if packet.is_multicast else None
+            for other in link.interfaces.values():
+                if other is not interface and (group is None or other.groups.get(group)):
+                    self._deliver(packet, other, self._cross(packet, other, left_at))
+        return left_at
+
+    def _route(self, host, packet):
+        when, left_at = self._loop.now, None
+        for _ in range(_MAX_HOPS):
+            interface, neighbour = host.next_hop(packet.destination[0])
+            if neighbour is None or (when := self._leave(packet, interface, when)) is None:
+                break
+            left_at = left_at or when
+            if (when := self._cross(packet, neighbour, when)) is None:
+                break
+            host = neighbour.host
+            if not host.is_router:
+                self._deliver(packet, neighbour, when)
+                break
+            if not host.forward(packet, neighbour):
+                break
+        return left_at or self._loop.now
+
+    def _leave(self, packet, interface, when):
+        """Return when a packet has left an interface, or None if it is lost there."""
+        if not interface.is_plugged or (interface.loss and self._is_lost(packet, interface.loss)):
+            return None
+        if interface.bandwidth is None:
+            return when
+        interface.sending_until = (
+            max(when, interface.sending_until) + _wire_size(packet) / interface.bandwidth
+        )
+        return interface.sending_until
+
+    def _cross(self, packet, interface, when):
+        """Return when a packet has crossed the switch to an interface, or None if it is lost."""
+        link = interface.link
+        if not interface.is_plugged:
+            return None
+        if (loss := link.loss + interface.loss) and self._is_lost(packet, loss):
+            return None
+        when += link.latency + link.jitter * self._random()
+        if interface.bandwidth is not None:
+            if (interface.receiving_until - when) * interface.bandwidth > interface.queue_size:
+                interface.overflows += 1
+                return None
+            when = max(when, interface.receiving_until) + _wire_size(packet) / interface.bandwidth
+        when = interface.receiving_until = max(when, interface.receiving_until)
+        if link.reordering and self._random() < link.reordering:
+            when += link.reordering_delay * self._random()
+        return when
+
+    def _is_lost(self, packet, probability):
+        if packet.protocol is UDP and len(packet.data) > MTU:  # Every fragment must arrive.
+            probability = 1 - (1 - min(probability, 1)) ** (1 + len(packet.data) // MTU)
+        return self._random() < probability
+
+    def _deliver(self, packet, interface, when):
+        if when is None:
+            return
+        host = interface.host
+        for rule in self.rules:
+            if (delay := rule.delay_of(packet, host)) is None:
+                return
+            when += delay
+        if host.firewall is not None and not host.firewall.admits(packet):
+            return
+        self._loop.schedule(when, host.receive, packet, interface)
+        link = interface.link
+        if link.duplication and packet.protocol is UDP and self._random() < link.duplication:
+            self._loop.schedule(
+                when + link.reordering_delay * self._random(), host.receive, packet, interface
+            )
+
+
+def _wire_size(packet):
+    return len(packet.data) + _HEADER_SIZE * (1 + len(packet.data) // MTU)

@@ -1,0 +1,118 @@
+"""A simulated process: the tasks, callbacks and sockets that are stopped or killed together."""
+
+from __future__ import annotations
+
+import asyncio
+from contextvars import Context
+from math import inf
+
+from .loop import PROCESS
+
+
+class Process:
+    """Create one with `Host.process`, `Host.start` or `Host.start_node`.
+
+    Attributes:
+        task: the main task, if the process was started with one.
+        node: the node of `Host.start_node`.
+        callback_time: seconds of computing that each callback takes, for a slow or overloaded program.
+    """
+
+    def __init__(self, host, name):
+        self.host = host
+        self.name = name
+        self.task = None
+        self.node = None
+        self.callback_time = 0.0
+        self.is_running = True
+        self.is_dead = False
+        self.sockets = {}
+        self.held = []
+        """Callbacks that became due while the process did not run."""
+        self._loop = host.loop
+        self._is_stopped = False
+        self._blocked_until = -inf
+        self._entered = []
+
+    def __repr__(self):
+        return f"<Process {self.name}>"
+
+    def run(self, coroutine):
+        """Run a coroutine in this process, and return its task. The task never ends if the process is killed."""
+        context = Context()
+        context.run(PROCESS.set, self)
+        return context.run(self._loop.create_task, coroutine)
+
+    def call(self, function, *arguments, **options):
+        """Call a plain function in this process, and return its result."""
+        token = PROCESS.set(self)
+        try:
+            return function(*arguments, **options)
+        finally:
+            PROCESS.reset(token)
+
+    async def enter(self, manager):
+        """Enter an asynchronous context manager, such as a subscription, and stay in it until `exit`."""
+        entered, released = self._loop.create_future(), asyncio.Event()
+
+        async def hold():
+            try:
+                async with manager as value:
+                    entered.set_result(value)
+                    await released.wait()
+            except Exception as error:
+                if entered.done():
+                    raise
+                entered.set_exception(error)
+
+        self._entered.append((self.run(hold()), released))
+        return await entered
+
+    async def exit(self):
+        """End in order: leave what was entered, last first, and cancel the main task."""
+        while self._entered:
+            task, released = self._entered.pop()
+            released.set()
+            await task
+        if self.task is not None:
+            self.task.cancel()
+            await asyncio.wait([self.task])
+        self.kill()
+
+    def kill(self):
+        """End the process as SIGKILL does: the kernel closes its sockets, and none of its code runs again."""
+        self.is_dead, self.is_running = True, False
+        for sock in list(self.sockets):
+            sock.release()
+
+    def stop(self):
+        """Suspend the process as SIGSTOP does. Its kernel still accepts connections and acknowledges data."""
+        self._is_stopped, self.is_running = True, False
+
+    def resume(self):
+        """Continue after `stop`. Overdue timers run before sockets are read, because the signal interrupted `epoll`."""
+        self._is_stopped = False
+        self._continue(timers_first=True)
+
+    def block(self, seconds):
+        """Keep the event loop busy, as a long computation does. Afterwards, sockets are read before timers run."""
+        self._blocked_until = max(self._blocked_until, self._loop.now) + seconds
+        self.is_running = False
+        self._loop.schedule(self._blocked_until, self._continue)
+
+    def revive(self):
+        """Let even a killed process run again, so that its tasks can be cancelled when the world ends."""
+        self.is_dead, self._blocked_until, self.callback_time = False, -inf, 0.0
+        self.resume()
+
+    def _continue(self, timers_first=False):
+        if self.is_running or self.is_dead or self._is_stopped or self._loop.now < self._blocked_until:
+            return
+        self.is_running = True
+        held, self.held = self.held, []
+        self._loop.changed.update(self.sockets)
+        for handle in held:
+            if isinstance(handle, asyncio.TimerHandle) and not timers_first:
+                self._loop.requeue(handle)
+            else:
+                self._loop.resume(handle)

@@ -1,0 +1,229 @@
+"""The operating system as simulated processes see it: clocks, random bytes, sockets, names and threads."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import hashlib
+import os
+import random
+import select
+import socket
+import ssl  # noqa: F401 - It subclasses the real socket.
+import threading
+import time
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from nacl.bindings import crypto_scalarmult_base
+
+from covey import unexpected
+from covey.mesh.trust import directory_watch
+from covey.security import sodium
+from covey.security.trust import node_ids
+from covey.system import descriptors, linux_interfaces, sockets, threads
+from covey.transports import lookup
+from covey.transports.multicast import acceleration
+
+from .loop import PROCESS
+from .patching import Patches, classes_of, covey_modules, import_covey
+from .sockets import NetlinkSocket, Socket, failure
+from .streams import StreamSocket
+from .udp import DatagramSocket
+
+_EPOCH = 1_800_000_000
+"""The wall clock's value when the monotonic clock is 0."""
+
+
+def simulated_system(world):
+    """Return a context manager in which this thread's system calls go to the world."""
+    import_covey()
+    patches = Patches()
+    _replace_clocks(patches, world.loop)
+    _replace_randomness(patches, random.Random(f"entropy {world.seed}"))
+    _replace_sockets(patches, world.loop)
+    _replace_names(patches, world)
+    _replace_threads(patches, world.loop)
+    _replace_hashes(patches)
+    patches.set(unexpected, "_logged", {})
+    return patches
+
+
+def _process():
+    if (process := PROCESS.get()) is None:
+        raise RuntimeError("this must run in a simulated process; pass it to process.run or process.call")
+    return process
+
+
+def _replace_clocks(patches, loop):
+    thread = threading.get_ident()
+
+    def replace(name, function):
+        original = getattr(time, name)
+
+        # Other threads keep the real clock, as does a library that is imported now and takes a reference.
+        def call(*arguments):
+            is_simulated = threading.get_ident() == thread and not loop.is_closed()
+            return (function if is_simulated else original)(*arguments)
+
+        patches.replace(time, name, call)
+
+    def monotonic_ns():
+        loop.now += 1e-8  # Consecutive timestamps differ on a real machine.
+        return int(loop.now * 1e9)
+
+    def time_ns():
+        offset = process.host.clock_offset if (process := PROCESS.get()) else 0
+        return _EPOCH * 10**9 + int((loop.now + offset) * 1e9)
+
+    def sleep(seconds):
+        if loop.thread_time is None:
+            _process().block(seconds)
+        else:
+            loop.thread_time += seconds
+
+    for name in ("monotonic", "perf_counter"):
+        replace(name, loop.time)
+        replace(f"{name}_ns", monotonic_ns)
+    replace("time", lambda: time_ns() / 1e9)
+    replace("time_ns", time_ns)
+    replace("thread_time", lambda: 0.0)
+    replace("sleep", sleep)
+
+
+def _replace_randomness(patches, entropy):
+    def new_key_pair():
+        secret = entropy.randbytes(32)
+        return crypto_scalarmult_base(secret), secret
+
+    def new_signing_key():
+        return Ed25519PrivateKey.from_private_bytes(entropy.randbytes(32))
+
+    patches.replace(os, "urandom", entropy.randbytes)
+    patches.set(random, "_urandom", entropy.randbytes)
+    patches.replace(sodium, "new_key_pair", new_key_pair)
+    patches.set(Ed25519PrivateKey, "generate", staticmethod(new_signing_key))
+
+
+class _Poll:
+    """`select.poll` without waiting."""
+
+    def __init__(self):
+        self._wanted = {}
+
+    def register(self, sock, events):
+        self._wanted[sock] = events
+
+    def poll(self, _timeout):
+        ready = {
+            sock.fileno(): wanted & (select.POLLIN * sock.is_readable() | select.POLLOUT * sock.is_writable())
+            for sock, wanted in self._wanted.items()
+        }
+        return [(descriptor, events) for descriptor, events in ready.items() if events]
+
+
+def _replace_sockets(patches, loop):
+    real_ioctl = fcntl.ioctl
+
+    class SocketType(type):
+        def __instancecheck__(cls, instance):
+            return isinstance(instance, Socket)
+
+        def __call__(cls, family=socket.AF_INET, type=socket.SOCK_STREAM, proto=0, fileno=None):
+            if fileno is not None:
+                return find(fileno)
+            if family == socket.AF_NETLINK:
+                return NetlinkSocket(_process(), family, type, proto)
+            kind = {socket.SOCK_STREAM: StreamSocket, socket.SOCK_DGRAM: DatagramSocket}.get(type & 0xF)
+            if kind is None or family not in (socket.AF_INET, socket.AF_UNIX):
+                raise failure(errno.EAFNOSUPPORT)
+            return kind(_process(), family, type & 0xF, proto)
+
+    def find(descriptor):
+        if descriptor not in loop.sockets:
+            raise failure(errno.EBADF)
+        return loop.sockets[descriptor]
+
+    def ioctl(target, request, *arguments):
+        if isinstance(target, Socket):
+            return target.ioctl(request)
+        return real_ioctl(target, request, *arguments)
+
+    patches.set(socket, "socket", SocketType("socket", (), {}))
+    patches.set(socket, "fromfd", lambda descriptor, *_: contextlib.nullcontext(find(descriptor)))
+    patches.set(fcntl, "ioctl", ioctl)
+    patches.set(select, "poll", _Poll)
+    patches.replace(sockets, "send_buffers", lambda sock, buffers: sock.sendmsg(buffers))
+    patches.replace(
+        sockets, "largest_send_buffer", lambda size: 2 * min(size, _process().host.max_buffer_size)
+    )
+    patches.set(descriptors, "_make_room", lambda sock: sock)
+    patches.set(directory_watch, "_inotify", lambda _: -1)
+
+
+def _replace_names(patches, world):
+    def interface(key):
+        if (found := _process().host.find_interface(key)) is None:
+            raise failure(errno.ENODEV)
+        return found
+
+    def list_links():
+        host = _process().host
+        return [one.describe() for one in (host.loopback, *host.interfaces)]
+
+    def getaddrinfo(host, port, family=0, type=0, proto=0, flags=0):
+        if host in world.hosts:
+            host = world.hosts[host].address
+        host = {"localhost": "127.0.0.1", None: "0.0.0.0", "": "0.0.0.0"}.get(host, host)
+        if family == socket.AF_INET6 or lookup.numeric_family(host) != socket.AF_INET:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return [(socket.AF_INET, type or socket.SOCK_STREAM, proto, "", (host, int(port or 0)))]
+
+    def machine_mark(key):
+        return hashlib.sha256(key + socket.gethostname().encode()).hexdigest()[:8]
+
+    patches.set(socket, "gethostname", lambda: process.host.name if (process := PROCESS.get()) else "world")
+    patches.set(socket, "getaddrinfo", getaddrinfo)
+    patches.set(socket, "if_nametoindex", lambda name: interface(name).index)
+    patches.set(socket, "if_indextoname", lambda index: interface(index).name)
+    patches.set(lookup, "_lookups", type(lookup._lookups)())
+    patches.replace(linux_interfaces, "list_links", list_links)
+    patches.replace(linux_interfaces, "uses_wifi", lambda row: interface(row.index).is_wifi)
+    patches.replace(node_ids, "machine_mark", machine_mark)
+
+
+def _replace_threads(patches, loop):
+    real_start = threading.Thread.start
+
+    def start(thread):
+        if PROCESS.get() is None:
+            real_start(thread)
+        else:
+            loop.start_thread(thread.run)
+
+    async def next_item(iterator):
+        item = await loop.run_in_executor(None, next, iterator._items, threads._END)
+        if item is threads._END:
+            raise StopAsyncIteration
+        return item
+
+    patches.set(threading.Thread, "start", start)
+    patches.set(threads.ThreadedIterator, "__anext__", next_item)
+    patches.replace(acceleration, "load_numpy", lambda: None)
+
+
+def _replace_hashes(patches):
+    """Hash covey's objects by number instead of address, so that sets of them have the same order in every run."""
+    numbers, keep = {}, []
+
+    def number_of(instance):
+        try:
+            return numbers[id(instance)]
+        except KeyError:
+            keep.append(instance)  # Its address must not be used again.
+            return numbers.setdefault(id(instance), len(numbers))
+
+    for module in covey_modules():
+        for kind in classes_of(module):
+            if kind.__hash__ is object.__hash__ and not kind.__module__.startswith("covey.errors"):
+                patches.set(kind, "__hash__", number_of)

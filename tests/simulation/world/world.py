@@ -1,0 +1,178 @@
+"""The world: builds networks, runs a scenario in virtual time, and cleans up after it."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import gc
+import inspect
+import logging
+import random
+from contextlib import contextmanager
+
+from covey import unexpected
+
+from .hosts import Host
+from .loop import BOOT_TIME, Loop
+from .network import Link, Network, Rule
+from .routers import Router
+from .system import simulated_system
+
+_CLEANUP_ROUNDS = 20
+
+
+class World:
+    """Hosts and the network between them. The same seed gives the same run, if PYTHONHASHSEED is the same too.
+
+    Attributes:
+        backbone: the link between all routers. Hosts on it have public addresses.
+        random: the source of all chance in the network.
+        errors: what the event loop caught in callbacks and forgotten tasks.
+    """
+
+    def __init__(self, seed=0):
+        self.seed = seed
+        self.random = random.Random(f"world {seed}")
+        self.loop = Loop(self.random)
+        self.network = Network(self.loop, self.random)
+        self.backbone = Link("203.0.113", latency=0.01)
+        self.backbone.is_backbone = True
+        self.hosts = {}
+        self.errors = []
+        self._link_count = 0
+        self.loop.set_exception_handler(lambda _, context: self.errors.append(context))
+
+    @property
+    def now(self):
+        """Seconds since the world began."""
+        return self.loop.now - BOOT_TIME
+
+    @property
+    def processes(self):
+        return [process for host in self.hosts.values() for process in host.processes]
+
+    def link(self, subnet=None, *, routed=False, firewall=False, nat=None, uplink=None, **properties):
+        """Return a new link. It has no router, unless it is `routed` or has a `firewall` or `nat` (see `Router`).
+
+        Args:
+            subnet: the first three bytes of its addresses, such as "192.168.1".
+            uplink: the router's other link; by default the backbone.
+            properties: `latency`, `jitter`, `loss`, `reordering` and `bandwidth`.
+        """
+        self._link_count += 1
+        link = Link(subnet or f"10.0.{self._link_count}", **properties)
+        if routed or firewall or nat:
+            Router(self, link, uplink or self.backbone, nat="cone" if nat is True else nat, firewall=firewall)
+        return link
+
+    def host(self, name, *links, wifi=False):
+        """Return a new host with an interface on each link. Its name resolves to its first address."""
+        host = self.hosts[name] = Host(self, name)
+        for link in links:
+            host.add_interface(link, wifi=wifi)
+        return host
+
+    # Each rule lasts until its `remove()`, or for a `with` block. Rules do not apply within one host.
+
+    def drop(self, matches):
+        """Drop the packets for which `matches(packet, receiving_host)` is true."""
+        return Rule(self.network.rules, lambda packet, host: None if matches(packet, host) else 0.0)
+
+    def delay(self, seconds, matches):
+        """Delay the packets for which `matches(packet, receiving_host)` is true."""
+        return Rule(self.network.rules, lambda packet, host: seconds if matches(packet, host) else 0.0)
+
+    def cut(self, first, second, *, one_way=False, protocol=None):
+        """Drop all packets, or those of one protocol, between two hosts or two lists of hosts."""
+        first, second = (side if isinstance(side, list | tuple) else [side] for side in (first, second))
+
+        def matches(packet, host):
+            if protocol not in (None, packet.protocol):
+                return False
+            if packet.sender in first and host in second:
+                return True
+            return not one_way and packet.sender in second and host in first
+
+        return self.drop(matches)
+
+    def capture(self):
+        """Return a list to which every packet is added from now on, as a pair of time and packet."""
+        packets = []
+        self.network.taps.append(lambda packet: packets.append((self.now, packet)))
+        return packets
+
+    def run(self, scenario, *, time_limit=86400.0):
+        """Run `await scenario(world)`, and return its result. A world runs once.
+
+        Raises:
+            TimeoutError: the scenario has not ended after `time_limit` virtual seconds.
+        """
+
+        async def limited():
+            async with asyncio.timeout(time_limit):
+                return await scenario(self)
+
+        with _repeatable(self.seed), simulated_system(self):
+            try:
+                return self.loop.run_until_complete(limited())
+            finally:
+                self._clean_up()
+
+    def _clean_up(self):
+        """Cancel all tasks, so that none is finalized during a later test. What they report meanwhile is ignored."""
+        errors, self.errors = self.errors, []
+        error_count, log_level = unexpected.count(), logging.root.manager.disable
+        logging.disable()
+        self.network.taps.clear()
+        self.network.rules[:] = []
+        self.drop(lambda *_: True)
+        try:
+            for process in self.processes:
+                process.revive()
+            for _ in range(_CLEANUP_ROUNDS):
+                if not (tasks := list(self.loop.tasks)):
+                    break
+                for task in tasks:
+                    task.cancel()
+                self.loop.run_until_complete(asyncio.wait(tasks, timeout=5))
+            self.loop.run_until_complete(self.loop.shutdown_asyncgens())
+        finally:
+            self.loop.close()
+            logging.disable(log_level)
+            self.errors, unexpected._error_count = errors, error_count
+            self.loop.set_exception_handler(lambda *_: None)
+
+
+@contextmanager
+def _repeatable(seed):
+    state, was_collecting = random.getstate(), gc.isenabled()
+    random.seed(seed)
+    gc.disable()
+    try:
+        yield
+    finally:
+        random.setstate(state)
+        if was_collecting:
+            gc.enable()
+
+
+def simulated(test=None, *, seed=0, time_limit=86400.0):
+    """Turn `async def test(world, ...)` into a plain test that runs in a new world.
+
+    The other parameters are fixtures or parameters as usual; one named `seed` also seeds the world. The test fails if
+    a callback or a forgotten task raises an exception.
+    """
+    if test is None:
+        return functools.partial(simulated, seed=seed, time_limit=time_limit)
+
+    def run(**arguments):
+        world = World(arguments.get("seed", seed))
+        world.run(functools.partial(test, **arguments), time_limit=time_limit)
+        for context in world.errors:
+            raise AssertionError(context["message"]) from context.get("exception")
+
+    functools.update_wrapper(run, test)
+    del run.__wrapped__  # pytest would take the test for a coroutine function.
+    signature = inspect.signature(test)
+    run.__signature__ = signature.replace(parameters=list(signature.parameters.values())[1:])
+    return run
