@@ -42,7 +42,10 @@ class DiscoverySource(Protocol):
     Leaving the context sends a goodbye. A node also uses these attributes, if its backend has them:
 
     - `farewell`: seconds that the goodbye would currently take.
-    - `synced`: a future that is done once a server has sent its initial list of nodes.
+    - `synced`: a future that is done once its first round is over: it has reported the nodes that were there
+      already, or has failed to. The node waits for that, for at most three seconds.
+    - `unanswered`: a phrase that names its server, for as long as that has never answered; then an empty string.
+      Until then, the node's discovery is not complete.
     """
 
     async def __aenter__(self) -> Self:

@@ -6,9 +6,8 @@ import asyncio
 import logging
 import re
 import socket
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from time import monotonic
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -74,30 +73,34 @@ def require_publish_permission(node: Node, topic: str) -> None:
     node._running.authorize("publish", topic)
 
 
-async def wait_until_found(
-    node: Node, wait: float, pause: float, ready: Callable[[], Awaitable[object]] | None = None
-) -> None:
-    """Wait until there are peers and no new ones appear.
-
-    Args:
-        wait: how long this may take, in seconds.
-        pause: seconds without a new peer after which discovery is complete; at least half must follow `ready`.
-        ready: awaited whenever there are new peers.
-    """
+async def wait_until_found(node: Node, wait: float) -> None:
+    """Wait up to `wait` seconds for the first peer, and then for the others."""
     with suppress(TimeoutError):
         async with asyncio.timeout(wait):
-            await node.wait_for_peers(1)
-            found = 0
-            while found < len(node.peers()):
-                found, since = len(node.peers()), monotonic()
-                if ready is not None:
-                    await ready()
-                await asyncio.sleep(max(pause / 2, pause + since - monotonic()))
+            await node.wait_settled()
+            if not node.peers():
+                await node.wait_for_peers(1)
+                await node.wait_settled()
+
+
+async def wait_until_complete(node: Node, wait: float) -> None:
+    """Like `wait_until_found`, but wait until it is also certain that there are no other peers."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(wait):
+            await node._running.discovery.wait_complete()
+            if not node.peers():
+                await wait_until_found(node, wait)
 
 
 async def wait_for_announced(node: Node) -> None:
     """Wait until the nodes that were announced have entered, or have turned out to be unreachable."""
     await node._running.links.arrivals.wait()
+
+
+def incomplete_text(node: Node) -> str:
+    """Return a line that says why a result may lack some nodes; empty if nothing suggests that."""
+    missing = node._running.discovery.missing(is_certain=True)
+    return f"some nodes may be missing: {'; '.join(missing)}" if missing else ""
 
 
 def no_peers_text(node: Node) -> str:

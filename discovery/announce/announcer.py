@@ -28,10 +28,12 @@ from covey.bounded import BoundedTable
 from covey.errors import ProtocolError
 
 from ..sighting import Place, announces
+from .census import CensusExchange
 from .listener import AnnouncementListener
 from .precautions import Challenge, DepartedNodes, ProvenNode, Quorum, RttEstimator, TokenBucket, Tokens
 from .wire import (
     BRIEF,
+    HAS_CENSUS,
     KIND_ADVERTISEMENT,
     KIND_CALL,
     KIND_GOODBYE,
@@ -49,6 +51,7 @@ from .wire import (
     MemberStatus,
     Notice,
     Suspicion,
+    census_room,
     decode_advertisement,
     decode_call,
     decode_member_status,
@@ -56,6 +59,7 @@ from .wire import (
     decode_report,
     encode_advertisement,
     encode_call,
+    encode_census,
     encode_member_status,
     encode_notice,
     encode_report,
@@ -89,6 +93,7 @@ class Announcer:
 
     Attributes:
         is_open: whether the mesh has no secret, and plain beacons are sent too.
+        census: which members a new node has yet to find.
         discarded: the number of datagrams that were damaged, foreign, old or unexpected.
         replayed: an optional callback that receives the source of each replayed datagram.
         on_heal: called with the time when several lost nodes are back, which suggests that a partition has healed.
@@ -109,6 +114,7 @@ class Announcer:
         self.is_open = is_open
         self.advertisement: Advertisement | None = None
         self.discarded = 0
+        self.census = CensusExchange()
         self.rtt = RttEstimator()
         self.replayed: Callable[[Place], None] | None = None
         self.on_heal: Callable[[float], None] = lambda _now: None
@@ -194,6 +200,15 @@ class Announcer:
     def is_off_link(self, uuid: UUID) -> bool:
         """Whether a known node does not receive our broadcasts."""
         return uuid in self._known and self._known[uuid].is_off_link
+
+    def link_of(self, uuid: UUID) -> str:
+        """Return the interface on which a node is a neighbour; empty if it is none."""
+        node = self._known.get(uuid) or self._challenges.get(uuid)
+        return "" if node is None or node.is_off_link else node.place.interface
+
+    def being_verified(self) -> list[UUID]:
+        """Return the nodes that have just announced themselves, and are about to prove their presence."""
+        return [uuid for uuid, challenge in self._challenges.items() if challenge.is_promising]
 
     def is_outdated(self, uuid: UUID) -> bool:
         """Whether a known node has not yet replied to a datagram that was sent after the last `repeat`."""
@@ -325,6 +340,7 @@ class Announcer:
         self._raw_known.pop(uuid.bytes, None)
         self._challenges.pop(uuid, None)
         self._off_ring.discard(uuid)
+        self.census.forget(uuid)
         if known is not None and not known.is_off_link:
             self._off_link.pop(uuid, None)
         self._departed.add(uuid, known.highest if known is not None else -1, until)
@@ -390,11 +406,14 @@ class Announcer:
             self._handle_stale(known, notice, place, now)
             return
         is_proven = self._tokens.is_recent(notice.echo, now)
+        if notice.kind == KIND_ADVERTISEMENT:
+            self.census.handle_request(notice)
         if known is not None:
             known.accept(notice.sequence, now)
             known.is_off_link = known.is_off_link and not notice.is_for_all
             if is_proven:
                 known.acked_version = max(known.acked_version, self._tokens.version_of(notice.echo))
+                self._store_census(notice, now)
             self._follow(known, notice, place, now, is_proven=is_proven)
             if is_proven and notice.flags & WANTS_REPLY and now > known.met_at + _HANDSHAKE_TIME:
                 self._challenged_again(uuid, now)
@@ -476,6 +495,7 @@ class Announcer:
         if not advertisement.probe_interval:
             self._off_ring.add(uuid)
             self.on_off_ring(now)
+        self._store_census(notice, now)
         if not self._listener.met(uuid, advertisement, place, partial=bool(notice.flags & PARTIAL)):
             self.forget(uuid, now)
             return
@@ -483,6 +503,10 @@ class Announcer:
             self.returned(uuid, now)
         if notice.flags & WANTS_REPLY and (challenge is None or challenge.echo == NO_TOKEN):
             self._send_advertisement(uuid, place, self._flags, notice.token, now)
+
+    def _store_census(self, notice: Notice, now: float) -> None:
+        if notice.census is not None:
+            self.census.handle_census(notice.uuid, notice.census, self.link_of(notice.uuid), now)
 
     def _follow(
         self, known: ProvenNode, notice: Notice, place: Place, now: float, *, is_proven: bool
@@ -578,7 +602,12 @@ class Announcer:
         return known is not None
 
     def _send_advertisement(self, uuid: UUID, place: Place, flags: int, echo: bytes, now: float) -> None:
-        self._post(uuid, place, self._body(KIND_ADVERTISEMENT, flags, echo, self._content, now))
+        content = self._content
+        if echo != NO_TOKEN and (
+            census := self.census.census_for(uuid, place, census_room(content, self._room))
+        ):
+            flags, content = flags | HAS_CENSUS, content + encode_census(census)
+        self._post(uuid, place, self._body(KIND_ADVERTISEMENT, flags, echo, content, now))
 
     def _post(self, uuid: UUID, place: Place, body: bytes) -> None:
         """Queue a datagram for one node, or pass it to a hub."""
@@ -594,5 +623,7 @@ class Announcer:
 
     def _body(self, kind: int, flags: int, echo: bytes, content: bytes, now: float) -> bytes:
         self._sequence += 1
+        if kind == KIND_ADVERTISEMENT:
+            flags |= self.census.request_flags(now)
         tokens = (self._tokens.current(now), echo)
         return encode_notice((kind, flags), self._raw, self._sequence, tokens, content)

@@ -22,6 +22,8 @@ _REFERRED = 3
 """Queries sent to an off-link node that has never replied, before covey connects to it."""
 _ANNOUNCED = 12
 """Queries sent to a node whose own datagram arrived. Its next announcement may be a minute away."""
+_PROMPT_TRIES = 2
+"""Timeouts after which a queried node is no longer expected to become a peer soon."""
 _UNANSWERED = 10.0
 """Seconds during which an unresponsive node is queried again only if it announces itself."""
 _CROSSING_TIME = 0.04
@@ -218,6 +220,11 @@ class Challenge:
         if self.echo != NO_TOKEN:
             return self.tries >= _ANNOUNCED
         return self.tries >= (_REFERRED if self.is_off_link else len(RETRIES))
+
+    @property
+    def is_promising(self) -> bool:
+        """Whether the node itself was heard, and its answer is not overdue."""
+        return self.echo != NO_TOKEN and self.tries < _PROMPT_TRIES and not self.has_failed
 
     def retry(self, now: float, delay: float) -> bool:
         """Count a timeout and return whether to retry; `delay` is the current extra wait for slow replies."""

@@ -55,6 +55,13 @@ PARTIAL = 2
 BRIEF = 4
 """Flag: the advertisement has only its public parts; members get the full one (pinned keys, authority)."""
 
+WANTS_CENSUS = 8
+"""Flag: the sender is new, and wants a census with the replies to it."""
+USES_SEVERAL_LINKS = 16
+"""Flag, with `WANTS_CENSUS`: the sender looks for nodes on more than one interface."""
+HAS_CENSUS = 32
+"""Flag: a census follows the advertisement."""
+
 BEHIND = 1 << 8
 """Not on the wire: the sender is a member without the newest revocation list, so it cannot read our datagrams."""
 
@@ -65,6 +72,8 @@ UUID_AT, SEQUENCE_AT, ECHO_AT, CONTENT_AT = slice(2, 18), slice(18, 26), slice(3
 
 QUERY_LIMIT = (500.0, 600.0)
 """Rate per second and burst, for queries to unknown nodes and for replies to known ones."""
+MAX_FINGERPRINTS = 100
+"""Maximum number of nodes that a census names; it only counts the others."""
 MAX_GROUPS = 1024
 MAX_HEADERS = 256
 MAX_SERVICES = 256
@@ -74,6 +83,9 @@ _HEAD = Struct(f"!BB16sQ{TOKEN_SIZE}s{TOKEN_SIZE}s")
 _ADVERTISEMENT = Struct("!HHII32s")
 _ID_AND_NUMBER = Struct("!16sI")
 _SHORT = Struct("!H")
+_CENSUS_END = Struct("!HB")
+_CENSUS_FLAGS = WANTS_CENSUS | USES_SEVERAL_LINKS
+_UNSOLICITED = tuple(bytes((KIND_ADVERTISEMENT, flags)) for flags in (0, WANTS_CENSUS, _CENSUS_FLAGS))
 _NO_KEY = bytes(32)
 _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 _BEACON, _GOODBYE = 22, bytes(2)
@@ -122,6 +134,13 @@ class Suspicion(enum.Enum):
     """Its host accepts connections, but the process does not respond."""
 
 
+class Census(Value):
+    """The peers that a member expects a new node to find, except those two themselves."""
+
+    count: int
+    fingerprints: tuple[int, ...]
+
+
 class Notice:
     """A datagram's header and still encoded content. One is created per datagram, so it is kept cheap.
 
@@ -129,14 +148,15 @@ class Notice:
         sequence: a 64-bit number that increases with each datagram from a sender.
         token: what the receiver echoes.
         echo: a token of the receiver, or zeros.
+        census: the census that followed the content, if any.
     """
 
-    __slots__ = ("content", "echo", "flags", "kind", "sequence", "token", "uuid")
+    __slots__ = ("census", "content", "echo", "flags", "kind", "sequence", "token", "uuid")
 
     def __init__(self, head: tuple[int, int, bytes, int, bytes, bytes], content: bytes) -> None:
         self.kind, self.flags, raw, self.sequence, self.token, self.echo = head
         self.uuid = UUID(bytes=raw)
-        self.content = content
+        self.content, self.census = _split_census(content) if self.flags & HAS_CENSUS else (content, None)
 
     @property
     def is_for_all(self) -> bool:
@@ -170,6 +190,25 @@ def decode_notice(body: bytes) -> Notice:
     if len(body) < _HEAD.size:
         raise ProtocolError(f"an announcement has at least {_HEAD.size} bytes, got {len(body)}")
     return Notice(_HEAD.unpack_from(body), body[_HEAD.size :])
+
+
+def census_room(content: bytes, room: int) -> int:
+    """Return how many fingerprints fit after `content` in a body of `room` bytes; negative if no census does."""
+    return min(MAX_FINGERPRINTS, (room - _HEAD.size - len(content) - _CENSUS_END.size) // _SHORT.size)
+
+
+def encode_census(census: Census) -> bytes:
+    """Return the bytes to append to an advertisement. They are read from the end."""
+    fingerprints = b"".join(map(_SHORT.pack, census.fingerprints))
+    return fingerprints + _CENSUS_END.pack(min(census.count, 0xFFFF), len(census.fingerprints))
+
+
+def _split_census(content: bytes) -> tuple[bytes, Census | None]:
+    end = len(content) - _CENSUS_END.size
+    if end < 0 or (start := end - _SHORT.size * content[-1]) < 0:
+        raise ProtocolError("a census that is longer than its datagram")
+    fingerprints = tuple([value for (value,) in _SHORT.iter_unpack(content[start:end])])
+    return content[:start], Census(_CENSUS_END.unpack_from(content, end)[0], fingerprints)
 
 
 def encode_advertisement(advertisement: Advertisement, room: int = MAX_BODY) -> bytes | None:
@@ -210,7 +249,7 @@ def _encode_flags(advertisement: Advertisement) -> bytes:
 
 def repetition(body: bytes, content: bytes) -> int:
     """Return the sequence of a complete advertisement with this content that neither asks nor answers, else -1."""
-    if not body.startswith(PLAIN_ADVERTISEMENT) or body[CONTENT_AT:] != content or body[ECHO_AT] != NO_TOKEN:
+    if not body.startswith(_UNSOLICITED) or body[CONTENT_AT:] != content or body[ECHO_AT] != NO_TOKEN:
         return -1
     return int.from_bytes(body[SEQUENCE_AT], "big")
 

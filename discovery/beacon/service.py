@@ -59,6 +59,8 @@ send several datagrams.
 """
 _MIN_BATCHED_RATE = 10.0
 """Announcements per second below which delaying reads would cause more wake-ups than it saves."""
+_BRIDGE_QUERIES, _BRIDGE_QUERY_INTERVAL = 2, 0.1
+"""How often a new node announces itself on container bridges, and the seconds in between. Then it only listens."""
 _CHANGE_DEBOUNCE = 0.01
 """Debounce time in seconds for changes to the advertisement."""
 
@@ -125,6 +127,7 @@ class BeaconService:
         self._change: asyncio.TimerHandle | None = None
         self._watch: InterfaceWatch | None = None
         self._watch_later: asyncio.TimerHandle | None = None
+        self._bridge_timer: asyncio.TimerHandle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._sleep: SleepDetector | None = None
         self._has_no_network = False
@@ -132,22 +135,46 @@ class BeaconService:
     async def __aenter__(self) -> Self:
         """Start announcing and listening."""
         try:
-            self._use_routes(self._plan_or_wait(may_raise=True))
+            self._routes = self._plan_or_wait(may_raise=True)
             self._add_listen_routes()
+            if self._announcer is not None:
+                self._announcer.census.uses_several_links = len(self.links) > 1
+            self._use_routes(self._routes)
         except BaseException:
             self._sockets.close()
             raise
         self._watch_later = asyncio.get_running_loop().call_later(_WATCH_DELAY, self._watch_host)
         if self._announcer is not None:
             self._announcer.attach(self._transmit, self._changed)
+            self._query_bridges(_BRIDGE_QUERIES)
         return self
+
+    def _query_bridges(self, count: int) -> None:
+        """Announce this node to its machine's containers, whose next announcement may be a minute away."""
+        assert self._announcer is not None, "only announcements are answered at once"
+        loop, bridges = asyncio.get_running_loop(), self._bridge_routes()
+        for route in bridges:
+            self._sockets.send(self._announcer.announcement(loop.time()), route)
+        if bridges and count > 1:
+            self._bridge_timer = loop.call_later(_BRIDGE_QUERY_INTERVAL, self._query_bridges, count - 1)
+
+    def _bridge_routes(self) -> list[Route]:
+        routes = (route for route in self._listen_routes if route.mode is Mode.BROADCAST)
+        return [route for route in routes if route.interface.has(Flag.RUNNING)]
+
+    @property
+    def links(self) -> set[str]:
+        """The names of the interfaces on which other nodes may answer."""
+        interfaces = (route.interface for route in (*self._routes, *self._bridge_routes()))
+        return {interface.name for interface in interfaces if interface.has(Flag.RUNNING | Flag.LOOPBACK)}
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Send a goodbye and stop."""
-        if self._watch_later is not None:
-            self._watch_later.cancel()
+        for timer in (self._watch_later, self._bridge_timer):
+            if timer is not None:
+                timer.cancel()
         if self._watch is not None:
             self._watch.stop()
         if self._announcer is not None:
@@ -169,6 +196,11 @@ class BeaconService:
     def interfaces(self) -> tuple[Interface, ...]:
         """The interfaces in use, one row per address."""
         return tuple(dict.fromkeys(route.interface for route in self._routes))
+
+    @property
+    def is_loopback_only(self) -> bool:
+        """Whether only the nodes of this machine can be reached."""
+        return all(route.interface.has(Flag.LOOPBACK) for route in self._routes) and bool(self._routes)
 
     def statistics(self) -> BeaconStatistics:
         """Return a snapshot of the counters."""

@@ -70,6 +70,7 @@ class EtcdSource:
     Attributes:
         registered: set while this node is registered, as far as it can tell.
         following: set while the store reports changes in real time.
+        synced: done once the store's records are reported, or each of its servers has failed.
         sessions: the number of successful connections to the store.
     """
 
@@ -101,6 +102,7 @@ class EtcdSource:
         self._interfaces_changed = asyncio.Event()
         self.registered = asyncio.Event()
         self.following = asyncio.Event()
+        self.synced: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._lease = 0
         self._announced = ""
         self._contained = contained("etcd")
@@ -142,6 +144,15 @@ class EtcdSource:
         """The current timeout for the goodbye, in seconds."""
         return self._farewell if self.registered.is_set() else 0.0
 
+    @property
+    def unanswered(self) -> str:
+        """Names the store for as long as its records have never been read."""
+        return "" if self.sessions else "the etcd store has not answered"
+
+    def _end_first_round(self) -> None:
+        if not self.synced.done():
+            self.synced.set_result(None)
+
     async def wait_started(self) -> None:
         """Wait until this node is registered and is watching the others."""
         await self.registered.wait()
@@ -156,6 +167,8 @@ class EtcdSource:
             for url in cycle(self._store.endpoints):
                 started = self._now()
                 await self._use_server(url)
+                if url == self._store.endpoints[-1]:
+                    self._end_first_round()
                 if self._now() - started > _MAX_RETRY_DELAY:
                     self._failures = 0
                 await asyncio.sleep(_backoff(self._failures, _MAX_RETRY_DELAY))
@@ -250,6 +263,7 @@ class EtcdSource:
                 await asyncio.sleep(_MIN_RETRY_DELAY)
                 continue
             self.sessions += 1
+            self._end_first_round()
             await self._watch(gateway, revision + 1)
             await asyncio.sleep(_MIN_RETRY_DELAY)
 

@@ -184,6 +184,8 @@ class HubConnections:
         timings: HubTimings,
         synced: Callable[[], None],
     ) -> None:
+        self.has_answer = False
+        """Whether a hub has ever sent its tuples, or a name has turned out to lead to this node itself."""
         self._synced = synced
         self._untried: set[HubChoice] = set()
         """The names for which no attempt has failed yet."""
@@ -321,6 +323,7 @@ class HubConnections:
                         self._relays.handle_message(link.relay[0], frames[0])
             elif link.is_syncing and frames == [_PONG]:
                 link.is_syncing = False
+                self.has_answer = True
                 if not link.is_visit:
                     self._synced()
             elif len(frames) == 1:
@@ -335,6 +338,7 @@ class HubConnections:
                 if self._is_redundant(link, event.peer.metadata):
                     if not link.is_visit:
                         choice.skip(link.address, asyncio.get_running_loop().time())
+                        self.has_answer |= event.peer.metadata.get(PROCESS) == self._process
                         self._attempt_failed(choice)
                         self._wake_waiters()
                     return

@@ -169,6 +169,14 @@ class GossipSource:
         self._router = None
         await self._stack.aclose()
 
+    @property
+    def unanswered(self) -> str:
+        """Names the hubs for as long as none has ever answered."""
+        if self._hubs.has_answer or not self._network.connect:
+            return ""
+        names = ", ".join(endpoint.removeprefix("tcp://") for endpoint in self._network.connect)
+        return f"no seed or hub has answered at {names}"
+
     def share(self, uuid: UUID, endpoint: str, public_key: bytes | None = None) -> None:
         """Publish another node whose identity is verified.
 

@@ -214,6 +214,11 @@ class TipcCore:
 
     # -- outputs
 
+    @property
+    def is_introduced(self) -> bool:
+        """Whether all published services have sent their introduction."""
+        return not self._unintroduced
+
     def next_timeout(self) -> float:
         """Return when `handle_timeout` is due, in monotonic seconds, or infinity for never."""
         return min(self._retry_at, self._repeat_at)

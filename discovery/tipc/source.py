@@ -31,6 +31,8 @@ from .core import ServiceNames, TipcCore
 _MAX_DATAGRAM = 1024
 """Maximum datagram size. Longer ones are truncated and then ignored. Introductions have a few hundred bytes."""
 _MAX_READS_PER_ITERATION = 64
+_TOPOLOGY_TIME, _MAX_FIRST_ROUND = 0.05, 3.0
+"""Seconds allowed for the kernel's list of services, whose end it does not mark, and for all introductions."""
 
 _logger = logging.getLogger(__name__)
 
@@ -66,10 +68,14 @@ class TipcSource:
         self._topology = TopologyClient(self._handle_event, self._handle_topology_error)
         self._socket: socket.socket | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._first_round: asyncio.TimerHandle | None = None
 
     async def __aenter__(self) -> Self:
         """Publish our service, and start watching for others."""
         self._loop = asyncio.get_running_loop()
+        self._started_at = self._loop.time()
+        self.synced: asyncio.Future[None] = self._loop.create_future()
+        """Done once the nodes that were there already have introduced themselves."""
         self._socket = self._bind()
         try:
             self._core.start(from_tuple(self._socket.getsockname()))
@@ -78,6 +84,7 @@ class TipcSource:
             self._topology.subscribe(self._names.base)
             self._topology.subscribe_nodes()
             self._topology.subscribe_links()
+            self._first_round = self._loop.call_later(_TOPOLOGY_TIME, self._end_first_round)
         except BaseException:
             self._close()
             raise
@@ -85,6 +92,12 @@ class TipcSource:
 
     async def __aexit__(self, *_: object) -> None:
         self._close()
+
+    def _end_first_round(self) -> None:
+        if self._core.is_introduced or self._loop.time() > self._started_at + _MAX_FIRST_ROUND:
+            self.synced.set_result(None)
+        else:
+            self._first_round = self._loop.call_later(_TOPOLOGY_TIME, self._end_first_round)
 
     def _bind(self) -> socket.socket:
         sock = open_socket(socket.SOCK_RDM)
@@ -98,6 +111,8 @@ class TipcSource:
 
     def _close(self) -> None:
         self._topology.close()
+        if self._first_round is not None:
+            self._first_round.cancel()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

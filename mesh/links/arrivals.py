@@ -30,10 +30,17 @@ class Arrivals:
         self._deadlines: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
         """Ordered by deadline."""
         self._announced_at: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
+        self._seeds: set[UUID] = set()
         self._changed = asyncio.Event()
 
     def __bool__(self) -> bool:
         return next(reversed(self._deadlines.values()), 0.0) > self._loop.time()
+
+    @property
+    def expects_seeds(self) -> bool:
+        """Whether a seed is about to announce its nodes."""
+        now = self._loop.time()
+        return any(self._deadlines.get(key, 0.0) > now for key in self._seeds)
 
     def expected(self) -> list[UUID]:
         """Return the expected nodes; a seed that has not answered yet has a random uuid."""
@@ -50,9 +57,11 @@ class Arrivals:
         """Expect announcements from each seed until its future is done."""
         for answer in answers:
             self._expect(key := uuid4())
+            self._seeds.add(key)
             answer.add_done_callback(partial(self._seed_answered, key))
 
     def _seed_answered(self, key: UUID, _answer: asyncio.Future[None]) -> None:
+        self._seeds.discard(key)
         self.resolve(key)
 
     def _expect(self, uuid: UUID) -> None:

@@ -28,6 +28,8 @@ class Shutdown:
         self._timeout = timeout
         self._loop = asyncio.get_running_loop()
         self._last_peer_at = 0.0
+        self.has_all_peers: Callable[[], bool] = bool
+        """Returns whether established members have confirmed that no further peer is about to enter."""
         self._is_cancelled = False
         self._deadline = inf
 
@@ -66,7 +68,10 @@ class Shutdown:
         with suppress(TimeoutError):
             async with asyncio.timeout_at(self._deadline - _FLUSH_RESERVE - farewell()):
                 await links.topics.wait_for_newcomers(
-                    lambda: not self._last_peer_at or clock() < self._last_peer_at + _QUIET_PERIOD
+                    lambda: (
+                        (not self._last_peer_at or clock() < self._last_peer_at + _QUIET_PERIOD)
+                        and not self.has_all_peers()
+                    )
                 )
                 await links.outgoing.wait_reached(links.table.is_alive)
         if links.topics.counters().published and links.topics.lacks_subscribers():

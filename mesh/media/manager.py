@@ -8,6 +8,7 @@ import os
 import sys
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
+from math import inf
 from typing import TYPE_CHECKING, Any, Self
 from uuid import UUID
 
@@ -16,6 +17,7 @@ from covey.discovery.medium import Announcement, DiscoverySource, SightingSink
 from covey.errors import InterfaceError, ResourceError
 from covey.unexpected import stop_task
 
+from .. import preload
 from ..headers import HEADER_HUB
 from ..medium import DiscoveryContext, Medium
 
@@ -28,6 +30,8 @@ _log = logging.getLogger(__name__)
 _PROTOCOLS = "/proc/net/protocols"
 _MDNS_DELAY = 5.0
 """Seconds after startup before mDNS is imported and started; the other backends go first."""
+_MDNS_ROUND = 1.4
+"""Seconds for two queries and their answers. The answer to the first is a unicast, which another process may get."""
 _MDNS_GOODBYE_TIME = 0.3
 """Seconds that mDNS takes for its goodbye."""
 _JITTER, _MAX_JITTER = 0.05, 1800.0
@@ -128,6 +132,30 @@ class Sources:
         futures = (getattr(source, "synced", None) for source in self._running)
         return [future for future in futures if future is not None and not future.done()]
 
+    def unanswered(self) -> list[str]:
+        """Return a phrase for each backend whose servers have never answered."""
+        return [reason for source in self._running if (reason := getattr(source, "unanswered", ""))]
+
+    @property
+    def has_list(self) -> bool:
+        """Whether a server has sent its list of nodes."""
+        return any(getattr(source, "unanswered", None) == "" for source in self._running)
+
+    @property
+    def links(self) -> set[str]:
+        """The interfaces on which neighbours may answer a beacon."""
+        return {
+            name for source in self._running if isinstance(source, BeaconService) for name in source.links
+        }
+
+    @property
+    def mdns(self) -> DelayedMdns | None:
+        """The mDNS backend, unless beacons are all that this node needs, because it has only the loopback."""
+        for source in self._running:
+            if isinstance(source, BeaconService) and source.is_loopback_only:
+                return None
+        return next((source for source in self._running if isinstance(source, DelayedMdns)), None)
+
     @property
     def farewell(self) -> float:
         """Seconds that a goodbye would currently take."""
@@ -193,14 +221,29 @@ class DelayedMdns:
     """A `DiscoverySource` that starts mDNS later than the other backends.
 
     Every node that starts mDNS triggers traffic from all others on the link, which beacons have usually
-    discovered already. A node therefore waits a few seconds, and longer if it has many peers.
+    discovered already. A node therefore waits a few seconds, and longer if it has many peers, unless
+    a caller is waiting for nodes that beacons have not found.
+
+    Attributes:
+        round_end: the loop time by which running nodes have answered; infinite until mDNS has started.
     """
 
     def __init__(self, announcement: Announcement, sink: SightingSink, context: DiscoveryContext) -> None:
         self._announcement = announcement
         self._sink = sink
         self._context = context
+        self._urgent = asyncio.Event()
         self.has_started = False
+        self.round_end = inf
+
+    @property
+    def is_urgent(self) -> bool:
+        """Whether `hurry` was called."""
+        return self._urgent.is_set()
+
+    def hurry(self) -> None:
+        """Start now."""
+        self._urgent.set()
 
     async def __aenter__(self) -> Self:
         self._task = asyncio.create_task(self._run(), name="mdns")
@@ -216,8 +259,12 @@ class DelayedMdns:
         return _MDNS_GOODBYE_TIME if self.has_started else 0.0
 
     async def _run(self) -> None:
-        await asyncio.sleep(_MDNS_DELAY)
-        await self._wait_jitter()
+        try:
+            async with asyncio.timeout(_MDNS_DELAY):
+                await self._urgent.wait()
+        except TimeoutError:
+            await self._wait_jitter()
+        await preload.load_modules(preload.MDNS)
         from covey.discovery.mdns import MdnsSource, OpenText, SealedText
 
         context = self._context
@@ -225,6 +272,7 @@ class DelayedMdns:
         ours, names = self._announcement, context.interfaces
         self.has_started = True
         async with MdnsSource(ours, self._sink, codec=codec, name=context.name, interfaces=names):
+            self.round_end = asyncio.get_running_loop().time() + _MDNS_ROUND
             await asyncio.Event().wait()
 
     async def _wait_jitter(self) -> None:

@@ -120,6 +120,9 @@ class FakeNode:
             self.changed.clear()
             await self.changed.wait()
 
+    async def wait_settled(self) -> None:
+        await asyncio.sleep(0)
+
     async def wait_subscribed(self, topic: str, count: int = 1, *, timeout: float | None = None) -> None:
         while self.subscribers < count:
             self.changed.clear()

@@ -7,14 +7,11 @@ import time
 import click
 
 from covey.tools.durations import Duration
-from covey.tools.nodes import no_peers_text, open_node, wait_until_found
+from covey.tools.nodes import incomplete_text, no_peers_text, open_node, wait_until_found
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import json_line, write_line, write_notice
 from covey.tools.reports import message_fields, message_line
 from covey.tools.signals import run_interruptible
-
-_QUIET_PERIOD = 0.2
-"""Seconds without a new node after which discovery is considered complete."""
 
 
 @click.command(cls=MeshCommand, short_help="Print kept (retained) values.")
@@ -35,15 +32,17 @@ def command(topic: str, options: MeshOptions, since: int | None, wait: float, *,
 
     async def get() -> int:
         async with node:
-            await wait_until_found(node, wait, _QUIET_PERIOD)
+            await wait_until_found(node, wait)
             start = None if since is None else time.time() - since
             # History may be large, so there is no timeout: it streams for as long as its keeper is alive.
             messages = await node.get(topic, since=start, timeout=max(wait, 0.1) if start is None else None)
-            why = no_peers_text(node)
+            why, incomplete = no_peers_text(node), incomplete_text(node)
         for message in messages:
             write_line(json_line(message_fields(message)) if as_json else message_line(message))
         if not messages:
             write_notice(why or "no node keeps a value for a matching topic")
+        if incomplete and not why:
+            write_notice(incomplete)
         return 0 if messages else 1
 
     return run_interruptible(get)

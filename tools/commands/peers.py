@@ -9,7 +9,14 @@ from typing import TYPE_CHECKING
 import click
 from click.core import ParameterSource
 
-from covey.tools.nodes import no_peers_text, open_node, unreached_lines, wait_for_announced
+from covey.tools.nodes import (
+    incomplete_text,
+    no_peers_text,
+    open_node,
+    unreached_lines,
+    wait_for_announced,
+    wait_until_complete,
+)
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import on_terminal, write_json, write_line, write_notice
 from covey.tools.reports import peer_fields, peer_line
@@ -18,15 +25,13 @@ from covey.tools.signals import run_interruptible
 if TYPE_CHECKING:
     from covey.mesh.peer import Peer
 
-_WAIT_WITH_SEED = 1.0
-"""A seed lists all members at once, and those on the same link announce themselves within this many seconds."""
-_SERVICES_DELAY = 0.3
-"""Seconds to wait for the services of a relayed member, which arrive after it has entered."""
+_LAST_ARRIVALS = 0.3
+"""Extra seconds for the services of a relayed member that entered at the last moment."""
 
 
 @click.command(cls=MeshCommand, short_help="List the nodes of a mesh.")
 @mesh_options
-@wait_option("How long to look for nodes. Without this option, 1 s is enough once a seed has answered.")
+@wait_option("How long to look for nodes. Without this option, the search ends once all have answered.")
 @json_option
 def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
     """Join a mesh, look for other nodes for a while, and list them.
@@ -45,15 +50,14 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
     async def look() -> int:
         nonlocal alone, exclusion
         async with node:
-            await asyncio.sleep(min(wait, _WAIT_WITH_SEED - _SERVICES_DELAY))
-            if not (is_default and node.seen_at and node.peers()):
-                await asyncio.sleep(wait - (_WAIT_WITH_SEED - _SERVICES_DELAY))
+            await (wait_until_complete(node, wait) if is_default else asyncio.sleep(wait))
             await wait_for_announced(node)
-            if node.seen_at:
-                await asyncio.sleep(_SERVICES_DELAY)
+            await wait_until_complete(node, _LAST_ARRIVALS if node.peers() and node.seen_at else 0)
             found.extend(node.peers())
             alone = no_peers_text(node)
             unreached.extend(unreached_lines(node) if found else ())
+            if not unreached and (incomplete := incomplete_text(node)) and found:
+                unreached.append(incomplete)
             exclusion = explain_exclusion(node.public_key, node.statistics().members_heard, found)
         return 0
 

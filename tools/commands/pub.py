@@ -108,9 +108,13 @@ def report(receipt: Receipt, why: str, *, as_json: bool) -> None:
         write_notice(why)
 
 
-async def wait_for_subscribers(node: Node, wait: float, settle: float = 0.05) -> None:
-    """Wait up to `wait` seconds for `settle` seconds without a new peer, and for all subscribers to connect."""
-    await wait_until_found(node, wait, settle, node.wait_for_listeners)
+async def wait_for_subscribers(node: Node, wait: float) -> None:
+    """Wait up to `wait` seconds for the other nodes, and for all subscribers among them to connect."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(wait):
+            await node.wait_for_listeners()  # This announces the publisher, so subscribers connect meanwhile.
+            await wait_until_found(node, wait)
+            await node.wait_for_listeners()
 
 
 async def wait_for_late_subscriber(node: Node, topic: str, wait: float) -> None:

@@ -115,7 +115,9 @@ async def test_mdns_waits_longer_when_more_peers_arrive(monkeypatch: pytest.Monk
         seen.append(min(seen[-1] + 1, 3))
         return seen[-1]
 
-    clock = SimpleNamespace(sleep=sleep, get_running_loop=lambda: SimpleNamespace(time=lambda: now))
+    clock = SimpleNamespace(
+        Event=asyncio.Event, sleep=sleep, get_running_loop=lambda: SimpleNamespace(time=lambda: now)
+    )
     monkeypatch.setattr("covey.mesh.media.manager.asyncio", clock)
     monkeypatch.setattr("random.random", lambda: 0.5)
     late = DelayedMdns(

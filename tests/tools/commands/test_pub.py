@@ -16,7 +16,7 @@ async def several() -> AsyncIterator[bytes]:
 
 async def test_waits_until_everybody_found_is_subscribed() -> None:
     node = FakeNode()
-    waiting = asyncio.create_task(wait_for_subscribers(node, 60, settle=0.0))
+    waiting = asyncio.create_task(wait_for_subscribers(node, 60))
     await asyncio.sleep(0)
     assert not waiting.done()
     node.add_peer(peer("a", 1))
@@ -26,7 +26,7 @@ async def test_waits_until_everybody_found_is_subscribed() -> None:
 async def test_a_peer_that_never_subscribes_delays_only_until_the_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    waiting = asyncio.create_task(wait_for_subscribers(FakeNode([peer()]), 1000, settle=0.0))
+    waiting = asyncio.create_task(wait_for_subscribers(FakeNode([peer()]), 1000))
     loop = asyncio.get_running_loop()
     clock, skipped = loop.time, 0
     monkeypatch.setattr(loop, "time", lambda: clock() + skipped)
@@ -42,13 +42,13 @@ async def test_a_peer_that_appears_meanwhile_is_waited_for(monkeypatch: pytest.M
     node = FakeNode([peer("a", 1)], subscribers=1)
     turned_up: list[str] = []
 
-    async def settle(_seconds: float) -> None:
+    async def settle() -> None:
         if not turned_up:
             turned_up.append("b")
             node.add_peer(peer("b", 2))
 
-    monkeypatch.setattr(asyncio, "sleep", settle)
-    await wait_for_subscribers(node, 60, settle=0.0)
+    monkeypatch.setattr(node, "wait_settled", settle)
+    await wait_for_subscribers(node, 60)
     assert node.subscribers == 2
 
 

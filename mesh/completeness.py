@@ -1,0 +1,249 @@
+"""Decides whether a node's discovery is complete. Whatever would give up without a peer asks here first.
+
+::
+
+    the node has found     because
+    its neighbours         an established member sent a census, and all nodes in it are peers; without a census,
+                           no new peer has entered for a while
+    what mDNS finds        mDNS has had its first round, or is not needed
+    what servers list      each seed, hub, etcd store and TIPC cluster has sent its list
+    the nodes in a list    they have entered, or have turned out to be unreachable
+
+Each of these is a `_Gap` until it holds. Callers wait for a gap only for a few seconds, so `wait` always ends. An
+empty result needs more than that: it can be trusted only once `is_complete` is true.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import islice
+from math import inf
+from typing import TYPE_CHECKING, NamedTuple
+from uuid import UUID
+
+from .events import Entered, Event, Exited
+from .links.addresses import is_local_address
+
+if TYPE_CHECKING:
+    from covey.discovery.sighting import Place
+
+    from .links.links import Links
+    from .media.manager import Sources
+
+ESTABLISHED_AFTER = 2.0
+"""Seconds after which a node knows its neighbours even without a census. This outlasts a lost announcement."""
+_ESTABLISHED_WITH_SERVER = 1.0
+"""Replaces `ESTABLISHED_AFTER` once a server has sent its list."""
+_MAX_WAIT = 3.0
+"""Seconds after the start for which members that do not answer are waited for."""
+_MAX_ARRIVAL_TIME = 6.0
+"""Seconds after the last server's list at which discovery is complete, even if further nodes keep being announced."""
+_QUIET_REDUCTION = 0.3
+"""`settle` minus these seconds is how long after a new peer further ones are expected."""
+_SERVICES_DELAY = 0.3
+"""Seconds to wait for the services of a peer that entered by a connection, because they follow its HELLO."""
+_MDNS_AFTER = 0.35
+"""Seconds after the start at which beacons have had their chance, because their initial burst is over."""
+_REFRESH_INTERVAL, _REFRESH_FANOUT = 0.25, 3
+"""How often, and from how many members, a new census is requested while a node in it is missing. It may have left."""
+_POLL_INTERVAL, _SLOW_POLL_INTERVAL = 0.05, 0.5
+"""Seconds between checks for the changes that cause no event, while callers are delayed and afterwards."""
+
+
+class _Gap(NamedTuple):
+    """A reason why peers may be missing. Times are those of the event loop."""
+
+    reason: str
+    wait_until: float
+    """Until when it delays `wait`."""
+    expires: float
+    """When it no longer keeps discovery from being complete."""
+    is_certain: bool = False
+    """Whether a node or server that is known to exist has not answered."""
+
+
+class Completeness:
+    """The progress of one node's discovery.
+
+    Args:
+        settle: seconds for which neighbours are waited for if none sends a census.
+    """
+
+    def __init__(self, links: Links, sources: Sources, settle: float) -> None:
+        self._links = links
+        self._sources = sources
+        self._settle = settle
+        self._quiet_period = max(0.0, settle - _QUIET_REDUCTION)
+        self._loop = asyncio.get_running_loop()
+        self._started_at = self._listed_at = self._refreshed_at = self._loop.time()
+        self._entered_at = self._connected_at = -inf
+        self._has_found_all = False
+        """Set once only servers are left to wait for. Nodes that start later do not make discovery incomplete."""
+        self._is_confirmed = self._is_closed = False
+        self._silent_servers = 0
+        self._changed = asyncio.Event()
+        self._census = census = links.announcer.census
+        census.members, census.on_census = self._members_for, self._wake
+
+    # -- for callers
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the node has found all peers that it can find, so that an empty result can be trusted."""
+        now = self._loop.time()
+        return all(gap.expires <= now for gap in self._check(now))
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether a census has completed discovery, and no peer has entered since."""
+        has_census = self._is_confirmed or bool(self._census.senders)
+        return has_census and self.is_complete and self._is_confirmed and self._entered_at == -inf
+
+    def missing(self, *, is_certain: bool = False) -> list[str]:
+        """Return why peers may be missing, as phrases such as "2 members have not answered".
+
+        Args:
+            is_certain: whether to name only nodes and servers that are known to exist.
+        """
+        return [gap.reason for gap in self._check(self._loop.time()) if gap.is_certain or not is_certain]
+
+    async def wait(self, timeout: float | None = None) -> None:
+        """Wait until discovery is complete, or nothing more is expected soon, or `timeout` seconds have passed."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                is_running = self._has_found_all or self._loop.time() > self._started_at + _MAX_WAIT
+                await self._wait(is_strict=False)
+                if is_running:
+                    # A peer that has just started is probably about to publish or serve.
+                    if (left := self._entered_at + self._quiet_period - self._loop.time()) > 0:
+                        await asyncio.sleep(left)
+                    await self._links.arrivals.wait()
+
+    async def wait_complete(self, timeout: float | None = None) -> None:
+        """Wait until `is_complete`, or `timeout` seconds have passed. An unreachable server delays this for ever."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await self._wait(is_strict=True)
+
+    async def _wait(self, *, is_strict: bool) -> None:
+        while not self._is_closed:
+            gaps = self._check(now := self._loop.time())
+            ends = [end for gap in gaps if (end := gap.expires if is_strict else gap.wait_until) > now]
+            if not ends:
+                return
+            pause = _POLL_INTERVAL if min(ends) < inf else _SLOW_POLL_INTERVAL
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(min(*ends, now + pause)):
+                    await self._changed.wait()
+
+    # -- for the runtime
+
+    def start(self) -> None:
+        """Start the clock, and ask members for a census. Call this just before the node announces itself."""
+        self._started_at = self._listed_at = self._refreshed_at = self._loop.time()
+        self._census.wanted_until = self._started_at + _MAX_WAIT
+
+    def expect_servers(self) -> None:
+        """Expect the first round of each backend that has just been started."""
+        self._links.arrivals.expect_seeds(self._sources.unanswered_seeds())
+        self._silent_servers = len(self._sources.unanswered())
+
+    def handle_event(self, event: Event) -> None:
+        """Handle a peer event."""
+        if isinstance(event, Entered):
+            uuid, now = event.peer.uuid, self._loop.time()
+            if uuid not in self._census.senders:
+                self._entered_at = now
+            if self._links.is_connected(uuid):
+                self._connected_at = now
+        if isinstance(event, Entered | Exited):
+            self._wake()
+
+    def close(self) -> None:
+        """End all waits."""
+        self._is_closed = True
+        self._wake()
+
+    def _wake(self) -> None:
+        self._changed.set()
+        self._changed.clear()
+
+    # -- gaps
+
+    def _check(self, now: float) -> list[_Gap]:
+        """Return the current gaps, and ask again where that may close one."""
+        expects_list, silent = self._links.arrivals.expects_seeds, self._sources.unanswered()
+        if expects_list or len(silent) < self._silent_servers:
+            self._has_found_all, self._listed_at = False, now
+        self._silent_servers, limit = len(silent), now + _MAX_WAIT if expects_list else -inf
+        servers = [_Gap(reason, limit, inf, is_certain=True) for reason in silent]
+        if expects_list and not silent:
+            servers.append(_Gap("a discovery backend has not reported yet", limit, limit))
+        if self._has_found_all:
+            return servers
+        gaps = [*self._neighbour_gaps(now), *self._arrival_gaps(now)]
+        if not gaps and not expects_list:
+            self._has_found_all = True
+            if self._census.senders and now < self._started_at + _MAX_WAIT:
+                self._is_confirmed, self._entered_at = True, -inf
+            self._census.close()
+        return servers + gaps
+
+    def _neighbour_gaps(self, now: float) -> Iterator[_Gap]:
+        census, start, limit = self._census, self._started_at, self._started_at + _MAX_WAIT
+        peers = [record.uuid for record in self._links.table.ready()]
+        absent = census.count_missing(peers) if now < limit + _MAX_WAIT else 0
+        if absent:
+            yield _Gap(f"{_count(absent, 'member')} not answered", limit, limit, is_certain=True)
+            self._refresh_census(now)
+        elif now < limit and (queried := len(self._links.announcer.being_verified())):
+            yield _Gap(f"{_count(queried, 'new node')} not answered", limit, limit)
+        quiet_at = min(max(start, self._entered_at) + self._quiet_period, limit)
+        if not census.senders:
+            wait_until = max(quiet_at, min(start + self._settle, limit))
+            age = _ESTABLISHED_WITH_SERVER if self._sources.has_list else ESTABLISHED_AFTER
+            if now < (expires := max(wait_until, start + age)):
+                yield _Gap("the node has only just started", wait_until, expires)
+        elif now < quiet_at and (silent := sorted(self._sources.links - census.links)):
+            yield _Gap(f"no member has answered on {', '.join(silent)}", quiet_at, quiet_at)
+        if (mdns := self._sources.mdns) is None:
+            return
+        if absent or not (peers or self._sources.has_list) or (mdns.is_urgent and not census.senders):
+            if start + _MDNS_AFTER <= now < limit:
+                mdns.hurry()
+            if now < (end := min(mdns.round_end, limit + _MAX_WAIT * mdns.is_urgent)):
+                yield _Gap("mDNS is still searching", end, end)
+
+    def _arrival_gaps(self, now: float) -> Iterator[_Gap]:
+        arrivals, limit = self._links.arrivals, self._listed_at + _MAX_ARRIVAL_TIME
+        if arrivals and not arrivals.expects_seeds and now < limit:
+            yield _Gap(f"{_count(len(arrivals.expected()), 'announced node')} not been reached", limit, limit)
+        if now < (end := min(self._connected_at + _SERVICES_DELAY, self._listed_at + _MAX_WAIT)):
+            yield _Gap("a new peer has not listed its services", end, end)
+
+    def _refresh_census(self, now: float) -> None:
+        if self._refreshed_at + _REFRESH_INTERVAL <= now < self._census.wanted_until:
+            self._refreshed_at, announcer = now, self._links.announcer
+            for uuid in list(islice(filter(announcer.is_present, self._census.senders), _REFRESH_FANOUT)):
+                announcer.ping(uuid, now)
+            announcer.transmit()
+
+    # -- for new nodes
+
+    def _members_for(self, place: Place, uses_several_links: bool) -> Sequence[UUID] | None:  # noqa: FBT001 - a callback
+        """Return the nodes that a new node at a place should find; None if this node cannot tell yet."""
+        links, now = self._links, self._loop.time()
+        if not self._is_confirmed and now < self._started_at + ESTABLISHED_AFTER:
+            return None
+        nodes = [record.uuid for record in links.table.ready()]
+        nodes += [uuid for uuid in links.announcer.being_verified() if uuid not in links.table]
+        if uses_several_links and place.relay is None and is_local_address(place.host):
+            return nodes
+        # Our neighbours on other links, such as this machine's containers, may be out of its reach.
+        return [uuid for uuid in nodes if links.announcer.link_of(uuid) in ("", place.interface)]
+
+
+def _count(number: int, noun: str) -> str:
+    return f"1 {noun} has" if number == 1 else f"{number} {noun}s have"
