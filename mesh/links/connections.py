@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -12,6 +13,7 @@ from covey.unexpected import note
 
 from ..config import NodeConfig
 from ..peers.actions import Action, Connect, Disconnect, Redial
+from ..peers.port_owner import answer_owner_query
 from ..zre.core import ZreCore
 from .callback import Callbacks
 from .outgoing import OutgoingConnections
@@ -83,8 +85,12 @@ class PeerConnections:
         self.path_probe = PathProbe(routes, lambda: hubs.client, self._table)
         outgoing.transport_for = lambda uuid, direct: routes.transport(uuid, Target.MAILBOX, direct)
         outgoing.silent_for = self._silent_for
-        if config.relay:
-            listener.router.shares_port = MAGIC, hubs.answers.accept
+        self._uuid = config.uuid
+        listener.router.shares_port = MAGIC, self._accept_relay_message
+
+    def _accept_relay_message(self, sock: socket.socket) -> None:
+        if not answer_owner_query(sock, self._uuid):
+            self._hubs.answers.accept(sock)
 
     async def read_mailbox(self, ports: Ports) -> None:
         """Listen on the node's ports, and feed the messages of peers to the core until cancelled."""

@@ -81,7 +81,7 @@ class FoundNodes(AnnouncementListener):
         self._loop = asyncio.get_running_loop()
         self._reach_checks = ReachChecks(self._on_reach_checked)
         self._referrals: Referrals | None = None
-        self._port_checks = ReachChecks(self._on_port_checked)
+        self._port_checks = ReachChecks(self._on_port_checked, asks_owner=True)
         self._silent: dict[UUID, Sighting] = {}
         """The reported nodes whose port is being checked because they do not answer datagrams."""
         self._lost = LostNodeQueries(lambda: len(directory.directory))
@@ -194,13 +194,14 @@ class FoundNodes(AnnouncementListener):
     def _on_port_checked(self, uuid: UUID, failure: OSError | None) -> None:
         """Handle the port check of a silent node. If it failed, the node needs a hub even if datagrams pass."""
         links, sighting = self.links, self._silent.pop(uuid, None)
-        if sighting is None or self._referrals is None:
+        if sighting is None:
             return
         if (record := links.table.records.get(uuid)) is not None:
             if record.relay is not None:  # Its own query has arrived meanwhile.
                 self._on_reach_checked(uuid, failure)
         elif failure is None:
-            self._referrals.accepts_connections(sighting)
+            if self._referrals is not None:
+                self._referrals.accepts_connections(sighting)
         elif links.relays is None or not links.relays.hubs:
             if isinstance(failure, ConnectionRefusedError):
                 links.arrivals.resolve(uuid)
@@ -245,6 +246,8 @@ class FoundNodes(AnnouncementListener):
             links.sighted(where)
         else:
             is_reached = hub is None and is_local_address(address.host)
+            if hub is None and uuid not in table.records:
+                table.replace_at(address.endpoint(advertisement.port), unless_up=True, is_proven=True)
             record = table.met(uuid, advertisement, address, now, where.via, is_reached=is_reached)
             is_pending = not record.is_ready
         if (record := table.records.get(uuid)) is not None:
@@ -255,7 +258,7 @@ class FoundNodes(AnnouncementListener):
             if hub is not None:
                 self.rerouted(uuid, hub)
             if is_pending and not record.is_ready:
-                self._check_reach(record, address, advertisement.port)
+                self._check_reach(record, where, address, advertisement.port)
             self._send_changes(record, now)
         links.process_actions()
         return True
@@ -268,14 +271,16 @@ class FoundNodes(AnnouncementListener):
         if record.is_off_link and self.links.announcer.is_outdated(record.uuid):
             self.links.table.detector.ping([record], now)
 
-    def _check_reach(self, record: PeerRecord, address: Place, port: int) -> None:
+    def _check_reach(self, record: PeerRecord, where: Sighting, address: Place, port: int) -> None:
         """Check that a new node accepts connections, unless the result is known or pending."""
         uuid, forwarding = record.uuid, self.links.hubs.forwarding
         self.links.arrivals.announced(uuid)
         if record.is_off_link and forwarding is not None and forwarding.was_unreachable(uuid):
             forwarding.take_over(record)
-        elif record.relay is None or uuid not in self._silent:
+        elif record.relay is None:
             self._reach_checks.check(uuid, address, port)
+        elif self._silent.setdefault(uuid, where) is where:
+            self._port_checks.check(uuid, address, port)
 
     def _reported_place(self, uuid: UUID) -> Place | None:
         """Return the newest address that is known for a node, because a forwarded datagram has none."""

@@ -11,6 +11,7 @@ import socket
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from itertools import islice
+from math import inf
 from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import UUID
 
@@ -20,6 +21,7 @@ from covey.bounded import BoundedTable
 from covey.discovery.relay.client import Hub
 from covey.discovery.relay.sockets import first_connected
 from covey.discovery.relay.wire import Target
+from covey.discovery.sighting import announces
 from covey.endpoint import parse_tcp
 from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport
 from covey.transports.transport import ListeningSocket, StreamOptions, StreamTransport
@@ -27,6 +29,7 @@ from covey.unexpected import contained
 
 from ..diagnosis import why_unreached
 from ..headers import HEADER_HUB
+from ..peers.port_owner import has_other_owner
 from ..peers.record import LinkState, PeerState
 
 if TYPE_CHECKING:
@@ -53,6 +56,7 @@ _RELAYED_WITHIN = 2.5
 """Likewise through hubs. Commands wait less by default, because hubs may list exited commands for a minute."""
 _SILENT_HUB_GRACE = 2.0
 """Seconds for which a hub must stay evasive before the topics that it forwards move to another hub."""
+_OWNER_TIMEOUT = 1.0
 _SHORT_LIVED = 5.0
 """A direct connection that ended sooner may lead to another machine with the same private address."""
 
@@ -258,6 +262,17 @@ class RelayRoutes:
             self._add_indirect(uuid, target, hub, direct)
         return sock, is_direct
 
+    async def check_owner(self, uuid: UUID, *, is_redial: bool) -> None:
+        """Raise ConnectionRefusedError if a direct connection leads to another node, which would get its messages."""
+        record = self._table.records.get(uuid)
+        if record is None or not announces(uuid) or record.is_on_tipc:
+            return
+        is_heard_there = record.interval is not None and record.relay is None and not record.needs_call
+        if is_heard_there and not (record.is_evasive or is_redial):
+            return
+        if await has_other_owner(record.endpoint, uuid, _OWNER_TIMEOUT):
+            raise ConnectionRefusedError("another node has its port")
+
     def _forget_failure(self, uuid: UUID, *, is_direct: bool) -> None:
         self.failures.pop(uuid, None)
         if is_direct and (record := self._table.records.get(uuid)) is not None:
@@ -385,7 +400,7 @@ class _PeerTransport:
         self._uuid = uuid
         self._target = target
         self._direct = direct
-        self._direct_since = -_SHORT_LIVED
+        self._direct_since = -inf
         """When the last direct connection was made, loop time."""
 
     async def listen(self, endpoint: str, options: StreamOptions) -> list[ListeningSocket]:
@@ -402,11 +417,18 @@ class _PeerTransport:
 
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
         clock = asyncio.get_running_loop().time
+
+        async def direct() -> socket.socket:
+            sock = await self._direct.dial(endpoint, options)
+            try:
+                await self._routes.check_owner(self._uuid, is_redial=self._direct_since > -inf)
+            except BaseException:
+                sock.close()
+                raise
+            return sock
+
         sock, is_direct = await self._routes.dial(
-            self._uuid,
-            self._target,
-            lambda: self._direct.dial(endpoint, options),
-            distrust_direct=clock() < self._direct_since + _SHORT_LIVED,
+            self._uuid, self._target, direct, distrust_direct=clock() < self._direct_since + _SHORT_LIVED
         )
         if is_direct:
             self._direct_since = clock()

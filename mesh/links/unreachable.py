@@ -48,7 +48,7 @@ class UnreachablePorts:
         self._nodes: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
         self._turns: BoundedTable[PeerRecord, None] = BoundedTable(_MAX_NODES)
         """The current peers among them, least recently checked first."""
-        self._checks = ReachChecks(self._on_checked)
+        self._checks = ReachChecks(self._on_checked, asks_owner=True)
         self._timer = EarliestTimer(self._check_next)
         self._check_all_limit = TokenBucket(1 / interval, 1.0)
 

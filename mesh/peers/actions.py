@@ -46,7 +46,7 @@ class Evidence(enum.Enum):
     """The result of a probe."""
 
     REFUSED = "refused"
-    """The host refused the connection: the process is dead."""
+    """The host refused the connection, or another program has the port: the process is dead."""
     ACCEPTS = "accepts"
     """The kernel accepted the connection: the process is stopped or busy, not dead."""
     GREETS = "greets"

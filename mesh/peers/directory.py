@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from typing import get_args
 from uuid import UUID
 
 from covey.discovery.directory import Change, ChangeKind, Directory, NodeRecord
@@ -20,7 +21,7 @@ from covey.values import Value
 
 from ..events import Entered, Event, Exited
 from ..headers import HEADER_MESH
-from ..peer import ExitReason, Liveness, Peer
+from ..peer import ExitReason, ExpulsionReason, Liveness, Peer
 from ..streams import DropQueue
 from .retry_schedule import RetrySchedule
 
@@ -29,9 +30,7 @@ _REPEATING = frozenset({"beacon", "tipc"})
 """Backends that report a node repeatedly."""
 _REDUNDANT = frozenset({"hello", "mdns"})
 """Sources that add nothing to a repeating backend: the node's own HELLO, and mDNS on the same link."""
-_FINAL_REASONS = frozenset(
-    {"goodbye", "withdrawn", "replaced", "removed", "unpinned", "revoked", "certificate expired"}
-)
+_FINAL_REASONS = frozenset[ExitReason]({"goodbye", "withdrawn", "replaced", *get_args(ExpulsionReason)})
 """Exit reasons after which covey does not try to reconnect."""
 _MAX_CHANGES = 10_000
 """Maximum changes queued per reader; beyond that, the oldest are dropped."""

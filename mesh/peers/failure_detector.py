@@ -371,7 +371,11 @@ class FailureDetector:
         if record.evidence is Evidence.GREETS:
             record.greetings += 1
             record.report, record.reporters = None, ()
-            record.suspected_at, record.probe_at = now, now + _AFTER_GREETING * interval
+            record.probe_at = now + _AFTER_GREETING * interval
+            if (
+                record.greetings == 1
+            ):  # A running process that never answers may be another one, or ignore this node.
+                record.suspected_at = now
         elif record.is_neighbour and record.is_evasive:
             self._reporter.stalled(record, now)
         if record.is_evasive:
@@ -445,7 +449,7 @@ class FailureDetector:
 
     def _handle_deadline(self, record: PeerRecord, now: float) -> None:
         """Remove an evasive peer, unless it may be computing: its port is open, and calls are pending."""
-        if record.is_open and self.has_calls(record.uuid):
+        if record.is_open and record.greetings <= 1 and self.has_calls(record.uuid):
             record.evidence = None
             record.deadline = now + min(self._timings.expired, _BUSY_PROBE)
             self._pinger.probe(record)

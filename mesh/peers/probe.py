@@ -7,7 +7,7 @@ accepts them if it is stopped. No response at all means that the host is down::
       │
       ▼
     ACCEPTS, and wait for the greeting ──► it comes: GREETS    the machine answers no keepalive: SILENT
-      │
+      │                                    another protocol, or another node (`port_owner.py`): REFUSED
       ▼
     closed without a greeting: connect again ──► refused: REFUSED    accepted repeatedly: ACCEPTS
 
@@ -35,6 +35,7 @@ from covey.transports.lookup import lookup
 from covey.unexpected import contained
 
 from .actions import Evidence
+from .port_owner import has_other_owner
 
 _MAX_CONCURRENT = 256
 _MAX_QUEUED = 4096
@@ -107,7 +108,9 @@ async def _wait_for_greeting(sock: socket.socket) -> Evidence | None:
         return None
     except OSError:
         return Evidence.SILENT
-    return Evidence.GREETS if result else None
+    if not result:
+        return None
+    return Evidence.GREETS if result == _GREETING_START else Evidence.REFUSED
 
 
 class _Attempts:
@@ -253,8 +256,13 @@ class Prober:
 
     async def _probe(self, uuid: UUID, endpoint: str, timeout: float) -> None:
         found, interim = Evidence.SILENT, partial(self._handle_interim, uuid)
-        accepted = partial(interim, Evidence.ACCEPTS)
-        probe_port = partial(probe, endpoint, timeout, accepted, partial(self._is_renewed, uuid))
+
+        async def probe_port() -> Evidence:
+            accepted = partial(interim, Evidence.ACCEPTS)
+            result = await probe(endpoint, timeout, accepted, partial(self._is_renewed, uuid))
+            is_taken = result is Evidence.GREETS and await has_other_owner(endpoint, uuid, 2 * timeout)
+            return Evidence.REFUSED if is_taken else result
+
         with contained("a probe of a peer"):
             while True:
                 try:

@@ -46,7 +46,7 @@ class PeerTable:
 
     Args:
         intervals: returns this node's current intervals.
-        wall_offset: Unix time minus the clock of `now` in seconds, for converting times for users.
+        wall_offset: returns Unix time minus the clock of `now` in seconds, for converting times for users.
         own: this node's UUID, which is its position on the ring.
 
     Attributes:
@@ -58,7 +58,7 @@ class PeerTable:
         mesh: str,
         timings: Timings,
         intervals: Callable[[], OwnIntervals] = OwnIntervals,
-        wall_offset: float = 0.0,
+        wall_offset: Callable[[], float] = float,
         rtt: RttEstimator | None = None,
         *,
         own: UUID = _NOBODY,
@@ -91,7 +91,7 @@ class PeerTable:
             headers=record.headers,
             groups=frozenset(record.groups),
             via=record.via,
-            last_seen=record.heard_at + self._wall_offset,
+            last_seen=record.heard_at + self._wall_offset(),
             liveness=_LIVENESS[record.state],
             public_key=record.public_key,
             services=record.services,
@@ -190,16 +190,19 @@ class PeerTable:
         if was_ready:
             self.events.append(Exited(self.value(record), reason))
 
-    def replace_at(self, endpoint: str, *, unless_up: bool) -> None:
+    def replace_at(self, endpoint: str, *, unless_up: bool, is_proven: bool = False) -> None:
         """Remove the previous owner of an endpoint that a new node now uses; `unless_up` spares a connected one.
 
-        It also spares one behind NAT, where different machines can have the same address.
+        Machines behind NAT can have the same address, and a report may be outdated. A node that announces itself is
+        therefore removed only if both have proved that address by a datagram. Otherwise a probe asks for the owner.
         """
         record = self.records.get(self._at.get(endpoint, _NOBODY))
         if record is None or record.endpoint != endpoint:
             return
-        is_behind_nat = record.needs_call or record.relay is not None
-        if not (unless_up and (record.link is LinkState.UP or is_behind_nat)):
+        is_direct = not record.needs_call and record.relay is None
+        if record.interval is not None and not (is_proven and is_direct and record.is_ready):
+            return
+        if not (unless_up and (record.link is LinkState.UP or not is_direct)):
             self.exit(record, "replaced")
 
     def expel(self, public_key: bytes, reason: ExitReason) -> None:
@@ -243,7 +246,6 @@ class PeerTable:
             self.drop(record)  # the attempt to connect is no longer needed
             record = None
         if record is None:
-            self.replace_at(endpoint, unless_up=True)
             record = PeerRecord(uuid, endpoint, now)
             self.add(record)
         record.via = via

@@ -90,7 +90,6 @@ class ZreCore:
 
     Args:
         table: the peer table; by default a new one.
-        wall_offset: for a new table, Unix time minus the clock of `now`, in seconds.
     """
 
     def __init__(
@@ -99,14 +98,13 @@ class ZreCore:
         timings: Timings,
         *,
         table: PeerTable | None = None,
-        wall_offset: float = 0.0,
         membership: OwnGroups | None = None,
     ) -> None:
         self.post: Callable[[UUID, list[bytes]], None] | None = None
         """Fast path that sends a message immediately; if None, all messages are returned as actions."""
         self.malformed = 0
         """Received messages that were invalid or out of order."""
-        self.table = table or PeerTable(own.mesh, timings, wall_offset=wall_offset)
+        self.table = table or PeerTable(own.mesh, timings)
         self._own = own
         self._timings = timings
         self._wake_at, self._scanned_at = inf, -inf

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from contextlib import closing
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 from uuid import UUID
 
 import pytest
@@ -25,7 +25,8 @@ def driver():
 
 
 @pytest.fixture
-def open_port():
+def open_port(monkeypatch):
+    monkeypatch.setattr("covey.mesh.peers.port_owner.has_other_owner", AsyncMock(return_value=False))
     with socket.create_server(("127.0.0.1", 0), backlog=1024) as server:
         yield f"tcp://127.0.0.1:{server.getsockname()[1]}"
 

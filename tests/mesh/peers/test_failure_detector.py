@@ -204,15 +204,16 @@ def test_a_stopped_peer_whose_machine_dies_is_detected() -> None:
     assert watch.names()[-1] == "Exited expired"
 
 
-def test_a_peer_that_greets_is_kept_and_probed_again() -> None:
+@pytest.mark.parametrize("then", [(Evidence.SILENT, 9.0), (Evidence.GREETS, 0.01)], ids=["silent", "greets"])
+def test_a_peer_that_only_greets_is_kept_for_a_minute_and_probed_again(then) -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.GREETS, 0.01)
-    watch.pass_time(200.0)
+    watch.pass_time(50.0)
     assert watch.names() == ["Entered", "Evasive"]
-    assert 60 < len(watch.probed) < 110
-    watch.machine = (Evidence.SILENT, 9.0)
-    watch.pass_time(4.0)
+    assert 15 < len(watch.probed) < 28
+    watch.machine = then
+    watch.pass_time(4.0 if then[0] is Evidence.SILENT else 13.0)
     assert watch.names()[-1] == "Exited expired"
 
 
@@ -332,7 +333,9 @@ def test_others_are_asked_before_a_verdict() -> None:
 def test_a_new_node_at_a_peers_endpoint_replaces_it() -> None:
     watch = Watch()
     for uuid in (ONE, TWO):
+        watch.table.replace_at(PLACE.endpoint(7000), unless_up=True, is_proven=True)
         watch.table.met(uuid, ADVERTISEMENT, PLACE, watch.now)
+    watch.table.replace_at(PLACE.endpoint(7000), unless_up=False)  # A mere report may be outdated.
     watch.drain()
     assert watch.names() == ["Entered", "Exited replaced", "Entered"]
     assert TWO in watch.table
@@ -744,7 +747,7 @@ def test_an_evasive_peer_is_probed_when_no_hub_forwards_to_it_any_more() -> None
 
 def test_a_relayed_peer_is_not_replaced_by_a_node_with_the_same_private_endpoint() -> None:
     watch = relayed_peer()
-    watch.table.met(TWO, ON_RING, PLACE, watch.now)
+    watch.table.replace_at(PLACE.endpoint(7000), unless_up=True, is_proven=True)
     assert ONE in watch.table
 
 

@@ -15,7 +15,7 @@ from covey.mesh.peers.record import MAX_ENDPOINTS, LinkState, PeerRecord, PeerSt
 from covey.mesh.peers.session import PeerSession
 from covey.mesh.peers.table import PeerTable
 
-TABLE = PeerTable("lab", Timings(), wall_offset=1_000_000.0)
+TABLE = PeerTable("lab", Timings(), wall_offset=lambda: 1_000_000.0)
 
 
 def sighted(now: float = 0.0) -> PeerRecord:

@@ -1,0 +1,45 @@
+"""Asks a mailbox whether it belongs to a given node (IDENTIFY in `docs/wire/relay.md`).
+
+An open port proves no identity. Another node may have taken it over, or have the same private address and port.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from contextlib import suppress
+from uuid import UUID
+
+from covey.discovery.relay.sockets import connect
+from covey.discovery.relay.wire import MAGIC, member_digest
+from covey.endpoint import parse_tcp
+from covey.errors import EndpointError
+from covey.transports.lookup import lookup
+
+_HEAD = MAGIC + b"\x08\x00\x08"
+_YES, _NO = b"\x01", b"\x02"
+
+
+async def has_other_owner(endpoint: str, uuid: UUID, timeout: float) -> bool:
+    """Whether the mailbox at an endpoint says that it is not that node's. A busy or older node says nothing."""
+    with suppress(OSError, EndpointError):
+        address, loop = parse_tcp(endpoint, for_bind=False), asyncio.get_running_loop()
+        async with asyncio.timeout(timeout):
+            with await connect((await lookup(address.host, address.port))[0]) as sock:
+                await loop.sock_sendall(sock, _HEAD + member_digest(uuid))
+                return await loop.sock_recv(sock, 1) == _NO
+    return False
+
+
+def answer_owner_query(sock: socket.socket, own: UUID) -> bool:
+    """Answer and close a connection to this node's mailbox if it asks for the owner; return whether it did."""
+    expected = _HEAD + member_digest(own)
+    try:
+        query = sock.recv(len(expected), socket.MSG_PEEK)
+    except OSError:
+        return False
+    if len(query) < len(expected) or not query.startswith(_HEAD):
+        return False
+    with sock, suppress(OSError):
+        sock.send(_YES if sock.recv(len(expected)) == expected else _NO)
+    return True
