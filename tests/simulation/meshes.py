@@ -1,0 +1,115 @@
+"""Meshes in typical layouts, and what their nodes report."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import namedtuple
+
+from covey.mesh.events import Evasive, Exited
+
+LAYOUTS = ("link", "routed", "nat", "mixed", "sites")
+Report = namedtuple("Report", "at observer peer reason")
+
+
+class Mesh:
+    """Seeds on the backbone, and members that each offer a service with their own name.
+
+    The layouts: "link" has no seed, "routed" has a link for each member, and "nat" a NAT with the same private
+    addresses for each. "sites" has two links behind NAT, and "mixed" places each member at random.
+    """
+
+    def __init__(self, world, layout, *, seeds=1, **options):
+        self.world, self.layout, self.options = world, layout, options
+        self.seed_hosts = [world.host(f"seed{n}", world.backbone) for n in range(seeds * (layout != "link"))]
+        self.seeds, self.members, self.exits, self.suspicions = [], [], [], []
+        self._links = [world.link(nat=layout == "sites") for _ in range(2)]
+        self._count = 0
+
+    async def start(self, size=4):
+        for host in self.seed_hosts:
+            await self.start_seed(host)
+        for _ in range(size):
+            await self.add()
+        await self.heals()
+        await asyncio.sleep(6 + self.world.random.random())
+        return self
+
+    async def start_seed(self, host):
+        self.seeds = [seed for seed in self.seeds if seed.host is not host]
+        self.seeds.append(await self._start(host, gossip_bind="tcp://*:5670"))
+
+    async def add(self, host=None, **options):
+        self._count += 1
+        host = host or self.world.host(f"m{self._count}", self._new_link())
+        seeds = [seed.name for seed in self.seed_hosts]
+        self.members.append(member := await self._start(host, gossip_connect=seeds, **options))
+        await member.enter(member.node.serve(member.name, lambda call: call.value))
+        return member
+
+    def _new_link(self):
+        layout = self.layout
+        if layout == "mixed":
+            layout = self.world.random.choice(["routed", "nat", "symmetric", "firewall"])
+        if layout in ("link", "sites"):
+            return self._links[self._count % 2 * (layout == "sites")]
+        if layout in ("routed", "firewall"):
+            return self.world.link(**{layout: True})
+        return self.world.link("192.168.1", nat="cone" if layout == "nat" else layout)
+
+    async def _start(self, host, **options):
+        process = await host.start_node(**self.options | options)
+        process.run(self._watch(process))
+        return process
+
+    async def _watch(self, process):
+        async for event in process.node.events():
+            if isinstance(event, Exited | Evasive):
+                report = Report(self.world.now, process.name, event.peer.name, getattr(event, "reason", ""))
+                (self.exits if report.reason else self.suspicions).append(report)
+
+    @property
+    def running(self):
+        return [member for member in self.members if not member.is_dead]
+
+    def missing(self, members=None):
+        """Return the pairs of members of which the first does not list the second as alive."""
+        members = members or self.running
+        alive = {one: {p.uuid for p in one.node.peers() if p.liveness == "alive"} for one in members}
+        return [
+            (one.name, other.name)
+            for one in members
+            for other in members
+            if one is not other and other.node.uuid not in alive[one]
+        ]
+
+    async def heals(self, within=10.0, members=None):
+        """Assert that all members list each other in time."""
+        deadline = self.world.now + within
+        while self.missing(members) and self.world.now < deadline:  # noqa: ASYNC110 - virtual time
+            await asyncio.sleep(0.1)
+        assert not self.missing(members)
+
+    async def call_each_other(self, members=None):
+        members = members or self.running
+        calls = [
+            one.run(one.node.call(other.name, 7, timeout=10))
+            for one in members
+            for other in members
+            if one is not other
+        ]
+        assert await asyncio.gather(*calls) == [7] * len(calls)
+
+    async def loses(self, victim, within, observers=None):
+        """Assert that a member exits everywhere in time, and no other one."""
+        observers = observers or [member for member in self.running if member is not victim]
+        await asyncio.sleep(within)
+        names = {observer.name for observer in observers}
+        exits = sorted((report.observer, report.peer) for report in self.exits if report.observer in names)
+        assert exits == sorted((name, victim.name) for name in names)
+
+    def exits_among_members(self):
+        return [report for report in self.exits if "seed" not in report.observer + report.peer]
+
+
+def peer_of(observer, other):
+    return next(peer for peer in observer.node.peers() if peer.uuid == other.node.uuid)

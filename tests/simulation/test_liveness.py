@@ -1,0 +1,122 @@
+"""The tables of `docs/liveness.md` hold in every layout, for idle and for connected members."""
+
+import asyncio
+
+import pytest
+
+from tests.simulation import UDP, simulated
+from tests.simulation.meshes import Mesh, peer_of
+
+layouts = pytest.mark.parametrize("layout", ["link", "routed", "nat"])
+both_states = pytest.mark.parametrize("connected", [False, True], ids=["idle", "connected"])
+
+
+async def started(world, layout, connected=False, size=3, **options):
+    mesh = await Mesh(world, layout, **options).start(size)
+    if connected:
+        await mesh.call_each_other()
+        await asyncio.sleep(6)
+    return mesh
+
+
+@layouts
+@both_states
+@simulated
+async def test_a_member_that_leaves_exits_at_once(world, layout, connected):
+    mesh = await started(world, layout, connected)
+    await mesh.members[0].exit()
+    await mesh.loses(mesh.members[0], 0.5)
+    assert {report.reason for report in mesh.exits} == {"goodbye"}
+
+
+@layouts
+@both_states
+@simulated
+async def test_a_killed_member_exits_within_seconds(world, layout, connected):
+    mesh = await started(world, layout, connected)
+    mesh.members[0].kill()
+    await mesh.loses(mesh.members[0], 2.5 if layout == "nat" else 2.0)
+    assert {report.reason for report in mesh.exits} == {"link lost"}
+
+
+@layouts
+@both_states
+@simulated
+async def test_a_vanished_member_exits_within_seconds_and_returns(world, layout, connected):
+    mesh = await started(world, layout, connected)
+    mesh.members[0].host.interface.loss = 1
+    await mesh.loses(mesh.members[0], 5.0 if layout == "nat" else 4.0)
+    await asyncio.sleep(20)
+    mesh.members[0].host.interface.loss = 0
+    await mesh.heals()
+    await mesh.call_each_other()
+
+
+@layouts
+@both_states
+@simulated
+async def test_a_stopped_member_is_evasive_and_stays(world, layout, connected):
+    mesh = await started(world, layout, connected)
+    mesh.members[0].stop()
+    await asyncio.sleep(25)
+    assert peer_of(mesh.members[1], mesh.members[0]).liveness == "evasive"
+    mesh.members[0].resume()
+    await mesh.heals()
+    await mesh.call_each_other()
+    assert not mesh.exits
+
+
+@layouts
+@both_states
+@simulated
+async def test_outages_of_two_seconds_cause_no_exit(world, layout, connected):
+    mesh = await started(world, layout, connected)
+    for member in mesh.members:
+        member.host.interface.loss = 1
+        await asyncio.sleep(2)
+        member.host.interface.loss = 0
+        await asyncio.sleep(5)
+    await mesh.call_each_other()
+    assert not mesh.exits
+
+
+@pytest.mark.parametrize("layout", ["link", "routed"])
+@simulated
+async def test_a_member_whose_datagrams_are_lost_is_kept_by_a_connection(world, layout):
+    mesh = await started(world, layout, relay=False)
+    world.drop(lambda packet, host: packet.protocol is UDP and mesh.members[0].host in (host, packet.sender))
+    await asyncio.sleep(70)
+    await mesh.call_each_other()
+    assert not mesh.exits
+
+
+@layouts
+@simulated
+async def test_a_goodbye_that_overtakes_the_last_messages_loses_none(world, layout):
+    mesh = await started(world, layout, connected=True, size=2)
+    sender, receiver = mesh.members
+    received = []
+
+    async def read():
+        async for event in receiver.node.events():
+            received.extend(getattr(event, "frames", ()))
+
+    receiver.run(read())
+    world.delay(0.05, lambda packet, _: packet.protocol is not UDP and packet.sender is sender.host)
+    await sender.run(sender.node.whisper(receiver.name, b"last"))
+    await sender.exit()
+    await mesh.loses(sender, 1.5)
+    assert (received, mesh.exits[-1].reason) == ([b"last"], "goodbye")
+
+
+@layouts
+@simulated
+async def test_short_lived_members_always_say_goodbye(world, layout):
+    mesh = await started(world, layout, size=1)
+    for number in range(12):
+        visitor = await mesh.add()
+        await asyncio.sleep(0.004 * 1.7**number)
+        await visitor.exit()
+    await asyncio.sleep(3)
+    assert {report.reason for report in mesh.exits} == {"goodbye"}
+    assert all(peer.name == "seed0" for peer in mesh.members[0].node.peers())
