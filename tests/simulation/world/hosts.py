@@ -199,7 +199,7 @@ class Host:
             link = interface.link
             if link.subnet == subnet:
                 return interface, link.interfaces.get(address)
-            if subnet in link.routes:
+            if subnet in link.routes and link.routes[subnet] is not interface:
                 return interface, link.routes[subnet]
         for interface in self.interfaces:
             if (router := interface.link.router) is not None and router is not self:
