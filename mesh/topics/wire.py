@@ -136,6 +136,7 @@ class Kind(enum.IntEnum):
     END = 36
     OVERTAKEN = 37
     GAP = 38
+    SYNCHRONIZED = 47
     OFFER = 48
     REPORT = 49
     KEY = 50
