@@ -195,6 +195,25 @@ def as_tuple(given: str | Iterable[str]) -> tuple[str, ...]:
     return (given,) if isinstance(given, str) else tuple(given)
 
 
+def as_tags(given: str | Iterable[str]) -> tuple[str, ...]:
+    """Return one tag or several. `{"role": "primary"}` means `role=primary`, and a list gives a key several values.
+
+    Raises:
+        OptionError: a value in a mapping is neither text nor a whole number.
+    """
+    if not isinstance(given, Mapping):
+        return as_tuple(given)
+    tags = []
+    for key, values in given.items():
+        for value in values if isinstance(values, list | tuple | set | frozenset) and values else (values,):
+            if isinstance(value, bool) or not isinstance(value, str | int):
+                raise OptionError(
+                    "tags", f"the value of {key!r} must be text or a whole number; got {value!r:.60}"
+                )
+            tags.append(f"{key}={value}")
+    return tuple(tags)
+
+
 def etcd_store(etcd: EtcdStore | str | Sequence[str] | None) -> EtcdStore | None:
     """Return the etcd store for a store, an endpoint, or the endpoints of several members.
 

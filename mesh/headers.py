@@ -18,6 +18,8 @@ HEADER_HOST = "X-COVEY-HOST"
 """HELLO header: the host name of the machine that the sender represents in the catalog."""
 HEADER_ADDRESS = "X-COVEY-ADDRESS"
 """HELLO header: the machine's IP address, for peers that know only its link-local or loopback address."""
+HEADER_DETAILS = "X-COVEY-DETAILS"
+"""Announcement header: the addresses of the sender's machine and ports. Over connections, they follow its services."""
 HEADER_WIFI = "X-COVEY-WIFI"
 """Announcement and HELLO header: the sender's addresses on Wi-Fi, separated by spaces."""
 
@@ -32,6 +34,8 @@ MAX_GROUPS = 1024
 """Maximum groups per peer; any more are ignored."""
 MAX_HEADERS = 256
 """Maximum headers per peer; a HELLO with more is malformed."""
+MAX_DETAILS = 60_000
+"""Maximum bytes in a node's details for the catalog."""
 
 SERVICE_PREFIX = b"\0covey services 1"
 """First frame of the whispers that carry the service protocol. Hidden from applications."""

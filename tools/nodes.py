@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-import socket
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -15,6 +14,7 @@ if TYPE_CHECKING:
 
     from covey.mesh.catalog.catalog import Catalog
     from covey.mesh.node import Node
+    from covey.mesh.peer import Peer
     from covey.security.secret import Secret
 
     from .options import MeshOptions
@@ -49,10 +49,10 @@ def machine_headers(options: MeshOptions) -> dict[str, str]:
         InterfaceError: an interface is unknown or unusable.
     """
     from covey.discovery.reach import own_address
+    from covey.mesh.catalog.machine import first_host_name
     from covey.mesh.headers import HEADER_ADDRESS, HEADER_HOST
 
-    host = socket.gethostname().partition(".")[0]
-    return {HEADER_HOST: host, HEADER_ADDRESS: own_address(options.interfaces)}
+    return {HEADER_HOST: first_host_name(), HEADER_ADDRESS: own_address(options.interfaces)}
 
 
 def catalog_of(node: Node) -> Catalog:
@@ -115,6 +115,16 @@ def unreached_lines(node: Node) -> list[str]:
     return [f"{place} was announced, but {why}" for place, why in node.unreached().items()]
 
 
+def _nodes_of_machine(node: Node, name: str) -> list[Peer]:
+    """Return the peers that represent a machine, by the name that `covey find` prints."""
+    from covey.mesh.catalog.names import dns_label
+    from covey.mesh.headers import HEADER_HOST
+
+    if not (agents := [peer for peer in node.peers() if HEADER_HOST in peer.headers]):
+        return []
+    return [peer for peer in agents if catalog_of(node).machine_name(peer) == dns_label(name)]
+
+
 def find_peer(node: Node, name: str, service: str = "") -> UUID:
     """Return the peer with a name or uuid; the process id at the end of the name may be omitted.
 
@@ -128,6 +138,7 @@ def find_peer(node: Node, name: str, service: str = "") -> UUID:
     peers = node.peers()
     found = [peer for peer in peers if name in (peer.name, str(peer.uuid), peer.uuid.hex)]
     found = found or [peer for peer in peers if re.fullmatch(rf"{re.escape(name)}-\d+", peer.name)]
+    found = found or _nodes_of_machine(node, name)
     if len(found) > 1:
         found = [peer for peer in found if service in peer.services] or found
     if len(found) == 1:

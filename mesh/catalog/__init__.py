@@ -1,7 +1,12 @@
 """Service discovery for other programs' ports: offers with health checks, and the catalog of all offers in a mesh.
 
-The catalog has no wire format of its own. An offered port is a service (`wire.py`), a tag is a group, and a machine is
-a node with the header `X-COVEY-HOST`. Offers are therefore subject to certificate permissions, and end with their node.
+An offered port is a service (`wire.py`), a tag is a group, and a machine is a node with the header `X-COVEY-HOST`.
+Offers are therefore subject to certificate permissions, and end with their node.
+
+::
+
+    offering   machine.py (its addresses) ──► offer.py (checks each) ──► services, with details
+    reading    catalog.py ──► choice.py (which address?) ◄── paths.py (does it answer?) ──► index.py
 """
 
 # These defaults are defined here so that `Node.offer` can use them without importing the catalog's modules.

@@ -3,96 +3,133 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+import logging
+from collections.abc import Collection, Iterable
 from contextlib import suppress
-from functools import lru_cache
-from typing import Self
+from math import inf
+from typing import Self, get_args
 from uuid import UUID
 
-from covey.discovery.reach import own_address
-from covey.endpoint import parse_tcp
-from covey.errors import EndpointError, StateError
-from covey.security.trust.permissions import UNRESTRICTED, Action, Permissions
+from covey.errors import StateError
+from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.unexpected import contained, keep_running
 
+from ..completeness import Completeness
 from ..config import NodeConfig
 from ..events import AnyEvent, Exited, Shout, Whisper
-from ..headers import HEADER_ADDRESS, HEADER_HOST
-from ..links.addresses import is_local_address
+from ..headers import HEADER_HOST, MAX_STRING
 from ..links.links import Links
-from ..peer import Liveness, Peer
+from ..peer import ExpulsionReason, Peer
 from ..services.dispatcher import ServiceDispatcher
 from ..streams import EventHub
 from . import wire
+from .choice import CHECKING, Route
+from .entries import NodeEntries, route_to, tags_of
 from .index import InstanceIndex
-from .instance import Instance, State, checked_tags, dns_label, healthy
+from .instance import Instance, checked_tags, healthy, shared_names
+from .machine import Networks, OwnMachine
+from .names import dns_label
+from .paths import Paths
 
-DISCOVERY_TIME = 2.0
-"""Seconds after a node's start before an empty result is trusted. This outlasts a lost announcement."""
-_ADDRESS_INTERVAL = 1.0
-"""Seconds between checks for changed addresses and routes, which cause no events."""
+_log = logging.getLogger(__name__)
+_PATIENCE = 10.0
+"""Seconds after which a query that waits for discovery without a timeout logs why."""
+_ROUTE_INTERVAL = 1.0
+"""Seconds between checks for changed routes, which cause no events."""
 _LOSSES = frozenset({"expired", "link lost", "not responding", "messages lost", "out of reach"})
 """The exit reasons of nodes that vanished, as opposed to those that left or were expelled."""
-_INTERNAL_GROUPS = ("$covey/", "sealed/")
+_EXPULSIONS = frozenset(get_args(ExpulsionReason))
 _STILL_STARTING = "the node is still discovering its peers"
+_SHARED_NAME = "%d machines are named %s (%s), so DNS and Ansible use that name for none of them; rename them"
+_OWN_ROUTE = Route(is_heard=True, is_local=True)
 
-_decode = lru_cache(maxsize=4096)(wire.decode)
+_Home = tuple[str, str, bytes | None]
+"""What the nodes of one machine have in common: its id, its host name, and with certificates, their key."""
 
 
 class Catalog:
     """The ports and machines of the mesh, including this node's own.
 
-    Args:
-        entered_at: when the node entered the mesh, in loop time.
-
     Attributes:
-        address: this node's preferred IP address.
         version: increases with each change.
     """
 
     _task: asyncio.Task[None]
+    _paths: Paths
+    _discovery: Completeness
 
     def __init__(
-        self, config: NodeConfig, links: Links, services: ServiceDispatcher, hub: EventHub, entered_at: float
+        self,
+        config: NodeConfig,
+        links: Links,
+        services: ServiceDispatcher,
+        machine: OwnMachine,
+        hub: EventHub,
     ) -> None:
         self.index = InstanceIndex()
-        self.address = own_address(config.interfaces)
         self.version = 0
         self._config = config
         self._links = links
         self._services = services
+        self._machine = machine
         self._hub = hub
         self._loop = asyncio.get_running_loop()
-        self._complete_at = entered_at + DISCOVERY_TIME
         self._is_settled = self._is_closed = False
         self._stale: set[UUID] = set()
-        self._routes: dict[UUID, str] = {}
-        """Each peer's route at its last update. Only peers that have instances, or may gain some, are tracked."""
+        self._entries: dict[UUID, NodeEntries] = {}
+        """The nodes that represent a machine or offer ports."""
+        self._homes: dict[UUID, _Home] = {}
+        self._machine_tags: dict[_Home, dict[UUID, tuple[str, ...]]] = {}
+        """The nodes of each machine, with the tags that they give it."""
+        self._shared_names: Collection[str] = ()
+        self._have_machines_changed = False
         self._waiters: dict[asyncio.Future[None], str] = {}
         """Maps each waiter to the name that it is waiting for."""
-        hub.add_interceptor(self._on_event)
-        services.observers.add(self.refresh_own)
+
+    @property
+    def address(self) -> str:
+        """This node's preferred IP address."""
+        return self._machine.hosts[0]
+
+    @property
+    def networks(self) -> Networks:
+        """The networks of this machine."""
+        return self._machine.networks
+
+    def start(self, tasks: asyncio.TaskGroup, discovery: Completeness) -> None:
+        """Start a task that waits for discovery and then tracks routes, until `close`."""
+        self._discovery = discovery
+        self._paths = Paths(tasks, self._path_changed)
+        self._hub.add_interceptor(self._on_event)
+        self._links.table.on_details = self._refresh
+        self._services.observers.add(self.refresh_own)
+        self._machine.observers.add(self._networks_changed)
         self.refresh_all()
         self._update()
+        self._task = tasks.create_task(keep_running("the catalog", self._run), name="the catalog")
 
-    def start(self, tasks: asyncio.TaskGroup, wait_settled: Callable[[], Awaitable[None]]) -> None:
-        """Start a task that waits for discovery and then tracks address changes, until `close`."""
-        self._task = tasks.create_task(self._run(wait_settled), name="the catalog")
-
-    async def _run(self, wait_settled: Callable[[], Awaitable[None]]) -> None:
-        await wait_settled()
+    async def _run(self) -> None:
+        await self._discovery.wait()
         self._update()
         self._is_settled = True
         self._wake()
-        await asyncio.sleep(self._complete_at - self._loop.time())
-        self._complete_at = 0.0
-        self._wake()
-        await keep_running("the addresses in the catalog", self._follow_addresses)
+        warn_at = self._loop.time() + _PATIENCE
+        while True:
+            if self._discovery.is_complete:
+                await asyncio.sleep(_ROUTE_INTERVAL)
+            else:
+                await self._discovery.wait_complete(_ROUTE_INTERVAL)
+                if self._waiters and self._loop.time() > warn_at and (missing := self._discovery.missing()):
+                    warn_at = inf
+                    _log.warning("the catalog is waiting for discovery: %s", "; ".join(missing))
+                self._wake()
+            self._follow_routes()
 
     def close(self) -> None:
         """End all pending queries."""
         self._is_closed = True
         self._task.cancel()
+        self._paths.close()
         self._hub.remove_interceptor(self._on_event)
         self._wake()
 
@@ -100,7 +137,7 @@ class Catalog:
 
     def can_answer(self, *, is_empty: bool) -> bool:
         """Whether a result may be reported. A new node waits for discovery, and for longer if the result is empty."""
-        return self._is_settled and not (is_empty and self._complete_at)
+        return self._is_settled and (not is_empty or self._discovery.is_complete)
 
     async def find(
         self, name: str, tags: str | Iterable[str], count: int, timeout: float | None, *, unhealthy: bool
@@ -112,18 +149,39 @@ class Catalog:
             self._update()
             found = self.index.named(name, tags, lost=unhealthy)
             usable = healthy(found)
-            if len(usable) >= count and self.can_answer(is_empty=not usable):
+            is_due = deadline is not None and self._loop.time() >= deadline
+            is_ready = self.can_answer(is_empty=not usable) and (is_due or not self._is_probing(found))
+            if len(usable) >= count and is_ready:
                 return found if unhealthy else usable
-            try:
+            if is_due:
+                reasons = [f"{len(usable)} of {count} are healthy"] if len(usable) < count else []
+                raise TimeoutError("; ".join((*reasons, *self._discovery.missing())) or _STILL_STARTING)
+            with suppress(TimeoutError):
                 async with asyncio.timeout_at(deadline):
                     await self.wait_change(name)
-            except TimeoutError:
-                reason = f"{len(usable)} of {count} are healthy" if len(usable) < count else _STILL_STARTING
-                raise TimeoutError(reason) from None
+
+    def _is_probing(self, instances: Iterable[Instance]) -> bool:
+        """Whether a first probe may be about to change these instances."""
+        return self._paths.is_busy or any(instance.reason == CHECKING for instance in instances)
 
     def follow(self, name: str, tags: str | Iterable[str]) -> InstanceWatch:
         """Implement `Node.follow`."""
         return InstanceWatch(self, name and wire.checked_name(name), checked_tags(tags))
+
+    async def wait_until_known(
+        self, name: str | None, tags: Collection[str], timeout: float
+    ) -> list[Instance]:
+        """Return the instances of a name, or all ports, in any state. After `timeout` seconds, some may be missing."""
+        deadline = self._loop.time() + timeout
+        while True:
+            self._update()
+            found = self.index.ports(tags) if name is None else self.index.named(name, tags, lost=True)
+            is_known = self.can_answer(is_empty=not healthy(found)) and not self._is_probing(found)
+            if is_known or self._loop.time() >= deadline:
+                return found
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline):
+                    await self.wait_change(name or "")
 
     def ports(self) -> list[Instance]:
         """Return all offered ports in any state."""
@@ -166,8 +224,8 @@ class Catalog:
         """Handle a peer event; always return False, so that other readers receive it too."""
         peer: Peer | None = getattr(event, "peer", None)
         if peer is not None and not isinstance(event, Whisper | Shout):
-            if isinstance(event, Exited) and event.reason in _LOSSES:
-                self.index.remember_lost(peer.uuid, self._loop.time())
+            if isinstance(event, Exited) and event.reason not in _EXPULSIONS:
+                self.index.remember_lost(peer.uuid, self._loop.time(), has_vanished=event.reason in _LOSSES)
                 self._store(peer.uuid, ())
             self._refresh(peer.uuid)
         return False
@@ -182,118 +240,106 @@ class Catalog:
         while self._stale and not self._is_closed:
             uuid = self._stale.pop()
             with contained("the offers of a node"):
-                self._store(uuid, list(self._instances_of(uuid)))
+                self._store(uuid, self._instances_of(uuid))
 
     def _store(self, uuid: UUID, instances: Collection[Instance]) -> None:
         if changed := self.index.update(uuid, instances):
             self.version += 1
+            self._have_machines_changed |= "" in changed
             self._wake(changed)
 
-    async def _follow_addresses(self) -> None:
-        while True:
-            self.index.expire(self._loop.time())
-            for uuid, route in self._routes.items():
-                if self._route_to(uuid) != route:
-                    self._refresh(uuid)
-            with suppress(OSError):  # The process has no free descriptors.
-                address = await asyncio.to_thread(own_address, self._config.interfaces)
-                if address != self.address:
-                    self.address = address
-                    self.refresh_own()
-            await asyncio.sleep(_ADDRESS_INTERVAL)
+    def _path_changed(self, uuid: UUID) -> None:
+        self._refresh(uuid)
+        self._loop.call_soon(self._wake)
+
+    def _networks_changed(self) -> None:
+        if not self._is_closed:
+            self.refresh_all()
+            self._paths.repeat(at_once=True)
+
+    def _follow_routes(self) -> None:
+        records = self._links.table.records
+        self.index.expire(self._loop.time())
+        self._paths.repeat()
+        for uuid, entries in self._entries.items():
+            if uuid in records and route_to(self._links, records[uuid]) != entries.route:
+                self._refresh(uuid)
+        self.warn_of_shared_names()
+
+    def warn_of_shared_names(self) -> None:
+        """Log each name that several machines have begun to use."""
+        if self._have_machines_changed:
+            known, self._have_machines_changed = self._shared_names, False
+            self._shared_names = shared = shared_names(self.index.named(""))
+            for name in shared.keys() - known:
+                addresses = ", ".join(shared[name][:8])
+                _log.warning(_SHARED_NAME, len(shared[name]), name, addresses)
 
     # -- from nodes to instances
 
-    def _instances_of(self, uuid: UUID) -> Iterator[Instance]:
+    def _instances_of(self, uuid: UUID) -> list[Instance]:
         config, links = self._config, self._links
-        if uuid == config.uuid:
+        peer: Peer | None = links.peer(uuid)
+        if is_own := uuid == config.uuid:
             groups, services = frozenset(links.membership.groups), self._services.provider.names
-            own = Peer(uuid, config.name, "", config.headers, groups, services=services)
-            yield from self._describe(own, self.address)
-            return
-        self._routes.pop(uuid, None)
-        peer = links.peer(uuid)
-        if peer is not None and (
+            peer = Peer(uuid, config.name, "", config.headers, groups, services=services)
+        if peer is None or not (
             HEADER_HOST in peer.headers or any(service.startswith(wire.PREFIX) for service in peer.services)
         ):
-            self._routes[uuid] = route = self._route_to(uuid)
-            if route:
-                yield from self._describe(peer, _address_of(peer))
+            self._entries.pop(uuid, None)
+            self._paths.retain(uuid)
+            self._share_tags(uuid, None, ())
+            return []
+        entries = self._entries[uuid] = self._entries.get(uuid) or NodeEntries(self._paths)
+        if is_own:
+            entries.route, entries.details = _OWN_ROUTE, self._machine.details
+        else:
+            entries.route = route_to(links, record := links.table.records[uuid])
+            entries.read_details(record.details)
+        details = entries.details
+        machine, permissions, key = self._identify(peer, details)
+        tags = tags_of(peer, permissions)
+        home = None if details is None else (details.id, details.host, key)
+        shared = self._share_tags(uuid, home, tags if HEADER_HOST in peer.headers else ())
+        return entries.instances(peer, machine, permissions, {*tags, *shared}, self.networks)
 
-    def _route_to(self, uuid: UUID) -> str:
-        """Return the endpoint of a peer; empty if it is relayed or behind NAT, so other programs cannot reach it."""
-        links = self._links
-        if (record := links.table.records.get(uuid)) is None:
-            return ""
-        if links.relays is None or links.open().routes.is_direct(uuid):
-            return record.endpoint
-        if links.hubs.forwarding is not None and links.hubs.forwarding.needs_relay(record):
-            return ""
-        # A seed knows a member behind NAT by its router's address, but one behind a firewall by its own.
-        seen = _host_of(record.endpoint)
-        is_behind_nat = record.via != "beacon" and record.headers.get(HEADER_ADDRESS, seen) != seen
-        return "" if is_behind_nat or links.relay_name(uuid) else record.endpoint
+    def _share_tags(self, uuid: UUID, home: _Home | None, tags: tuple[str, ...]) -> set[str]:
+        """Record the tags that a node gives its machine, and return all tags of that machine."""
+        before = self._homes.pop(uuid, None)
+        former_tags = () if before is None else self._machine_tags[before].pop(uuid)
+        if home is not None:
+            self._homes[uuid] = home
+            self._machine_tags.setdefault(home, {})[uuid] = tags
+        for place in {before, home}:
+            if place is not None and not self._machine_tags[place]:
+                del self._machine_tags[place]
+            elif place is not None and (tags != former_tags or (tags and home != before)):
+                for other in self._machine_tags[place].keys() - {uuid}:
+                    self._refresh(other)
+        return set() if home is None else set().union(*self._machine_tags[home].values())
 
-    def _describe(self, peer: Peer, address: str) -> Iterator[Instance]:
-        """Yield the machine of a node, if it represents one, and its ports."""
-        machine, permissions = self._identify(peer)
-        groups = (
-            group for group in peer.groups if group.isprintable() and not group.startswith(_INTERNAL_GROUPS)
-        )
-        # Permission to listen to a group is not enough to claim it as a tag.
-        tags = tuple(sorted(filter(permissions.may_shout_to, groups)))
-        live_state: State = "up" if peer.liveness is Liveness.ALIVE else "silent"
-        if HEADER_HOST in peer.headers and address:
-            yield Instance("", machine, address, 0, live_state, tags, peer.uuid)
-        for service in peer.services:
-            offered = _decode(service)
-            if offered is None or not permissions.allow(Action.OFFER, service):
-                continue
-            if _is_loopback(offered.address) and not (address and is_local_address(address)):
-                continue  # It would send clients to their own machine.
-            own_tags = list(filter(permissions.may_shout_to, offered.tags))
-            if instance_address := offered.address or address:
-                state = live_state if offered.is_up else "down"
-                all_tags = tuple(sorted({*tags, *own_tags})) if own_tags else tags
-                yield Instance(
-                    offered.name, machine, instance_address, offered.port, state, all_tags, peer.uuid
-                )
+    def machine_name(self, peer: Peer) -> str:
+        """Return the name of a peer's machine."""
+        self._update()
+        entries = self._entries.get(peer.uuid)
+        return self._identify(peer, None if entries is None else entries.details)[0]
 
-    def _identify(self, peer: Peer) -> tuple[str, Permissions]:
-        """Return the name of a node's machine, and its permissions. A certificate overrides the chosen name."""
-        name, permissions = peer.headers.get(HEADER_HOST) or peer.name, UNRESTRICTED
-        trust = self._config.trust
+    def _identify(self, peer: Peer, details: wire.Details | None) -> tuple[str, Permissions, bytes | None]:
+        """Return the name of a node's machine, its permissions, and the key to which they were granted.
+
+        A certificate overrides the chosen name.
+        """
+        name = peer.headers.get(HEADER_HOST, "")
+        name = (details.host if name and details is not None else name) or peer.name
+        trust, permissions, key = self._config.trust, UNRESTRICTED, None
         if trust is not None and trust.enforces_permissions:
-            key = None if peer.uuid == self._config.uuid else peer.public_key or b""
-            certificate = trust.certificate_of(key)
-            name, permissions = certificate.name if certificate else "", trust.permissions_of(key)
-        return dns_label(name) or peer.uuid.hex, permissions
-
-    @property
-    def permissions(self) -> Permissions:
-        """This node's current permissions."""
-        trust = self._config.trust
-        return UNRESTRICTED if trust is None else trust.permissions_of(None)
-
-
-def _host_of(endpoint: str) -> str:
-    try:
-        return wire.host_address(parse_tcp(endpoint, for_bind=False).host)
-    except EndpointError:  # Only TIPC reaches it.
-        return ""
-
-
-def _address_of(peer: Peer) -> str:
-    """Return the IP address at which other programs reach a peer's machine; empty if there is none."""
-    seen = _host_of(peer.endpoint)
-    if seen and not _is_loopback(seen):
-        return seen
-    announced = wire.host_address(peer.headers.get(HEADER_ADDRESS, ""))
-    return announced if announced and not _is_loopback(announced) else seen
-
-
-def _is_loopback(address: str) -> bool:
-    return address.startswith("127.") or address == "::1"
+            owner = None if peer.uuid == self._config.uuid else peer.public_key or b""
+            certificate, permissions = trust.certificate_of(owner), trust.permissions_of(owner)
+            name, key = (
+                certificate.name if certificate else "",
+                trust.keys.public_bytes if owner is None else owner,
+            )
+        return dns_label(name[:MAX_STRING]) or peer.uuid.hex, permissions, key
 
 
 class InstanceWatch:
@@ -316,13 +362,11 @@ class InstanceWatch:
         catalog = self._catalog
         while True:
             # Silent instances stay, so that a brief network outage does not reload every load balancer.
-            found = [
-                instance
-                for instance in catalog.index.named(self._name, self._tags)
-                if instance.state != "down"
-            ]
+            named = catalog.index.named(self._name, self._tags)
+            found = [instance for instance in named if instance.state in ("up", "silent")]
+            is_early = self._reported is None and catalog._is_probing(named)
             summary = [(instance.machine, str(instance), instance.tags) for instance in found]
-            if summary != self._reported and catalog.can_answer(is_empty=not found):
+            if summary != self._reported and not is_early and catalog.can_answer(is_empty=not found):
                 self._reported = summary
                 return found
             try:

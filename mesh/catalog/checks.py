@@ -6,14 +6,19 @@ import asyncio
 import re
 import sys
 from asyncio.subprocess import DEVNULL, PIPE
-from collections.abc import Sequence
-from contextlib import suppress
-from typing import TypeAlias
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import cache
+from typing import TYPE_CHECKING, TypeAlias
 
+from covey.bounded import BoundedTable
 from covey.endpoint import TcpAddress
 from covey.errors import OptionError
 from covey.system.listening_ports import listening_addresses
-from covey.system.processes import running
+from covey.system.processes import exit_text, running, why_not_started
+
+if TYPE_CHECKING:
+    import ssl
 
 Check: TypeAlias = "str | tuple[str, ...]"
 """The name of a check, an HTTP path, or a program with its arguments."""
@@ -23,6 +28,8 @@ _MAX_OUTPUT = 64 << 10
 _BODY_TIMEOUT = 0.1
 _SNAPSHOT_AGE = 0.05
 """Seconds for which checks share one list of the listening ports."""
+_MAX_WEB_SERVERS = 4096
+_BAD_REQUEST = 400
 _STATUS_LINE = re.compile(rb"HTTP/1\.\d (\d{3})\b")
 
 
@@ -58,88 +65,157 @@ class Checker:
     def __init__(self) -> None:
         self._snapshot: asyncio.Future[dict[int, set[str]]] | None = None
         self._snapshot_at = 0.0
+        self._uses_tls: BoundedTable[tuple[str, int], bool] = BoundedTable(_MAX_WEB_SERVERS)
 
-    async def run(self, check: Check, target: TcpAddress, timeout: float, *, is_local: bool) -> str:
-        """Run a check; return the output if it is a program.
+    async def run(
+        self, check: Check, hosts: Sequence[str], port: int, timeout: float, *, is_local: bool
+    ) -> tuple[dict[str, CheckFailed], str]:
+        """Run a check; return its failures by address, and the output if it is a program.
 
         Args:
-            is_local: whether the target is at this node's own address.
-
-        Raises:
-            CheckFailed: the port is not healthy.
+            hosts: the addresses of the port.
+            is_local: whether they belong to this machine.
         """
         if check == "none":
-            return ""
+            return {}, ""
+        is_program = isinstance(check, tuple)
+        listening = await self._listening() if is_local and (is_program or check == "listens") else {}
+        if isinstance(check, tuple):
+            try:
+                with _as_failure(check[0], timeout):
+                    async with asyncio.timeout(timeout):
+                        output = await _run_program(check)
+            except CheckFailed as failure:
+                return dict.fromkeys(hosts, failure), ""
+            # Programs usually ask the loopback address. Without a listener, the port is UDP or is forwarded.
+            return (_without_listener(listening[port], hosts, port) if port in listening else {}), output
+        if listening:
+            return _without_listener(listening.get(port, ()), hosts, port), ""
+        path = check if check.startswith("/") else ""
+        results = await asyncio.gather(*(self._try(TcpAddress(host, port), path, timeout) for host in hosts))
+        return {host: result for host, result in zip(hosts, results, strict=True) if result is not None}, ""
+
+    async def _try(self, target: TcpAddress, path: str, timeout: float) -> CheckFailed | None:
         try:
-            if check == "listens" and is_local and sys.platform == "linux":
-                # The node itself listens, so an empty list means that the kernel does not report listeners. Fall back
-                # to connecting.
-                with suppress(OSError):
-                    if listening := await self._listening():
-                        _require_listener(listening, target)
-                        return ""
-            async with asyncio.timeout(timeout):
-                if isinstance(check, tuple):
-                    return await _run_program(check)
-                await _connect(target, check if check.startswith("/") else "")
-                return ""
-        except TimeoutError:
-            # A second timeout would keep a frozen server in DNS for too long.
-            raise CheckFailed(f"no result within {timeout:g} s", is_conclusive=True) from None
-        except ConnectionRefusedError:
-            raise CheckFailed(f"nothing is listening on {target}", is_conclusive=True) from None
-        except OSError as error:
-            subject = check[0] if isinstance(check, tuple) else target
-            raise CheckFailed(f"{subject}: {error.strerror or error}") from None
+            with _as_failure(target, timeout):
+                async with asyncio.timeout(timeout):
+                    if path:
+                        await self._require_success(target, path)
+                    else:
+                        (await asyncio.open_connection(target.host, target.port))[1].close()
+        except CheckFailed as failure:
+            return failure
+        return None
+
+    async def _require_success(self, target: TcpAddress, path: str) -> None:
+        """Require a 2xx response over HTTP or HTTPS, and remember which of them the server speaks."""
+        key = target.host, target.port
+        uses_tls = self._uses_tls.get(key, False)
+        status = await _get(target, path, uses_tls=uses_tls)
+        # nginx and Go answer plain HTTP on an HTTPS port with status 400.
+        is_in_doubt = not status or (status == _BAD_REQUEST and not uses_tls)
+        if is_in_doubt and (other := await _get(target, path, uses_tls=not uses_tls)):
+            status, self._uses_tls[key] = other, not uses_tls
+        if not 200 <= status < 300:
+            raise CheckFailed(f"GET {path} got {f'status {status}' if status else 'no HTTP response'}")
 
     async def _listening(self) -> dict[int, set[str]]:
-        """Return the listening ports. Connecting instead would fill server logs, and make MySQL block this host."""
+        """Return the listening ports. Connecting instead would fill server logs, and make MySQL block this host.
+
+        The node itself listens, so an empty result means that the system does not report listeners.
+        """
+        if sys.platform != "linux":
+            return {}
         loop = asyncio.get_running_loop()
         if self._snapshot is None or (
             self._snapshot.done() and loop.time() > self._snapshot_at + _SNAPSHOT_AGE
         ):
             self._snapshot, self._snapshot_at = loop.run_in_executor(None, listening_addresses), loop.time()
-        return await asyncio.shield(self._snapshot)
+        try:
+            return await asyncio.shield(self._snapshot)
+        except OSError:
+            return {}
 
 
-def _require_listener(listening: dict[int, set[str]], target: TcpAddress) -> None:
-    found = listening.get(target.port)
-    if not found:
-        raise CheckFailed(f"nothing is listening on port {target.port}", is_conclusive=True)
-    if not (target.host in found or "::" in found or ("0.0.0.0" in found and ":" not in target.host)):
-        reason = f"it listens only on {', '.join(sorted(found))}, but clients connect to {target.host}"
-        raise CheckFailed(reason, is_conclusive=True)
+@contextmanager
+def _as_failure(subject: object, timeout: float) -> Iterator[None]:
+    try:
+        yield
+    except TimeoutError:
+        # A second timeout would keep a frozen server in DNS for too long.
+        raise CheckFailed(f"no result within {timeout:g} s", is_conclusive=True) from None
+    except ConnectionRefusedError:
+        raise CheckFailed(f"nothing is listening on {subject}", is_conclusive=True) from None
+    except OSError as error:
+        raise CheckFailed(f"{subject}: {error.strerror or error}") from None
 
 
-async def _connect(target: TcpAddress, path: str) -> None:
-    """Connect; with a path, also require a successful response to GET."""
+def _without_listener(found: Collection[str], hosts: Sequence[str], port: int) -> dict[str, CheckFailed]:
+    """Return a failure for each address that none of a port's listening sockets serves."""
+    unserved = [
+        host for host in hosts if host not in found and ("::" if ":" in host else "0.0.0.0") not in found
+    ]
+    if not unserved:
+        return {}
+    reason = f"nothing is listening on port {port}"
+    if found:
+        places = ", ".join(sorted(":: (IPv6 only)" if place == "::" else place for place in found))
+        reason = f"it listens only on {places}, but clients connect to {' or '.join(unserved)}"
+    return dict.fromkeys(unserved, CheckFailed(reason, is_conclusive=True))
+
+
+async def _get(target: TcpAddress, path: str, *, uses_tls: bool) -> int:
+    """Return the status of a GET request; 0 if the server does not speak this protocol."""
     reader, writer = await asyncio.open_connection(target.host, target.port)
     try:
-        if not path:
-            return
+        if uses_tls:
+            await writer.start_tls(_tls_context())
         headers = f"Host: {target}\r\nUser-Agent: covey health check\r\nConnection: close\r\n"
         writer.write(f"GET {path} HTTP/1.1\r\n{headers}\r\n".encode())
-        try:
-            status = _STATUS_LINE.match(await reader.readline())
-        except ValueError:  # The line is too long.
-            status = None
-        if status is None:
-            raise CheckFailed(f"GET {path} got no HTTP response")
+        if (status := _STATUS_LINE.match(await reader.readline())) is None:
+            return 0
         with suppress(OSError, EOFError):  # Closing with unread data would make the server log a reset.
             async with asyncio.timeout(_BODY_TIMEOUT):
                 await reader.readexactly(_MAX_OUTPUT)
-        if not status[1].startswith(b"2"):
-            raise CheckFailed(f"GET {path} got status {status[1].decode()}")
+        return int(status[1])
+    except (OSError, ValueError):  # The connection was reset, or the line is too long.
+        return 0
     finally:
-        writer.close()
+        writer.transport.abort()
+
+
+@cache
+def _tls_context() -> ssl.SSLContext:
+    """Return a context that accepts any certificate: the check sends no secret, and knows no name to verify."""
+    import ssl
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
 
 
 async def _run_program(program: Sequence[str]) -> str:
-    async with running(program, stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL) as process:
-        assert process.stdout is not None
-        output = bytearray()
-        while chunk := await process.stdout.read(_MAX_OUTPUT):
-            output += chunk[: _MAX_OUTPUT - len(output)]
-        if status := await process.wait():
-            raise CheckFailed(f"{program[0]} exited with status {status}")
+    try:
+        async with running(program, stdin=DEVNULL, stdout=PIPE, stderr=PIPE) as process:
+            assert process.stdout is not None
+            assert process.stderr is not None
+            (output, end), (_, errors) = await asyncio.gather(_read(process.stdout), _read(process.stderr))
+            if status := await process.wait():
+                said = _last_line(errors) or _last_line(end)
+                raise CheckFailed(f"{program[0]} {exit_text(status)}" + (f": {said}" if said else ""))
+    except OSError as error:
+        raise CheckFailed(await asyncio.to_thread(why_not_started, program[0], error)) from None
     return output.decode(errors="replace")
+
+
+async def _read(stream: asyncio.StreamReader) -> tuple[bytes, bytes]:
+    """Return the start and the end of a program's output."""
+    start = end = b""
+    while chunk := await stream.read(_MAX_OUTPUT):
+        start += chunk[: _MAX_OUTPUT - len(start)]
+        end = (end + chunk)[-_MAX_OUTPUT:]
+    return start, end
+
+
+def _last_line(output: bytes) -> str:
+    return output.decode(errors="replace").strip().rpartition("\n")[2].strip()

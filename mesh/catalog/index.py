@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable
+from itertools import groupby
+from operator import attrgetter
 from typing import get_args
 from uuid import UUID
 
@@ -17,7 +19,7 @@ KEEP_LOST = 600.0
 """Seconds for which a lost port stays listed, so that monitoring alerts on it instead of dropping it."""
 MAX_LOST = 4096
 _MAX_LOST_TAGS = 16
-"""Maximum number of tags kept for a lost port. With `MAX_LOST`, this bounds their memory to about 20 MB."""
+"""Maximum number of tags kept for a lost port. With `MAX_LOST`, this bounds their memory to about 25 MB."""
 _RANKS = {state: rank for rank, state in enumerate(get_args(State))}
 
 
@@ -27,6 +29,8 @@ class InstanceIndex:
     def __init__(self) -> None:
         self._by_node: dict[UUID, frozenset[Instance]] = {}
         self._by_name: dict[str, set[Instance]] = {}
+        self._merged: dict[str, list[Instance]] = {}
+        """The sorted instances of the names that were read since they last changed."""
         self._addresses: Counter[str] = Counter()
         self._lost: BoundedTable[tuple[str, str, int], tuple[Instance, float]] = BoundedTable(MAX_LOST)
         """Lost ports with their expiry times, earliest first."""
@@ -39,25 +43,32 @@ class InstanceIndex:
         removed, added = old - new, new - old
         for instance in added:
             self._by_name.setdefault(instance.name, set()).add(instance)
-            self._addresses[instance.address] += 1
-            self._lost.pop((instance.name, instance.address, instance.port), None)
+            for address in instance.addresses:
+                self._addresses[address] += 1
+                self._lost.pop((instance.name, address, instance.port), None)
         for instance in removed:
             self._remove(instance)
-        return {instance.name for instance in removed | added}
+        changed = {instance.name for instance in removed | added}
+        for name in changed:
+            self._merged.pop(name, None)
+        return changed
 
     def _remove(self, instance: Instance) -> None:
         self._by_name[instance.name].remove(instance)
         if not self._by_name[instance.name]:
             del self._by_name[instance.name]
-        self._addresses[instance.address] -= 1
-        if not self._addresses[instance.address]:
-            del self._addresses[instance.address]
+        for address in instance.addresses:
+            self._addresses[address] -= 1
+            if not self._addresses[address]:
+                del self._addresses[address]
 
-    def remember_lost(self, node: UUID, now: float) -> None:
-        """Keep listing the ports of a node as lost after `update` has removed them."""
+    def remember_lost(self, node: UUID, now: float, *, has_vanished: bool = True) -> None:
+        """Keep listing ports of a node as lost after `update` has removed them: all, or only those that failed."""
         for instance in self._by_node.get(node, ()):
-            if instance.port and not self._is_also_offered(instance):
-                lost = replace(instance, state="lost", tags=instance.tags[:_MAX_LOST_TAGS])
+            is_lost = instance.state == "lost" or (has_vanished and instance.state != "hidden")
+            if instance.port and is_lost and not self._is_also_offered(instance):
+                reason = instance.reason if instance.state == "lost" else "its node vanished"
+                lost = replace(instance, state="lost", tags=instance.tags[:_MAX_LOST_TAGS], reason=reason)
                 self._lost[instance.name, instance.address, instance.port] = lost, now + KEEP_LOST
 
     def _is_also_offered(self, instance: Instance) -> bool:
@@ -74,15 +85,22 @@ class InstanceIndex:
 
     def named(self, name: str, tags: Collection[str] = (), *, lost: bool = False) -> list[Instance]:
         """Return the instances of a name that have all the tags, sorted by machine, address and port."""
-        found = list(self._by_name.get(name, ()))
+        live = self._by_name.get(name, ())
         if lost:
-            found += [instance for instance, _ in self._lost.values() if instance.name == name]
-        return [instance for instance in _merged(found) if all(tag in instance.tags for tag in tags)]
+            found = _merged([*live, *(entry for entry, _ in self._lost.values() if entry.name == name)])
+        elif not live or not (found := self._merged.get(name, [])):
+            found = _merged(instance for instance in live if instance.state != "lost")
+            if found:
+                self._merged[name] = found
+        if not tags:
+            return found.copy()
+        return [instance for instance in found if all(tag in instance.tags for tag in tags)]
 
-    def ports(self) -> list[Instance]:
-        """Return the ports of all names in any state."""
+    def ports(self, tags: Collection[str] = ()) -> list[Instance]:
+        """Return the ports of all names that have all the tags, in any state."""
         live = (instance for instances in self._by_name.values() for instance in instances if instance.port)
-        return _merged([*live, *(instance for instance, _ in self._lost.values())])
+        found = _merged([*live, *(instance for instance, _ in self._lost.values())])
+        return [instance for instance in found if all(tag in instance.tags for tag in tags)]
 
     def has_address(self, address: str) -> bool:
         """Whether any instance has this address."""
@@ -97,6 +115,31 @@ def _merged(instances: Iterable[Instance]) -> list[Instance]:
     ):
         key = entry.name, entry.machine, entry.address, entry.port
         first = merged.setdefault(key, entry)
-        if first is not entry and first.state == entry.state:
-            merged[key] = replace(first, tags=tuple(sorted({*first.tags, *entry.tags})))
-    return [merged[key] for key in sorted(merged)]
+        if first is not entry:
+            merged[key] = _joined(first, entry)
+    found = [merged[key] for key in sorted(merged)]
+    if not found or found[0].port:
+        return found
+    return [machine for _, twins in groupby(found, attrgetter("machine")) for machine in _machines(twins)]
+
+
+def _machines(namesakes: Iterable[Instance]) -> list[Instance]:
+    """Merge the entries of a machine whose nodes use different interfaces, or belong to different releases."""
+    machines: list[Instance] = []
+    positions: dict[str, int] = {}
+    for entry in sorted(namesakes, key=lambda instance: _RANKS[instance.state]):
+        marks = (entry.machine_id, *entry.addresses) if entry.machine_id else entry.addresses
+        position = next((positions[mark] for mark in marks if mark in positions), len(machines))
+        if position == len(machines):
+            machines.append(entry)
+        else:
+            machines[position] = _joined(machines[position], entry)
+        positions |= dict.fromkeys(marks, position)
+    return machines
+
+
+def _joined(first: Instance, other: Instance) -> Instance:
+    if first.state != other.state:
+        return first
+    addresses = tuple(dict.fromkeys((*first.addresses, *other.addresses)))
+    return replace(first, tags=tuple(sorted({*first.tags, *other.tags})), addresses=addresses)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from typing import Literal, TypeAlias
 from uuid import UUID
@@ -10,12 +9,11 @@ from uuid import UUID
 from covey.errors import OptionError
 from covey.values import Value
 
+from ..config import as_tags
 from ..headers import MAX_STRING
 
-State: TypeAlias = Literal["up", "silent", "down", "lost"]
+State: TypeAlias = Literal["up", "silent", "down", "hidden", "lost"]
 """The health of an instance, from best to worst."""
-MAX_LABEL = 63
-"""Maximum bytes in a DNS label (RFC 1035)."""
 
 
 class Instance(Value):
@@ -27,16 +25,23 @@ class Instance(Value):
     """As a DNS label: the host name for `covey agent` and `covey offer`, and otherwise the node's name. With an
     authority, it is the name in the certificate."""
     address: str
-    """An IP address."""
+    """The IP address that programs on this machine should use."""
     port: int
     """0 for a machine."""
     state: State
-    """"up": its check passes. "silent": it was up, but its node is evasive. "down": its check fails. "lost": its node
-    vanished without a goodbye within the last 10 minutes."""
+    """"up": its check passes. "silent": it was up, but its node is evasive. "down": its check fails, or its address
+    no longer answers. "hidden": this machine cannot reach it. "lost": its node vanished, or its program crashed, within
+    the last 10 minutes."""
     tags: tuple[str, ...]
-    """Its own tags and those of its node, sorted."""
+    """Its own tags and those of its node and its machine's agent, sorted."""
     node: UUID
     """The offering node."""
+    addresses: tuple[str, ...] = ()
+    """All its addresses that this machine can use, IPv4 and IPv6, beginning with `address`."""
+    reason: str = ""
+    """Why it is down, hidden or lost."""
+    machine_id: str = ""
+    """Tells machines of the same name apart, until they reboot; empty for nodes of earlier releases."""
 
     def __str__(self) -> str:
         if not self.port:
@@ -52,14 +57,18 @@ def healthy(instances: Iterable[Instance]) -> list[Instance]:
     ]
 
 
-def dns_label(text: str) -> str:
-    """Lowercase a string, and replace all but letters and digits with hyphens: `gpu=A100` becomes `gpu-a100`."""
-    return re.sub(r"[^a-z0-9]+", "-", text.lower())[:MAX_LABEL].strip("-")
+def shared_names(machines: Iterable[Instance]) -> dict[str, list[str]]:
+    """Return the names that several live machines have, with their addresses."""
+    addresses: dict[str, list[str]] = {}
+    for machine in machines:
+        if machine.state == "up":
+            addresses.setdefault(machine.machine, []).append(machine.address)
+    return {name: found for name, found in addresses.items() if len(found) > 1}
 
 
 def checked_tags(tags: str | Iterable[str]) -> tuple[str, ...]:
-    """Return one or several tags, sorted. Raises OptionError for one that is empty, too long or not printable."""
-    given = (tags,) if isinstance(tags, str) else tuple(tags)
+    """Return what `as_tags` accepts, sorted. Raises OptionError for a tag that is empty, too long or not printable."""
+    given = as_tags(tags)
     for tag in given:
         if not (isinstance(tag, str) and tag.isprintable() and 0 < len(tag.encode()) <= MAX_STRING):
             raise OptionError(

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 import warnings
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from math import inf
 from typing import Any, Self
 
 from msgspec.structs import asdict, replace
 
-from covey.endpoint import TcpAddress
+from covey.discovery.announce.precautions import TokenBucket
 from covey.errors import OptionError, PermissionDenied, ServiceError, StateError
 from covey.security.trust.permissions import Action, Permissions
 from covey.unexpected import keep_running, stop_task
@@ -20,15 +22,19 @@ from covey.values import Value
 from ..services.dispatcher import ServiceDispatcher
 from ..services.server import Call, Serving
 from . import CHECK_INTERVAL, CHECK_TIMEOUT, wire
-from .catalog import Catalog
 from .checks import Check, Checker, CheckFailed, checked_check
 from .instance import checked_tags
+from .machine import OwnMachine
 
 _log = logging.getLogger(__name__)
 _MIN_INTERVAL = 0.1
 _THRESHOLD = 2
 """Number of consecutive results needed to change the state. The first success and a conclusive failure count at
 once."""
+_REASON_LIMIT = (1 / 60, 5.0)
+"""Rate per second and burst of new reasons that are logged and announced while a port stays down."""
+_FAILURE_NOTICE = 1.0
+"""Seconds between announcing a failure and leaving, so that a lost announcement is repeated before the goodbye."""
 
 
 class OfferSettings(Value):
@@ -108,12 +114,18 @@ def require_permission(permissions: Permissions, service: str = "", tags: Iterab
 class OwnOffers:
     """State shared by all offers of one node."""
 
-    def __init__(self, catalog: Catalog, services: ServiceDispatcher, tasks: asyncio.TaskGroup) -> None:
-        self.catalog = catalog
+    def __init__(self, machine: OwnMachine, services: ServiceDispatcher, tasks: asyncio.TaskGroup) -> None:
+        self.machine = machine
         self.services = services
         self.tasks = tasks
         self.checker = Checker()
         self.active: dict[tuple[str, str, int], Offer] = {}
+        machine.observers.add(self._addresses_changed)
+
+    def _addresses_changed(self) -> None:
+        for offer in self.active.values():
+            if offer._task is not None:
+                offer._addresses_changed()
 
     def create(self, name: str, port: int, **options: Any) -> Offer:
         """Implement `Node.offer`."""
@@ -121,7 +133,7 @@ class OwnOffers:
 
     def authorize(self, settings: OfferSettings) -> OfferSettings:
         """Return the settings. Raises PermissionDenied unless the certificate permits the port and its tags."""
-        require_permission(self.catalog.permissions, settings.service(is_up=True), settings.tags)
+        require_permission(self.machine.permissions, settings.service(is_up=True), settings.tags)
         return settings
 
     async def close(self) -> None:
@@ -148,9 +160,13 @@ class Offer:
         self._settings = offers.authorize(settings)
         self._reported_tags: tuple[str, ...] = ()
         """The tags that the check printed."""
-        self._streak = 0
-        """Consecutive results that contradict the state."""
-        self._was_healthy = False
+        self._health: dict[str, _Health] = {}
+        self._passing: tuple[str, ...] = ()
+        """The addresses at which the port is up, or last was."""
+        self._checked_version = 0
+        self._reported_problem = ""
+        self._new_reasons = TokenBucket(*_REASON_LIMIT)
+        self._has_failed = False
         self._announced: tuple[object, ...] = ()
         self._serving: Serving | None = None
         self._task: asyncio.Task[None] | None = None
@@ -185,16 +201,21 @@ class Offer:
             StateError: this node already offers the port under this name.
             OptionError: the node has the maximum number of services.
         """
-        self._was_entered, self._was_healthy = True, False
+        self._was_entered, self._health = True, {}
         active, settings = self._offers.active, self._settings
         if settings.key in active:
             raise StateError(f"this node already offers port {settings.port} as {settings.name!r}")
         active[settings.key] = self
         try:
+            await self._offers.machine.announce()
             await self._check()
+            if settings.address and (twin := active.get((settings.name, "", settings.port))) and twin._task:
+                twin._announced = ()  # Its service may have the name that this one needs.
+                twin._announce()
             self._announce()
         except BaseException:
             del active[settings.key]
+            self._withdraw()
             raise
         checking = keep_running("a health check", self._check_periodically)
         self._task = self._offers.tasks.create_task(checking, name=f"health check of {settings.name}")
@@ -222,75 +243,118 @@ class Offer:
     # -- checks
 
     async def _check_periodically(self) -> None:
-        clock = asyncio.get_running_loop().time
+        clock, machine = asyncio.get_running_loop().time, self._offers.machine
         while True:
             # All offers wake up together, so that they share one snapshot of the listening ports.
             interval = self._settings.check_interval
             due = clock() // interval * interval + interval
-            while interval == self._settings.check_interval and (left := due - clock()) > 0:  # noqa: ASYNC110
-                # Sleep in steps, so that a new interval applies soon.
+            while interval == self._settings.check_interval and (left := due - clock()) > 0:
+                if self._checked_version != machine.version:
+                    break
+                # Sleep in steps, so that a new interval or address applies soon.
                 await asyncio.sleep(min(left, CHECK_INTERVAL))
             await self._check()
             self._announce()
 
+    @property
+    def _hosts(self) -> tuple[str, ...]:
+        """The addresses at which clients may connect."""
+        return (self._settings.address,) if self._settings.address else self._offers.machine.hosts
+
     async def _check(self) -> None:
-        settings, offers = self._settings, self._offers
-        # Avoid the loopback address, because a server that listens only there is of no use to other machines.
-        target = TcpAddress(settings.address or offers.catalog.address, settings.port)
-        try:
-            output = await offers.checker.run(
-                settings.check, target, settings.check_timeout, is_local=target.host == offers.catalog.address
-            )
-            if self._settings.check_tags:
+        settings, offers, hosts = self._settings, self._offers, self._hosts
+        self._checked_version = offers.machine.version
+        failures, output = await offers.checker.run(
+            settings.check,
+            hosts,
+            settings.port,
+            settings.check_timeout,
+            is_local=hosts[0] in offers.machine.hosts,
+        )
+        if self._settings.check_tags and len(failures) < len(hosts):
+            try:
                 self._reported_tags = self._tags_in(output)
-        except CheckFailed as failure:
-            self._record_result(str(failure), is_conclusive=failure.is_conclusive)
-        else:
-            self._record_result("", is_conclusive=not self._was_healthy)
+            except CheckFailed as failure:
+                failures = dict.fromkeys(hosts, failure)
+        self._health = {host: self._health.get(host) or _Health() for host in hosts}
+        for host, health in self._health.items():
+            health.record(failures.get(host))
+        self._conclude(str(next(iter(failures.values()), self.problem)))
 
     def _tags_in(self, output: str) -> tuple[str, ...]:
         """Return the tags that a check printed. Raises CheckFailed if they cannot be announced."""
         lines = map(str.strip, output.splitlines())
         try:
             tags = checked_tags(line for line in lines if line.partition("=")[0] in self._settings.check_tags)
-            require_permission(self._offers.catalog.permissions, self._service(self._all_tags(tags)), tags)
+            service = replace(self._settings, tags=self._all_tags(tags)).service(is_up=True)
+            require_permission(self._offers.machine.permissions, service, tags)
         except (OptionError, PermissionDenied) as error:
             raise CheckFailed(f"its check printed invalid tags: {error}", is_conclusive=True) from None
         return tags
 
-    def _record_result(self, problem: str, *, is_conclusive: bool) -> None:
-        """Record the result of a check, and change the state if it is confirmed."""
-        self._streak = self._streak + 1 if bool(problem) == self.is_healthy else 0
-        if self._streak >= (1 if is_conclusive else _THRESHOLD):
-            self.is_healthy, self._was_healthy, self._streak = not problem, True, 0
-        problem = "" if self.is_healthy else problem or self.problem
-        if problem != self.problem:
-            self.problem, settings = problem, self._settings
+    def _conclude(self, problem: str) -> None:
+        """Derive the port's state from that of its addresses, and log a change."""
+        passing = tuple(host for host, health in self._health.items() if health.is_up)
+        was_healthy, self.is_healthy = self.is_healthy, bool(passing)
+        self._passing = passing or self._passing
+        self.problem = problem = "" if passing else wire.printable_reason(problem)
+        # A program may print something new each time, such as the time of day.
+        if problem != self._reported_problem and (
+            was_healthy != self.is_healthy or self._has_failed or self._new_reasons.take(time.monotonic())
+        ):
+            self._reported_problem, settings = problem, self._settings
             state = f"down: {problem}" if problem else "up"
             _log.warning("%s (port %d) is %s", settings.name, settings.port, state)
+
+    def _addresses_changed(self) -> None:
+        """Stop announcing lost addresses. New ones are announced once their check has passed."""
+        hosts = self._hosts
+        self._health = {host: self._health.get(host) or _Health() for host in hosts}
+        if self._settings.check == "none":
+            for health in self._health.values():
+                health.record(None)
+        self._conclude(self.problem or f"it has not been checked at {hosts[0]} yet")
+        self._announce()
 
     # -- announcements
 
     def _all_tags(self, reported: tuple[str, ...]) -> tuple[str, ...]:
         return tuple(sorted({*self._settings.tags, *reported}))
 
-    def _service(self, tags: tuple[str, ...]) -> str:
-        # Over IPv6, peers know only the link-local address of this node, which other programs cannot use.
-        settings, own = self._settings, self._offers.catalog.address
-        address = settings.address or (wire.host_address(own) if ":" in own else "")
-        return replace(settings, tags=tags, address=address).service(is_up=self.is_healthy)
+    def _describe(self) -> tuple[str, wire.PortDetails]:
+        """Return the name of the service, and its details."""
+        settings, offers, hosts = replace(self._settings, tags=self.tags), self._offers, self._hosts
+        service = settings.service(is_up=self.is_healthy)
+        details = wire.PortDetails(why=self._reported_problem, failed=self._has_failed)
+        if settings.address:
+            return service, details
+        passing = [host for host in hosts if host in self._passing] or hosts
+        # Earlier releases read no details. Unless the name has an address, they use the IPv4 address of the node.
+        if ":" in passing[0] or any(":" not in host and host not in passing for host in hosts):
+            settings = replace(settings, address=passing[0])
+            with suppress(OptionError):  # The address does not fit.
+                named = settings.service(is_up=self.is_healthy)
+                if settings.key not in offers.active and offers.machine.permissions.allow(
+                    Action.OFFER, named
+                ):
+                    service = named
+        elif len(passing) == len(hosts):
+            return service, details
+        return service, replace(details, at=sum(1 << hosts.index(host) for host in passing))
 
     def _announce(self) -> None:
         """Announce the current state if it has changed, or if a new certificate has withdrawn the service."""
-        catalog, serving = self._offers.catalog, self._serving
+        machine, serving = self._offers.machine, self._serving
         is_offered = serving is not None and serving.is_offered
-        state = self._settings, self._reported_tags, self.is_healthy, catalog.address
-        if is_offered and state == self._announced:
+        state = self._settings, self._reported_tags, self._reported_problem, self._passing, machine.version
+        if is_offered and state == self._announced and not self._has_failed:
             return
-        service = self._service(self.tags)
-        if not catalog.permissions.allow(Action.OFFER, service):
+        service, details = self._describe()
+        if not machine.permissions.allow(Action.OFFER, service):
             self._withdraw()
-        elif serving is not None and is_offered:
+            return
+        machine.describe_port(self, wire.port_key(service), details)
+        if serving is not None and is_offered:
             serving.rename(service)
         else:
             self._serving = self._offers.services.serve(service, _reject_call, 1)
@@ -298,8 +362,34 @@ class Offer:
         self._announced = state
 
     def _withdraw(self) -> None:
+        self._offers.machine.forget_port(self)
         if self._serving is not None:
             self._offers.services.provider.withdraw(self._serving)
+
+
+class _Health:
+    """The state of a port at one address."""
+
+    def __init__(self) -> None:
+        self.is_up = self._was_up = False
+        self._streak = 0
+        """Consecutive results that contradict the state."""
+
+    def record(self, failure: CheckFailed | None) -> None:
+        """Record the result of a check, and change the state if it is confirmed."""
+        is_conclusive = not self._was_up if failure is None else failure.is_conclusive
+        self._streak = self._streak + 1 if (failure is not None) == self.is_up else 0
+        if self._streak >= (1 if is_conclusive else _THRESHOLD):
+            self.is_up, self._was_up, self._streak = failure is None, True, 0
+
+
+async def report_failure(offer: Offer, reason: str) -> None:
+    """Announce that the program behind a port has failed, so that readers keep it as lost when this node leaves."""
+    await offer.stop_checks()
+    offer._health, offer._has_failed = {}, True
+    offer._conclude(reason)
+    offer._announce()
+    await asyncio.sleep(_FAILURE_NOTICE)
 
 
 def _reject_call(_call: Call) -> bytes:

@@ -1,4 +1,4 @@
-"""Encodes an offered port as a service name (`docs/wire/services.md`).
+"""Encodes an offered port as a service name, and the details that go with it (`docs/wire/services.md`).
 
 ::
 
@@ -8,17 +8,24 @@
 from __future__ import annotations
 
 import re
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_interface
 from urllib.parse import quote, unquote
+
+import msgspec
+from msgspec.structs import replace
 
 from covey.errors import OptionError
 from covey.values import Value
 
-from ..headers import MAX_STRING
+from ..headers import MAX_DETAILS, MAX_STRING
 
 PREFIX = "port://"
 RESERVED_NAMES = ("addr", "tag")
 """DNS uses these labels for addresses and for machines by tag."""
+MAX_ADDRESSES = 16
+"""Maximum number of addresses that a node states."""
+MAX_REASON = 200
+"""Maximum characters in the reason why a port is down."""
 _NAME = r"[a-z0-9](?:[a-z0-9-]{0,60}[a-z0-9])?"
 """A DNS label that leaves room for the underscore of SRV names."""
 _SERVICE = re.compile(rf"{PREFIX}({_NAME}) (?:([0-9a-f.:]+):)?([0-9]{{1,5}}) (up|down)((?: [^ ]+)*)")
@@ -33,6 +40,38 @@ class OfferedPort(Value):
     tags: tuple[str, ...] = ()
     address: str = ""
     """Empty if the port is at the node's own address."""
+
+
+class PortDetails(Value, omit_defaults=True):
+    """What the name of a port's service does not say."""
+
+    at: int = 0
+    """Where its check passes, or last passed: bit N stands for `Details.hosts[N]`. 0 leaves it to the service."""
+    why: str = ""
+    """Why it is down."""
+    failed: bool = False
+    """Whether its node is about to leave because the port's program has failed."""
+
+
+class Details(Value, omit_defaults=True):
+    """What a node states about its machine and its ports. It changes in one step with the node's services."""
+
+    host: str
+    id: str
+    """The same for all nodes of a machine or container."""
+    addresses: tuple[str, ...] = ()
+    """`ADDRESS/PREFIX`, the best first."""
+    inner: tuple[str, ...] = ()
+    """Its addresses on bridges for containers and virtual machines, which other machines may have too."""
+    direct: bool = False
+    """Whether a seed sees it at one of these addresses, and so without NAT."""
+    ports: dict[str, PortDetails] = msgspec.field(default_factory=dict)
+    """By `port_key`."""
+
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        """All addresses, without their prefixes."""
+        return tuple(entry.partition("/")[0] for entry in (*self.addresses, *self.inner))
 
 
 def encode(offered: OfferedPort) -> str:
@@ -80,3 +119,42 @@ def host_address(text: str) -> str:
     address = getattr(address, "ipv4_mapped", None) or address
     needs_zone = address.version == 6 and (address.is_link_local or "%" in text)
     return "" if address.is_unspecified or address.is_multicast or needs_zone else str(address)
+
+
+def port_key(service: str) -> str:
+    """Return the `NAME [ADDRESS:]PORT` of a service, under which `Details` lists it."""
+    return " ".join(service.removeprefix(PREFIX).split(" ", 2)[:2])
+
+
+def printable_reason(text: str) -> str:
+    """Return a reason as one short line that is safe to show."""
+    line = "".join(character if character.isprintable() else " " for character in text[: MAX_REASON + 1])
+    return line if len(line) <= MAX_REASON else f"{line[: MAX_REASON - 1]}…"
+
+
+def encode_details(details: Details) -> str:
+    """Return the details as JSON, without the reasons if they would make it too long."""
+    encoded = msgspec.json.encode(details)
+    if len(encoded) > MAX_DETAILS:
+        ports = {key: replace(port, why="") for key, port in details.ports.items()}
+        encoded = msgspec.json.encode(replace(details, ports=ports))
+    return encoded.decode()
+
+
+def decode_details(text: str) -> Details | None:
+    """Return the details of a peer; None if it sent none, or invalid ones."""
+    try:
+        details = msgspec.json.decode(text, type=Details)
+        stated = (*details.addresses, *details.inner)
+        if not 0 < len(stated) <= MAX_ADDRESSES or any(
+            host_address(str(ip_interface(entry).ip)) != entry.partition("/")[0] for entry in stated
+        ):
+            return None
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return None
+    return details
+
+
+def is_loopback(address: str) -> bool:
+    """Whether an address in canonical form leads each client to its own machine."""
+    return address.startswith("127.") or address == "::1"

@@ -68,6 +68,8 @@ class PeerRecord:
     name = ""
     headers: Mapping[str, str] = MappingProxyType({})
     services: frozenset[str] = frozenset()
+    details = ""
+    """What it states for the catalog, undecoded."""
     status = 0
     state = PeerState.SIGHTED
     hello_size = 0

@@ -18,7 +18,7 @@ from covey.discovery.announce.wire import Advertisement
 from covey.discovery.sighting import Place
 
 from ..events import AnyEvent, Entered, Evasive, Exited, Joined, Left, Offered, Recovered, Withdrew
-from ..headers import HEADER_KEY, HEADER_MESH, HEADER_TOPICS, key_text
+from ..headers import HEADER_DETAILS, HEADER_KEY, HEADER_MESH, HEADER_TOPICS, key_text
 from ..peer import ExitReason, Liveness, Peer, Timings
 from .actions import Action, Disconnect
 from .failure_detector import FailureDetector
@@ -51,6 +51,7 @@ class PeerTable:
 
     Attributes:
         former_sessions: sessions of peers that are gone.
+        on_details: called with a peer whose details have changed, which causes no event.
     """
 
     def __init__(
@@ -68,6 +69,7 @@ class PeerTable:
         self.actions: deque[Action] = deque()
         self.former_sessions: BoundedTable[UUID, PeerSession] = BoundedTable(_MAX_FORMER)
         self.count = 0
+        self.on_details: Callable[[UUID], None] = lambda _uuid: None
         self.detector = FailureDetector(self, own, timings, intervals, rtt or RttEstimator())
         self._mesh = mesh
         self._wall_offset = wall_offset
@@ -222,6 +224,12 @@ class PeerTable:
         self.events.extend(Withdrew(peer, service) for service in sorted(old_services - record.services))
         self.events.extend(Offered(peer, service) for service in sorted(record.services - old_services))
 
+    def set_details(self, record: PeerRecord, details: str) -> None:
+        """Set what a peer states for the catalog. Call this whenever its services are set."""
+        if details != record.details:
+            record.details = details
+            self.on_details(record.uuid)
+
     # -- announcements
 
     def met(
@@ -253,6 +261,7 @@ class PeerTable:
         record.public_key = advertisement.public_key
         record.headers = self._headers(advertisement, place)
         record.groups, record.services = set(advertisement.groups), frozenset(advertisement.services)
+        self.set_details(record, advertisement.headers.get(HEADER_DETAILS, ""))
         record.status = advertisement.status
         self.detector.advertised(record, advertisement, now)
         # A connected peer does not ping this node when it starts to publish.
@@ -278,6 +287,7 @@ class PeerTable:
             if not record.is_connected:  # otherwise it reports changes over the connection
                 record.status = advertisement.status
                 self.restate(record, advertisement.groups, advertisement.services)
+                self.set_details(record, advertisement.headers.get(HEADER_DETAILS, ""))
         self.detector.postpone(record, now)
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
@@ -292,6 +302,7 @@ class PeerTable:
     def _headers(self, advertisement: Advertisement, place: Place) -> Mapping[str, str]:
         """Return the headers of an advertisement as they would be in HELLO."""
         headers = {**advertisement.headers, HEADER_MESH: self._mesh}
+        headers.pop(HEADER_DETAILS, None)
         if advertisement.topics_port:
             headers[HEADER_TOPICS] = place.endpoint(advertisement.topics_port)
         if advertisement.public_key is not None:

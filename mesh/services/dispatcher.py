@@ -10,7 +10,7 @@ from uuid import UUID
 from covey.errors import CallRefused, NoService, ProtocolError
 
 from ..events import Event, Exited, Offered, Whisper, Withdrew
-from ..headers import HEADER_MESH
+from ..headers import HEADER_DETAILS, HEADER_MESH
 from ..links.links import Links
 from ..peer import Peer
 from ..streams import EventHub
@@ -42,6 +42,8 @@ class ServiceDispatcher:
     ) -> None:
         self.observers: set[Callable[[], None]] = set()
         self._links = links
+        self._announced_details = ""
+        self._is_closed = False
         self._tasks = tasks
         self._hub = hub
         self._sender = sender = Sender(links)
@@ -69,6 +71,7 @@ class ServiceDispatcher:
 
     async def close(self) -> None:
         """Stop all handlers and end all calls."""
+        self._is_closed = True
         self.caller.close()
         await self.provider.close()
 
@@ -137,9 +140,24 @@ class ServiceDispatcher:
         if self.provider.has_offered:
             self._changed()
 
+    def set_details(self, details: str) -> None:
+        """Set what this node states for the catalog. It is sent with the next change of services, or soon."""
+        self.provider.details, self.provider.has_offered = details, True
+        asyncio.get_running_loop().call_soon(self.announce_details)
+
+    def announce_details(self) -> None:
+        """Announce the details now, if they have changed."""
+        if self.provider.details != self._announced_details and not self._is_closed:
+            self._changed()
+
     def _changed(self) -> None:
         """Send this node's current services to connected peers, and announce them to the others."""
-        self._links.announce(services=self.provider.offers.services)
+        offers, own = self.provider.offers, self._links.announcer.advertisement
+        changes = (
+            {"headers": {**own.headers, HEADER_DETAILS: offers.details}} if own and offers.details else {}
+        )
+        self._announced_details = offers.details
+        self._links.announce(services=offers.services, **changes)
         self._send_offers()
         for callback in self.observers:
             callback()
@@ -161,6 +179,8 @@ class ServiceDispatcher:
             return
         match message:
             case Offers(services=services):
+                if (record := self._links.table.records.get(peer.uuid)) is not None:
+                    self._links.table.set_details(record, message.details)
                 core.offered(
                     peer.uuid, [service for service in services if self._permits(peer, Offers, service)]
                 )

@@ -26,7 +26,7 @@ from covey.errors import ProtocolError
 from covey.fields import Fields
 from covey.values import Value
 
-from ..headers import SERVICE_PREFIX
+from ..headers import MAX_DETAILS, SERVICE_PREFIX
 
 MAX_SERVICES: Final = 256
 """Maximum number of services per node."""
@@ -47,6 +47,7 @@ CALLER_LOST: Final = 7
 
 _OFFERS, _CALL, _ANSWER, _FAILURE, _FORGET, _STARTED = range(1, 7)
 _HAS_CAPACITIES = _TRACKED = 0x01
+_HAS_DETAILS = 0x10
 _KIND_AND_COUNT = Struct("!BH")
 _KIND_AND_ID = Struct("!BQ")
 _CALL_HEAD = Struct("!BQI")
@@ -66,6 +67,8 @@ class Offers(Value):
     services: tuple[str, ...]
     capacities: tuple[int, ...] = ()
     """How many calls of each service run at once. A provider that reports this also supports tracked calls."""
+    details: str = ""
+    """What the sender states for the catalog."""
 
 
 class Request(Value):
@@ -121,10 +124,11 @@ def encode(message: ServiceMessage) -> list[bytes]:
     match message:
         case Offers(services=services, capacities=capacities):
             head = _KIND_AND_COUNT.pack(_OFFERS, len(services)) + b"".join(map(_name, services))
-            if capacities:
-                head += bytes((_HAS_CAPACITIES,))
+            details = message.details.encode()
+            if flags := _HAS_CAPACITIES * bool(capacities) | _HAS_DETAILS * bool(details):
+                head += bytes((flags,))
                 head += b"".join(min(capacity, _MAX_CAPACITY).to_bytes(2) for capacity in capacities)
-            return [SERVICE_PREFIX, head]
+            return [SERVICE_PREFIX, head + (len(details).to_bytes(2) + details if details else b"")]
         case Request(number=number, service=service, timeout=timeout, data=data, encoding=encoding):
             milliseconds = min(max(round(1000 * timeout), timeout > 0), _MAX_TIMEOUT)
             head = _CALL_HEAD.pack(_CALL, number, milliseconds) + _name(service)
@@ -161,8 +165,9 @@ def decode(frames: Sequence[bytes]) -> ServiceMessage:
     kind = head.number(1)
     if kind == _OFFERS:
         services = tuple([head.text() for _ in range(head.count(2, MAX_SERVICES))])
-        has_capacities = _flags(head) & _HAS_CAPACITIES
-        return Offers(services, tuple([head.number(2) for _ in services]) if has_capacities else ())
+        flags = _flags(head)
+        capacities = tuple([head.number(2) for _ in services]) if flags & _HAS_CAPACITIES else ()
+        return Offers(services, capacities, head.text(2, MAX_DETAILS) if flags & _HAS_DETAILS else "")
     if not _OFFERS < kind <= _STARTED:
         raise ProtocolError(f"a service message of unknown kind {kind}")
     number = head.number(8)

@@ -20,8 +20,8 @@ from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.tools.input import as_utf_8, found_program
 from covey.values import Value
 
-Path = tuple[str, ...]
-"""The keys that lead to a value."""
+Path = tuple[str | int, ...]
+"""The keys and indexes that lead to a value."""
 MAX_FILE_SIZE = 1 << 20
 _SECTIONS: Final = {"tags": tuple[str, ...], "offer": dict[str, Any], "serve": dict[str, Any]}
 _OFFER_KEYS: Final = {
@@ -33,6 +33,15 @@ _OFFER_KEYS: Final = {
     "check_interval": float,
     "check_timeout": float,
 }
+_EXAMPLES: Final = {
+    "port": "port = 5432",
+    "tags": 'tags = ["role=primary"]',
+    "check_tags": 'check_tags = ["role"]',
+    "check_interval": "check_interval = 10, in seconds",
+    "check_timeout": "check_timeout = 2.5, in seconds",
+}
+_LOOKALIKES = re.compile("[\u00a0\u2018\u2019\u201c-\u201e]")
+"""No-break spaces and typographic quotes, which come from copying out of documents."""
 _POSITION = re.compile(r" \(at (?:line (\d+), column \d+|end of document)\)$")
 
 
@@ -57,7 +66,7 @@ class _Invalid(Exception):
     """An error at a key whose line is not known yet."""
 
     def __init__(self, path: Path, reason: str) -> None:
-        super().__init__(f"{'.'.join(path)}: {reason}")
+        super().__init__(f"{'.'.join(key for key in path if isinstance(key, str))}: {reason}")
         self.path = path
 
 
@@ -78,7 +87,12 @@ def parse_config(file: str, data: bytes, permissions: Permissions = UNRESTRICTED
     except tomllib.TOMLDecodeError as error:
         position = _POSITION.search(str(error))
         line = int(position[1]) if position and position[1] else text.rstrip().count("\n") + 1
-        raise ConfigError(file, line, _POSITION.sub("", str(error))) from None
+        reason = _POSITION.sub("", str(error))
+        if _LOOKALIKES.search("".join(text.split("\n")[line - 1 : line])):
+            reason += "; replace its typographic quotes or no-break spaces with plain ones"
+        elif twice := re.match(r"Cannot declare \('offer', '([a-z0-9-]+)'\) twice", reason):
+            reason += f"; for several ports, write [[offer.{twice[1]}]] for each"
+        raise ConfigError(file, line, reason) from None
     except RecursionError:
         raise ConfigError(file, 1, "its values are nested too deeply") from None
     except _Invalid as error:
@@ -90,10 +104,14 @@ def _config(document: Mapping[str, Any], permissions: Permissions) -> AgentConfi
     with _at("tags"):
         tags = checked_tags(sections.get("tags", ()))
         require_permission(permissions, tags=tags)
-    offers = tuple(_offer(name, table, permissions) for name, table in sections.get("offer", {}).items())
+    offers = tuple(
+        offer
+        for name, tables in sections.get("offer", {}).items()
+        for offer in _offers(name, tables, permissions)
+    )
     programs = {}
     for name, program in sections.get("serve", {}).items():
-        with _at("serve", name):
+        with _at("serve", name, example=f'{name} = ["uptime", "-p"]'):
             if name.startswith(PREFIX):
                 raise OptionError("name", "this name is reserved for ports; write [offer.NAME] instead")
             require_permission(permissions, checked_service(name))
@@ -101,10 +119,25 @@ def _config(document: Mapping[str, Any], permissions: Permissions) -> AgentConfi
     return AgentConfig(tags, offers, programs)
 
 
-def _offer(name: str, table: object, permissions: Permissions) -> OfferSettings:
-    path = "offer", name
+def _offers(name: str, tables: object, permissions: Permissions) -> list[OfferSettings]:
+    """Return the offer of a table, or the offers of an array of tables."""
+    if not isinstance(tables, list):
+        return [_offer(name, ("offer", name), tables, permissions)]
+    offers: dict[object, OfferSettings] = {}
+    for index, table in enumerate(tables):
+        offer = _offer(name, ("offer", name, index), table, permissions)
+        if offers.setdefault(offer.key, offer) is not offer:
+            raise _Invalid(("offer", name, index), f"port {offer.port} is listed twice")
+    return list(offers.values())
+
+
+def _offer(name: str, path: Path, table: object, permissions: Permissions) -> OfferSettings:
     if not isinstance(table, dict):
         raise _Invalid(path, f"must be a table: write [offer.{name}], and below it port = NUMBER")
+    if isinstance(table.get("port"), list):
+        raise _Invalid(
+            (*path, "port"), f"takes one number; for several ports, write [[offer.{name}]] for each"
+        )
     values = _typed(path, table, _OFFER_KEYS)
     if "port" not in values:
         raise _Invalid(path, "needs a port, such as port = 5432")
@@ -128,18 +161,20 @@ def _typed(path: Path, table: Mapping[str, Any], types: Mapping[str, Any]) -> di
     for key, value in table.items():
         if key not in types:
             raise _Invalid((*path, key), f"unknown key; the keys here are {', '.join(types)}")
-        with _at(*path, key):
+        with _at(*path, key, example=_EXAMPLES.get(key, "")):
             values[key] = msgspec.convert(value, types[key])
     return values
 
 
 @contextmanager
-def _at(*path: str) -> Iterator[None]:
+def _at(*path: str | int, example: str = "") -> Iterator[None]:
     try:
         yield
     except OptionError as error:
         raise _Invalid(path, error.reason) from None
-    except (msgspec.ValidationError, PermissionDenied) as error:
+    except msgspec.ValidationError as error:
+        raise _Invalid(path, f"{error}; write it like {example}" if example else str(error)) from None
+    except PermissionDenied as error:
         raise _Invalid(path, str(error)) from None
 
 
@@ -156,4 +191,8 @@ def _line_of(path: Path, lines: Sequence[str]) -> int:
 
 
 def _has(table: object, path: Path) -> bool:
-    return not path or (isinstance(table, dict) and path[0] in table and _has(table[path[0]], path[1:]))
+    if not path:
+        return True
+    if isinstance(key := path[0], int):
+        return isinstance(table, list) and key < len(table) and _has(table[key], path[1:])
+    return isinstance(table, dict) and key in table and _has(table[key], path[1:])

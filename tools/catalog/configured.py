@@ -5,14 +5,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Self
 
-from covey.errors import CoveyError, OptionError, ResourceError
+from covey.errors import CoveyError, OptionError, PermissionDenied, ResourceError
 from covey.mesh.catalog.offer import Offer, OfferSettings
 from covey.mesh.headers import MAX_GROUPS
 from covey.mesh.services.messages import MAX_SERVICES
 from covey.mesh.services.server import Call, Serving
-from covey.security.trust.permissions import UNRESTRICTED
+from covey.security.trust.permissions import UNRESTRICTED, Action, Permissions
 from covey.unexpected import keep_running, stop_task
 
 from .config_file import MAX_FILE_SIZE, AgentConfig, parse_config
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 POLL_INTERVAL = 0.5
 """Seconds between reads of the file. A change is applied once two reads agree, as an editor may still be writing."""
+_READS_PER_RETRY = 4
 
 
 class Configured:
@@ -64,11 +66,13 @@ class Configured:
         """
         if (file := self._file) is None:
             await self._apply(AgentConfig())
-            return self
-        content = await asyncio.to_thread(_read, file)
-        await self._load(file, content)
-        watching = keep_running("the configuration file", lambda: self._watch(file, content))
-        self._task = asyncio.create_task(watching, name="the configuration file")
+            content = b""
+        else:
+            content = await asyncio.to_thread(_read, file)
+            await self._load(file, content)
+        if file is not None or self._node.certificate_of() is not None:
+            watching = keep_running("the configuration", lambda: self._watch(content))
+            self._task = asyncio.create_task(watching, name="the configuration")
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -80,22 +84,28 @@ class Configured:
         """Apply the file again at its next read, even if it has not changed."""
         self._is_reload_requested = True
 
-    async def _watch(self, file: str, content: bytes) -> None:
+    async def _watch(self, content: bytes) -> None:
         handled: bytes | str = content
-        previous = handled
+        previous, problem, turn = handled, "", 0
         while True:
             await asyncio.sleep(self._interval)
+            await self._restore()
+            if (file := self._file) is None:
+                continue
             try:
                 current: bytes | str = await asyncio.to_thread(_read, file)
             except ResourceError as error:
                 current = str(error)
-            if current == previous and (current != handled or self._is_reload_requested):
+            # A rejected file becomes valid when a program is installed, or a new certificate permits more.
+            turn += 1
+            is_new = current != handled or self._is_reload_requested
+            if current == previous and (is_new or (problem and not turn % _READS_PER_RETRY)):
                 handled, self._is_reload_requested = current, False
-                await self._reload(file, current)
+                problem = await self._reload(file, current, "" if is_new else problem)
             previous = current
 
-    async def _reload(self, file: str, content: bytes | str) -> None:
-        """Apply new content, or report why the file could not be loaded."""
+    async def _reload(self, file: str, content: bytes | str, known_problem: str) -> str:
+        """Apply new content, or return why the file could not be loaded. A known problem is not logged again."""
         if isinstance(content, bytes):
             try:
                 await self._load(file, content)
@@ -103,13 +113,30 @@ class Configured:
                 content = str(error)
             else:
                 _log.warning("%s was reloaded", file)
-                return
-        _log.warning("%s; the previous configuration stays in effect", content)
+                return ""
+        if content != known_problem:
+            _log.warning("%s; the previous configuration stays in effect", content)
+        return content
+
+    @property
+    def _permissions(self) -> Permissions:
+        certificate = self._node.certificate_of()
+        return UNRESTRICTED if certificate is None else certificate.permissions
 
     async def _load(self, file: str, content: bytes) -> None:
-        certificate = self._node.certificate_of()
-        permissions = UNRESTRICTED if certificate is None else certificate.permissions
-        await self._apply(await asyncio.to_thread(parse_config, file, content, permissions))
+        await self._apply(await asyncio.to_thread(parse_config, file, content, self._permissions))
+
+    async def _restore(self) -> None:
+        """Bring back the tags and services that a certificate had withdrawn, once a new one permits them."""
+        node, permissions = self._node, self._permissions
+        if node.certificate_of() is None:
+            return
+        with suppress(PermissionDenied):  # The certificate has expired.
+            for tag in filter(permissions.may_shout_to, set(self._applied.tags) - node.groups):
+                await node.join(tag)
+            for name, serving in self._servings.items():
+                if not serving.is_offered and permissions.allow(Action.OFFER, name):
+                    serving.start()
 
     async def _apply(self, config: AgentConfig) -> None:
         node, tags = self._node, {*self._fixed.tags, *config.tags}

@@ -17,6 +17,7 @@ from typing import Any
 from covey.endpoint import TcpAddress
 from covey.errors import ResourceError
 from covey.mesh.catalog.catalog import Catalog
+from covey.mesh.catalog.wire import is_loopback
 from covey.messaging.admission import GLOBAL_BURST, Admission, HalfOpen
 from covey.tools.listening import listening
 from covey.unexpected import contained
@@ -92,7 +93,9 @@ class DnsServer:
     def respond(self, query: bytes, source: str, *, is_datagram: bool) -> bytes | None:
         """Return the response to a message; None if it is dropped."""
         with self._contained:
-            response = self._zone.respond(query, is_datagram=is_datagram, admit=lambda: self._admit(source))
+            response = self._zone.respond(
+                query, is_datagram=is_datagram, source=source, admit=lambda: self._admit(source)
+            )
             if response:
                 self.counters["dns_queries"] += 1
                 return response
@@ -100,7 +103,7 @@ class DnsServer:
         return None
 
     def _admit(self, source: str) -> bool:
-        if source.startswith("127.") or source == "::1":
+        if is_loopback(source):
             return True  # Local programs share this address, so one of them could lock out all others.
         now = time.monotonic()
         if is_admitted := self._admission.admits(source, now):
@@ -118,7 +121,7 @@ class DnsServer:
             self.counters["dns_refused"] += 1
             self._connections.pop(evicted)
             evicted.transport.abort()
-        source = (writer.get_extra_info("peername") or ("",))[0]
+        source = (writer.get_extra_info("peername") or ("::",))[0]
         self._connections.add(writer, writer, source)
         task = asyncio.create_task(self._serve(reader, writer, source), name="a DNS connection")
         self._tasks.add(task)

@@ -3,36 +3,37 @@
 ::
 
     NAME, TAG.NAME      A, AAAA, SRV    ports              MACHINE, TAG.tag    A, AAAA    machines
-    _NAME._tcp          SRV             ports              ADDRESS.addr        A, AAAA    the targets of SRV records
+    _NAME._tcp, ._udp   SRV             ports              ADDRESS.addr        A, AAAA    the targets of SRV records
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Sequence
-from functools import lru_cache
-from ipaddress import ip_address
+from struct import pack
 
 import dns.exception
 import dns.flags
 import dns.message
 import dns.name
 import dns.opcode
-import dns.rdata
 import dns.reversename
-import dns.rrset
 from dns import rcode, rdataclass, rdatatype
 
+from covey.bounded import BoundedTable
 from covey.mesh.catalog.catalog import Catalog
-from covey.mesh.catalog.instance import Instance, dns_label, healthy
-from covey.mesh.catalog.wire import host_address
+from covey.mesh.catalog.choice import CHECKING
+from covey.mesh.catalog.instance import Instance, healthy
+from covey.mesh.catalog.names import distinct_names, dns_label
+from covey.mesh.catalog.wire import host_address, is_loopback
 from covey.values import Value
 
+from . import dns_wire
+from .dns_views import View, Views
+from .dns_wire import HEADER_SIZE, TTL, Result, address_data, address_kind, name_data
 from .domain import SELF
 
-TTL = 1
-"""Seconds for which resolvers may cache positive and negative answers."""
-MAX_DATAGRAM = 8192
-"""Maximum bytes in a UDP response; HAProxy asks for this much at most."""
+_log = logging.getLogger(__name__)
 MAX_QUERY = 1024
 """Maximum bytes in a query."""
 MAX_CACHE = 4 << 20
@@ -42,12 +43,13 @@ _ENTRY_SIZE = 1024
 _RECORD_SIZE = 128
 _MAX_ROTATIONS = 32
 """Maximum number of round-robin orderings of a name's addresses. Most clients use the first address."""
-_MIN_DATAGRAM, _MAX_MESSAGE = 512, 65535
+_MAX_RENAMED = 1024
 _COOKIE = b"\x00\x0c\x00\x0a\x00\x08"
 """The start of an EDNS record's data if it has only a client cookie of 8 bytes (RFC 7873)."""
 _TRANSFERS = (rdatatype.AXFR, rdatatype.IXFR)
+_PROTOCOLS = ("_tcp", "_udp")
 
-_tag_label = lru_cache(maxsize=4096)(dns_label)
+_Key = tuple[bytes, bytes, bytes, bool, View | None]
 
 
 class _Question(Value):
@@ -57,55 +59,57 @@ class _Question(Value):
     kind: int
     labels: tuple[str, ...] | None
     """The labels below the domain in lower case; None for a name outside it."""
-
-
-class _Result(Value):
-    """The catalog's answer to a question."""
-
-    code: rcode.Rcode
-    kind: int = 0
-    records: tuple[str, ...] = ()
-    additional: tuple[str, ...] = ()
-    """The addresses of the targets of SRV records."""
+    view: View | None
+    """None for a client on this machine."""
 
 
 class _CacheEntry:
-    """The responses to one query, without their ids."""
+    """The responses to one query, each as the parts before and after the name that was asked for, without the id."""
 
     __slots__ = ("question", "responses", "result", "turn", "version")
 
-    def __init__(self, question: _Question, result: _Result, version: int) -> None:
+    def __init__(self, question: _Question, result: Result, version: int) -> None:
         self.question, self.result, self.version = question, result, version
         rotates = result.kind in (rdatatype.A, rdatatype.AAAA) and result.records
-        self.responses = [b""] * (min(len(result.records), _MAX_ROTATIONS) if rotates else 1)
+        count = min(len(result.records), _MAX_ROTATIONS) if rotates else 1
+        self.responses: list[tuple[bytes, bytes] | None] = [None] * count
         self.turn = 0
 
 
 class Zone:
     """The names below a domain, such as `lab.internal`.
 
-    Building a response takes a hundred times as long as sending it. So responses are cached, and a change in the
-    catalog discards only those whose records differ.
+    Parsing a query takes far longer than sending a response. So responses are cached, and a change in the catalog
+    discards only those whose records differ.
     """
 
     def __init__(self, catalog: Catalog, domain: str) -> None:
         self.domain = domain
         self._catalog = catalog
         self._origin = dns.name.from_text(domain)
-        self._soa = f"{SELF}.{domain}. hostmaster.{domain}. 1 60 60 60 {TTL}"
-        self._cache: dict[tuple[bytes, bool], _CacheEntry] = {}
+        self._soa = name_data(f"{SELF}.{domain}") + name_data(f"hostmaster.{domain}")
+        self._soa += pack("!5I", 1, 60, 60, 60, TTL)
+        self._denial = dns_wire.record(name_data(domain), rdatatype.SOA, self._soa)
+        self._views = Views(catalog.networks)
+        self._renamed: BoundedTable[str, None] = BoundedTable(_MAX_RENAMED)
+        """The tags whose unusual label has been logged."""
+        self._cache: dict[_Key, _CacheEntry] = {}
         self._cache_size = 0
 
     def respond(
-        self, wire: bytes, *, is_datagram: bool, admit: Callable[[], bool] = lambda: True
+        self, wire: bytes, *, is_datagram: bool, source: str = "::1", admit: Callable[[], bool] = lambda: True
     ) -> bytes | None:
         """Return the response to a query; None if the query is malformed, and empty if it is not admitted.
 
         Args:
+            source: the address of the client.
             admit: decides whether a message without a cached response is parsed.
         """
-        # dig and BIND send a random cookie, which has no effect on the response.
-        key = wire[2:-8] + bytes(8) if wire[-14:-8] == _COOKIE else wire[2:], is_datagram
+        # Some resolvers randomize the name's letter case, and dig and BIND send a random cookie.
+        end = wire.find(0, HEADER_SIZE)
+        name, view = wire[HEADER_SIZE:end], None if is_loopback(source) else self._view_of(source)
+        rest = wire[end:-8] + bytes(8) if wire[-14:-8] == _COOKIE else wire[end:]
+        key = wire[2:HEADER_SIZE], name.lower(), rest, is_datagram, view
         entry = self._cache.get(key)
         if entry is not None and entry.version != self._catalog.version:
             entry.version = self._catalog.version
@@ -114,133 +118,144 @@ class Zone:
                 entry = None
         if entry is not None:
             entry.turn = (entry.turn + 1) % len(entry.responses)
-            if response := entry.responses[entry.turn]:
-                return wire[:2] + response
+            if parts := entry.responses[entry.turn]:
+                return wire[:2] + parts[0] + name + parts[1]
         elif not admit():
             return b""
         if (query := _parse(wire)) is None:
             return None
         if (code := _refusal(query)) is not None:
-            return self._render(query, _Result(code), 0, is_datagram=is_datagram)
+            return dns_wire.render(query, Result(code), 0, b"", is_datagram=is_datagram)
         if entry is None:
-            question = self._question(query)
+            question = self._question(query, view)
             entry = _CacheEntry(question, self._resolve(question), self._catalog.version)
-        rotation = entry.turn * len(entry.result.records) // len(entry.responses)
-        response = self._render(query, entry.result, rotation, is_datagram=is_datagram)
-        if entry.result.code != rcode.SERVFAIL:
-            entry.responses[entry.turn] = response[2:]
+        result = entry.result
+        is_denial = result.code in (rcode.NOERROR, rcode.NXDOMAIN) and not result.records
+        authority = self._denial if is_denial and entry.question.labels is not None else b""
+        rotation = entry.turn * len(result.records) // len(entry.responses)
+        response = dns_wire.render(query, result, rotation, authority, is_datagram=is_datagram)
+        if result.code != rcode.SERVFAIL and response[HEADER_SIZE:end] == name:
+            entry.responses[entry.turn] = response[2:HEADER_SIZE], response[end:]
             self._store(key, entry, len(response))
         return response
 
-    def _store(self, key: tuple[bytes, bool], entry: _CacheEntry, size: int) -> None:
+    def _view_of(self, source: str) -> View | None:
+        if self._views.networks is not self._catalog.networks:
+            self._views = Views(self._catalog.networks)
+        return self._views.of(source)
+
+    def _store(self, key: _Key, entry: _CacheEntry, size: int) -> None:
         if self._cache.get(key) is not entry:
-            size += _ENTRY_SIZE + len(key[0]) + _RECORD_SIZE * len(entry.result.records)
+            size += _ENTRY_SIZE + len(key[1]) + len(key[2]) + _RECORD_SIZE * len(entry.result.records)
         if self._cache_size + size > MAX_CACHE:
             self._cache, self._cache_size = {}, 0
         self._cache[key] = entry
         self._cache_size += size
 
-    def _question(self, query: dns.message.Message) -> _Question:
+    def _question(self, query: dns.message.Message, view: View | None) -> _Question:
         name, kind = query.question[0].name, query.question[0].rdtype
         if not name.is_subdomain(self._origin):
-            return _Question(name, kind, None)
+            return _Question(name, kind, None, view)
         labels = name.labels[: -len(self._origin.labels)]
-        return _Question(name, kind, tuple(label.lower().decode("latin-1") for label in labels))
+        return _Question(name, kind, tuple(label.decode(errors="replace").lower() for label in labels), view)
 
     # -- from questions to records
 
-    def _resolve(self, question: _Question) -> _Result:
+    def _resolve(self, question: _Question) -> Result:
         labels, kind = question.labels, question.kind
         if labels is None:
             return self._reverse(question)
         match labels:
             case () if kind == rdatatype.SOA:
-                return _Result(rcode.NOERROR, kind, (self._soa,))
-            case () | ("_tcp" | "addr" | "tag",):
-                return _Result(rcode.NOERROR)  # NXDOMAIN would deny all names below it, too (RFC 8020).
+                return Result(rcode.NOERROR, kind, (self._soa,))
+            case () | ("_tcp" | "_udp" | "addr" | "tag",):
+                return Result(rcode.NOERROR)  # NXDOMAIN would deny all names below it, too (RFC 8020).
             case (label, "addr"):
-                addresses = self._addresses_named(label)
-                result = _addresses(addresses, kind) if addresses else _Result(rcode.NXDOMAIN)
+                addresses = self._addresses_named(label, question.view)
+                result = _addresses([addresses], kind) if addresses else Result(rcode.NXDOMAIN)
                 is_empty = not addresses
             case _:
                 instances = self._instances(labels, kind)
                 usable = healthy(instances)
-                result = self._records(usable, labels, kind) if instances else _Result(rcode.NXDOMAIN)
+                if len(labels) == 1 and len(usable) > 1 and not usable[0].port:
+                    usable = []  # A name that several machines claim belongs to none of them.
+                if not usable and any(instance.reason == CHECKING for instance in instances):
+                    return Result(rcode.SERVFAIL)
+                result = self._records(usable, question) if instances else Result(rcode.NXDOMAIN)
                 is_empty = not usable
         # After SERVFAIL clients keep what they know, whereas a negative answer would empty their lists.
-        return result if self._catalog.can_answer(is_empty=is_empty) else _Result(rcode.SERVFAIL)
+        return result if self._catalog.can_answer(is_empty=is_empty) else Result(rcode.SERVFAIL)
 
     def _instances(self, labels: tuple[str, ...], kind: int) -> list[Instance]:
-        named = self._catalog.index.named
         match labels:
-            case (name,):
+            case (name,) if not name.startswith("_"):
                 # A port cannot take over the address of a machine with the same name.
-                machines = [instance for instance in named("") if instance.machine == name]
-                return (named(name) or machines) if kind == rdatatype.SRV else (machines or named(name))
-            case (name, "_tcp"):
-                return named(name[1:]) if name.startswith("_") and name != "_" else []
-            case (tag, name):
-                candidates = named("" if name == "tag" else name)
-                return [candidate for candidate in candidates if tag in map(_tag_label, candidate.tags)]
+                label = dns_label(name)
+                machines = [machine for machine in self._catalog.index.named("") if machine.machine == label]
+                ports = self._ports(name)
+                return (ports or machines) if kind == rdatatype.SRV else (machines or ports)
+            case (name, "_tcp" | "_udp"):
+                return self._ports(name[1:]) if name.startswith("_") else []
+            case (label, name):
+                candidates = self._catalog.index.named("") if name == "tag" else self._ports(name)
+                tag = self._tag_named(label, {tag for candidate in candidates for tag in candidate.tags})
+                return [candidate for candidate in candidates if tag in candidate.tags]
         return []
 
-    def _records(self, instances: Sequence[Instance], labels: tuple[str, ...], kind: int) -> _Result:
+    def _ports(self, name: str) -> list[Instance]:
+        return self._catalog.index.named(name.replace("_", "-")) if name else []
+
+    def _tag_named(self, label: str, tags: set[str]) -> str:
+        """Return the one tag that a label stands for, as written or as a DNS label; empty for none."""
+        plain = dns_label(label)
+        rivals = [tag for tag in tags if dns_label(tag) == plain]
+        if len(rivals) == 1:
+            return rivals[0]
+        written = [tag for tag in rivals if label in (tag.lower(), tag.lower().replace("=", "-", 1))]
+        if label != plain and len(written) == 1:
+            return written[0]
+        stem = label.rpartition("-")[0]
+        names = distinct_names(
+            rivals or [tag for tag in tags if stem and dns_label(tag).startswith(stem)], dns_label, "-"
+        )
+        for tag in rivals:
+            if names[tag] != plain and tag not in self._renamed:
+                self._renamed[tag] = None
+                _log.warning("several tags would be %s in DNS, so %r is %s", plain, tag, names[tag])
+        return next((tag for tag, name in names.items() if name == plain), "")
+
+    def _records(self, instances: Sequence[Instance], question: _Question) -> Result:
+        kind, view = question.kind, question.view
+        choices = [view.usable(entry.addresses) if view else entry.addresses for entry in instances]
         if kind != rdatatype.SRV:
-            return _addresses(
-                [] if labels[-1] == "_tcp" else [instance.address for instance in instances], kind
-            )
-        ports = sorted({(instance.address, instance.port) for instance in instances if instance.port})
-        records = tuple(f"1 1 {port} {self._target(address)}" for address, port in ports)
-        return _Result(rcode.NOERROR, kind, records, tuple(dict.fromkeys(address for address, _ in ports)))
+            return _addresses([] if question.labels and question.labels[-1] in _PROTOCOLS else choices, kind)
+        pairs = zip(instances, choices, strict=True)
+        ports = sorted({(addresses[0], entry.port) for entry, addresses in pairs if addresses and entry.port})
+        suffix = name_data(f"addr.{self.domain}")
+        records = tuple([dns_wire.service_data(address, port, suffix) for address, port in ports])
+        return Result(rcode.NOERROR, kind, records, tuple([address for address, _ in ports]))
 
-    def _target(self, address: str) -> str:
-        """Return the name of one address; names of machines need not be unique."""
-        label = ip_address(address).exploded.replace(".", "-").replace(":", "-")
-        return f"{label}.addr.{self.domain}."
-
-    def _addresses_named(self, label: str) -> list[str]:
+    def _addresses_named(self, label: str, view: View | None) -> list[str]:
         if f"{label}.addr" == SELF:
-            return [self._catalog.address]
+            return [view.own.host if view else self._catalog.address]
         address = host_address(label.replace("-", "." if label.count("-") == 3 else ":"))
         return [address] if self._catalog.index.has_address(address) else []
 
-    def _reverse(self, question: _Question) -> _Result:
+    def _reverse(self, question: _Question) -> Result:
         try:
             address = host_address(dns.reversename.to_address(question.name))
         except (dns.exception.DNSException, ValueError):
-            return _Result(rcode.REFUSED)
-        machines = sorted(
-            {instance.machine for instance in self._catalog.index.named("") if instance.address == address}
+            return Result(rcode.REFUSED)
+        machines = self._catalog.index.named("")
+        names = sorted({machine.machine for machine in machines if address in machine.addresses})
+        if not self._catalog.can_answer(is_empty=not names):
+            return Result(rcode.SERVFAIL)
+        if not names:
+            return Result(rcode.REFUSED)
+        records = tuple(
+            name_data(f"{name}.{self.domain}") for name in names if question.kind == rdatatype.PTR
         )
-        if not self._catalog.can_answer(is_empty=not machines):
-            return _Result(rcode.SERVFAIL)
-        if not machines:
-            return _Result(rcode.REFUSED)
-        records = tuple(f"{machine}.{self.domain}." for machine in machines if question.kind == rdatatype.PTR)
-        return _Result(rcode.NOERROR, rdatatype.PTR, records)
-
-    # -- from records to responses
-
-    def _render(
-        self, query: dns.message.Message, result: _Result, rotation: int, *, is_datagram: bool
-    ) -> bytes:
-        response = dns.message.make_response(query, our_payload=MAX_DATAGRAM, pad=0)
-        response.set_rcode(result.code)
-        if result.code in (rcode.NOERROR, rcode.NXDOMAIN):
-            response.flags |= dns.flags.AA
-            name, records = query.question[0].name, result.records
-            # dnspython truncates at RRset boundaries, and HAProxy does not retry over TCP. With one RRset per
-            # record, it gets as many as fit.
-            response.answer += [
-                _rrset(name, result.kind, record) for record in records[rotation:] + records[:rotation]
-            ]
-            response.additional += [
-                _rrset(self._target(address), _kind_of(address), address) for address in result.additional
-            ]
-            if not records and name.is_subdomain(self._origin):
-                response.authority.append(_rrset(self._origin, rdatatype.SOA, self._soa))
-        size = min(max(query.payload, _MIN_DATAGRAM), MAX_DATAGRAM) if is_datagram else _MAX_MESSAGE
-        return response.to_wire(max_size=size, prefer_truncation=True)
+        return Result(rcode.NOERROR, rdatatype.PTR, records)
 
 
 def _parse(wire: bytes) -> dns.message.Message | None:
@@ -264,23 +279,19 @@ def _refusal(query: dns.message.Message) -> rcode.Rcode | None:
     return rcode.REFUSED if question.rdclass != rdataclass.IN or question.rdtype in _TRANSFERS else None
 
 
-def _addresses(addresses: Sequence[str], kind: int) -> _Result:
-    """Return the addresses of one family. A name without any still exists, or resolvers would drop the other family."""
-    if kind == rdatatype.ANY and addresses:
-        kind = _kind_of(addresses[0])  # One RRset is enough (RFC 8482).
-    return _Result(
-        rcode.NOERROR, kind, tuple(sorted({address for address in addresses if _kind_of(address) == kind}))
-    )
+def _addresses(choices: Sequence[Sequence[str]], kind: int) -> Result:
+    """Return the best address of one family from each list.
 
-
-def _kind_of(address: str) -> int:
-    return rdatatype.AAAA if ":" in address else rdatatype.A
-
-
-def _rrset(name: dns.name.Name | str, kind: int, text: str) -> dns.rrset.RRset:
-    return dns.rrset.from_rdata(name, TTL, _rdata(kind, text))
-
-
-@lru_cache(maxsize=4096)
-def _rdata(kind: int, text: str) -> dns.rdata.Rdata:
-    return dns.rdata.from_text(rdataclass.IN, rdatatype.RdataType.make(kind), text)
+    A name without any still exists, or resolvers would drop the other family.
+    """
+    if kind == rdatatype.ANY:  # One RRset is enough (RFC 8482).
+        kind = next((address_kind(addresses[0]) for addresses in choices if addresses), kind)
+    best = set()
+    if kind in (rdatatype.A, rdatatype.AAAA):
+        wants_ipv6 = kind == rdatatype.AAAA
+        for addresses in choices:
+            for address in addresses:
+                if (":" in address) == wants_ipv6:
+                    best.add(address_data(address))
+                    break
+    return Result(rcode.NOERROR, kind, tuple(sorted(best)))

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
+
 from covey.errors import OptionError
-from covey.mesh.catalog.instance import dns_label
+from covey.mesh.catalog.names import MAX_LABEL, dns_label
 
 DNS_PORT = 8653
 """The port that the manual suggests, and that `covey doctor` tries."""
@@ -16,7 +18,8 @@ _MAX_DOMAIN = 120
 def domain_of(mesh: str, chosen: str | None) -> str:
     """Return the chosen domain, or by default `MESH.internal`. Raises OptionError if it is invalid."""
     if chosen is None:
-        return f"{dns_label(mesh) or 'covey'}.internal"
+        plain = re.sub(r"[^a-z0-9]+", "-", mesh.lower())[:MAX_LABEL].strip("-")
+        return f"{plain or 'covey'}.internal"
     domain = chosen.lower().removesuffix(".")
     if len(domain) > _MAX_DOMAIN or not all(
         label and dns_label(label) == label for label in domain.split(".")

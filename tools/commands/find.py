@@ -7,6 +7,8 @@ import json
 from asyncio.subprocess import PIPE
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import groupby
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 import click
@@ -15,9 +17,9 @@ from click.core import ParameterSource
 from covey.mesh.catalog.instance import Instance, checked_tags, healthy
 from covey.mesh.catalog.wire import checked_name
 from covey.system.processes import running
-from covey.tools.catalog.formats import ansible_inventory, instance_fields
+from covey.tools.catalog.formats import ansible_groups, ansible_inventory, group_name, instance_fields
 from covey.tools.input import found_program
-from covey.tools.nodes import no_peers_text, open_node
+from covey.tools.nodes import catalog_of, incomplete_text, no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.signals import run_daemon, run_interruptible
@@ -27,6 +29,9 @@ if TYPE_CHECKING:
 
 PROGRAM_TIMEOUT = 60.0
 """Seconds after which the --follow program is killed, so that later changes still take effect."""
+_DISCOVERY_TIMEOUT = 7.0
+"""Seconds after which a result is printed with a notice, although a seed or etcd has not answered."""
+_MAX_EXPLAINED = 20
 _COMMAND_LENGTH = "covey.find.command_length"
 
 
@@ -43,7 +48,12 @@ class _FindCommand(MeshCommand):
 @click.argument("program", nargs=-1, metavar="[-- COMMAND...]")
 @mesh_options
 @click.option("--tag", "tags", multiple=True, metavar="TAG", help="Only those with this tag; repeatable.")
-@click.option("--all", "unhealthy", is_flag=True, help="Also print those that are down or lost.")
+@click.option(
+    "--all", "unhealthy", is_flag=True, help="Also print those that are down, hidden or lost, and why."
+)
+@click.option(
+    "--offers", "all_names", is_flag=True, help="Without NAME: list the ports of all names, not the machines."
+)
 @click.option(
     "--wait",
     type=click.FloatRange(min=0),
@@ -64,8 +74,8 @@ class _FindCommand(MeshCommand):
     type=click.Choice(["address", "table", "json", "ansible"]),
     default="address",
     show_default=True,
-    help="table adds tab-separated machine, state and tags; json is one object per line; ansible is the output of an"
-    " inventory script.",
+    help="table adds tab-separated machine, state, tags and reason; json is one object per line; ansible is the"
+    " output of an inventory script.",
 )
 @json_option
 @click.option(
@@ -84,6 +94,7 @@ def command(
     form: str,
     *,
     unhealthy: bool,
+    all_names: bool,
     follow: bool,
     as_json: bool,
 ) -> int:
@@ -107,6 +118,8 @@ def command(
         raise click.UsageError(
             "--follow always reports JSON; use it without --all, --wait, --count and --format"
         )
+    if all_names and (name or follow or "wait" in given):
+        raise click.UsageError("--offers lists all names once; use it without NAME, --wait and --follow")
     program = found_program(program) if program else ()
     node = open_node(options, explains_itself=not follow)
 
@@ -117,45 +130,77 @@ def command(
 
     async def find() -> int:
         async with node:
+            catalog, wanted = catalog_of(node), None if all_names else name
             with suppress(TimeoutError):
-                await node.find(name, tags=tags, count=count, timeout=wait)
-            found = await node.find(name, tags=tags, unhealthy=unhealthy)
-            show(found, form)
+                if not all_names:
+                    await node.find(name, tags=tags, count=count, timeout=wait)
+            found = await catalog.wait_until_known(wanted, tags, _DISCOVERY_TIMEOUT)
+            usable = [entry for _, same in groupby(found, attrgetter("name")) for entry in healthy(same)]
+            show(found if unhealthy else usable, form, with_names=all_names)
+            catalog.warn_of_shared_names()
+            is_enough, incomplete = len(usable) >= count, incomplete_text(node)
+            has_no_reasons = form in ("address", "ansible") if unhealthy else not is_enough
+            shortage = (
+                "" if is_enough else no_peers_text(node) or _shortage(node, wanted, tags, len(usable), count)
+            )
+            for notice in filter(None, (*_reasons(found if has_no_reasons else ()), incomplete, shortage)):
+                write_notice(notice)
             # Ansible would discard an inventory after an exit status of 1, but an empty one is not an error.
-            if len(healthy(found)) >= count or (form == "ansible" and not given & {"wait", "count"}):
-                return 0
-            write_notice(no_peers_text(node) or _shortage(node, name, tags, len(healthy(found)), count))
-        return 1
+            may_be_empty = form == "ansible" and not given & {"wait", "count"} and not incomplete
+            return 0 if is_enough or may_be_empty else 1
 
     return run_daemon(keep_following, prints_data=True) if follow else run_interruptible(find)
 
 
-def show(instances: Sequence[Instance], form: str) -> None:
+def show(instances: Sequence[Instance], form: str, *, with_names: bool = False) -> None:
     """Print instances in one of the formats."""
     if form == "ansible":
         write_json(ansible_inventory(instances))
+        for tag, group in ansible_groups(instances).items():
+            if group != f"tag_{group_name(tag)}":
+                write_notice(
+                    f"several tags would be tag_{group_name(tag)}, so the group of {tag!r} is {group}"
+                )
     elif form == "json":
         for instance in instances:
             write_json(instance_fields(instance))
-    elif form == "table":
-        for instance in instances:
-            write_line("\t".join((str(instance), instance.machine, instance.state, " ".join(instance.tags))))
     else:
-        for address in dict.fromkeys(map(str, instances)):
-            write_line(address)
+        for line in dict.fromkeys(_line(instance, form, with_name=with_names) for instance in instances):
+            write_line(line)
 
 
-def _shortage(node: Node, name: str, tags: Sequence[str], found: int, count: int) -> str:
-    """Return the message for finding too few instances."""
-    what = (f"healthy {name}" if name else "machine") + (f" with {', '.join(tags)}" if tags else "")
+def _line(instance: Instance, form: str, *, with_name: bool) -> str:
+    columns = [instance.name, str(instance)] if with_name else [str(instance)]
+    if form == "table":
+        columns += [instance.machine, instance.state, " ".join(instance.tags)]
+        columns += [instance.reason] if instance.reason else []
+    return "\t".join(columns)
+
+
+def _reasons(instances: Sequence[Instance]) -> list[str]:
+    """Return why instances are not healthy."""
+    return [
+        f"{entry.name or 'the machine'} at {entry} ({entry.machine}) is {entry.state}: {entry.reason}"
+        for entry in instances
+        if entry.reason
+    ][:_MAX_EXPLAINED]
+
+
+def _shortage(node: Node, name: str | None, tags: Sequence[str], found: int, count: int) -> str:
+    """Return the message for finding too few instances; `name` is None for the ports of all names."""
+    what = ("machine" if name == "" else f"healthy {name or 'port'}") + (
+        f" with {', '.join(tags)}" if tags else ""
+    )
     if found:
         return f"found {found} of {count}: {what}"
-    if not name:
+    if name == "":
         return f"found no {what}; `covey agent` makes a machine known"
     names = sorted({instance.name for instance in node.instances()})
-    if name in names:
-        return f"found no {what}; `covey find {name} --all --format table` shows the others"
-    return f"nobody offers {name}" + (f"; the names are {', '.join(names[:20])}" if names else "")
+    if name in names or (name is None and names):
+        return f"found no {what}; `covey find {name or '--offers'} --all --format table` shows the others"
+    if not catalog_of(node).can_answer(is_empty=True):
+        return f"found no {what} so far"
+    return f"nobody offers {name or 'a port'}" + (f"; the names are {', '.join(names[:20])}" if names else "")
 
 
 async def follow_changes(

@@ -5,23 +5,27 @@ from __future__ import annotations
 import asyncio
 import os
 import shlex
-from contextlib import AsyncExitStack
+import signal
+from collections.abc import Sequence
+from contextlib import AsyncExitStack, suppress
 from typing import Any
 
 import click
 
-from covey.errors import OptionError, ResourceError
+from covey.errors import CoveyError, OptionError
 from covey.mesh.catalog import CHECK_INTERVAL, CHECK_TIMEOUT
-from covey.mesh.catalog.offer import OfferSettings, offer_settings
-from covey.system.processes import parent_death_options, running
+from covey.mesh.catalog.offer import Offer, OfferSettings, offer_settings, report_failure
+from covey.system.processes import exit_text, kill_group, why_not_started
+from covey.system.supervised import Supervised, supervised
 from covey.tools.input import found_program
 from covey.tools.nodes import machine_headers, open_node
 from covey.tools.options import MeshCommand, MeshOptions, mesh_options
 from covey.tools.output import write_notice
-from covey.tools.signals import run_daemon
+from covey.tools.signals import on_hangup, run_daemon
 
-_STOP_TIMEOUT = 10.0
-"""Seconds between SIGTERM and SIGKILL for the program."""
+_REMINDER_DELAY = 3.0
+"""Seconds after which the log says that the program is still shutting down."""
+_SIGKILL = 9
 _SECONDS: dict[str, Any] = {"type": click.FloatRange(min=0), "show_default": True, "metavar": "SECONDS"}
 
 
@@ -37,11 +41,15 @@ _SECONDS: dict[str, Any] = {"type": click.FloatRange(min=0), "show_default": Tru
     metavar="TAG",
     help="A tag for the port, such as role=primary; repeatable.",
 )
-@click.option("--address", metavar="IP", help="Address of the port. Default: this machine's.")
+@click.option(
+    "--address",
+    metavar="IP",
+    help="Address of the port. Default: those of this machine at which its check passes.",
+)
 @click.option(
     "--check",
     metavar="CHECK",
-    help="listens (the default), tcp, none, or a path such as /health, for which HTTP GET must succeed.",
+    help="listens (the default), tcp, none, or a path such as /health, for which an HTTP or HTTPS GET must succeed.",
 )
 @click.option(
     "--check-command",
@@ -72,8 +80,8 @@ def command(
     """Offer PORT under NAME, until Ctrl-C or SIGTERM, or for as long as COMMAND runs.
 
     `covey find NAME` and `covey agent`'s DNS server report the port while its check passes. On Ctrl-C or SIGTERM, the
-    port is withdrawn first, so that clients move away; then COMMAND gets SIGTERM. If COMMAND exits on its own, its exit
-    status is returned.
+    port is withdrawn first, so that clients move away; then COMMAND gets SIGTERM and as much time as it needs, unless
+    a second signal kills it. Without a terminal, SIGHUP is passed on to COMMAND. Its exit status is returned.
 
     Example: covey offer web 8080 --check /health -- ./server
     """
@@ -82,28 +90,74 @@ def command(
     node = open_node(options, headers=machine_headers(options))
 
     async def run() -> int:
-        async with node, AsyncExitStack() as stack:
+        async with node, node.offer(**settings.arguments()) as offer:
             # The offer comes first, so that the program does not start if the certificate forbids the port.
-            offer = await stack.enter_async_context(node.offer(**settings.arguments()))
             write_notice(f"offering port {settings.port} as {settings.name} in mesh {node.mesh}")
-            if not program:
-                await node.forever()
-                return 0
-            try:
-                starting = running(program, grace=_STOP_TIMEOUT, **parent_death_options())
-                process = await stack.enter_async_context(starting)
-            except OSError as error:
-                raise ResourceError.of(program[0], error) from error
-            try:
-                status = await process.wait()
-            except asyncio.CancelledError:
-                await offer.__aexit__()
-                write_notice(f"withdrew {settings.name}; stopping its program in {drain:g} s")
-                await asyncio.wait([asyncio.ensure_future(process.wait())], timeout=drain)
-                raise
-            return status if status >= 0 else 128 - status
+            if program:
+                return await _supervise(program, offer, settings.name, drain)
+            await node.forever()
+        return 0
 
     return run_daemon(run)
+
+
+async def _supervise(program: Sequence[str], offer: Offer, name: str, drain: float) -> int:
+    """Run the program until it ends or this command is stopped, and return the command's exit status."""
+    async with AsyncExitStack() as stack:
+        try:
+            server = await stack.enter_async_context(supervised(program))
+        except OSError as error:
+            reason = await asyncio.to_thread(why_not_started, program[0], error)
+            await report_failure(offer, reason)
+            raise CoveyError(reason) from error
+        stack.enter_context(on_hangup(server.hang_up))
+        try:
+            status = await server.process.wait()
+            if status:
+                await report_failure(offer, f"{program[0]} {exit_text(status)}")
+            else:
+                await offer.__aexit__()
+            if await server.is_running():
+                write_notice(f"{program[0]} has ended; stopping the processes that it left behind")
+                await server.stop()
+            return _exit_status(status)
+        except asyncio.CancelledError:
+            _uncancel()
+        try:
+            await offer.__aexit__()
+            write_notice(f"withdrew {name}; stopping its program in {drain:g} s")
+            with suppress(TimeoutError):
+                async with asyncio.timeout(drain):
+                    await server.process.wait()
+            status = await _stop_patiently(server, program[0])
+        except asyncio.CancelledError:
+            _uncancel()
+            write_notice(f"killing {program[0]} because of a second signal")
+            await kill_group(server.process)
+            return 128 + _SIGKILL
+        if _exit_status(status) in (0, 128 + signal.SIGTERM):
+            return 0
+        write_notice(f"{program[0]} {exit_text(status)}")
+        return _exit_status(status)
+
+
+async def _stop_patiently(server: Supervised, program: str) -> int:
+    text = f"waiting for {program} to end; another Ctrl-C or SIGTERM kills it"
+    reminder = asyncio.get_running_loop().call_later(_REMINDER_DELAY, write_notice, text)
+    try:
+        return await server.stop()
+    finally:
+        reminder.cancel()
+
+
+def _uncancel() -> None:
+    """Accept a stop signal, so that the command can return its program's status."""
+    if (task := asyncio.current_task()) is not None:
+        task.uncancel()
+
+
+def _exit_status(status: int) -> int:
+    return status if status >= 0 else 128 - status
 
 
 def _settings(check: str | None, check_command: str | None, given: dict[str, Any]) -> OfferSettings:

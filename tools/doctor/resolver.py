@@ -3,20 +3,42 @@
 from __future__ import annotations
 
 import asyncio
+import re
+import socket
 import sys
 from contextlib import suppress
 from pathlib import Path
 
 from covey.endpoint import TcpAddress
 from covey.tools.catalog.domain import SELF
+from covey.transports.lookup import lookup
+from covey.values import Value
 
 from .facts import Finding, fault, note, ok, warning
 from .probe_host import look_up
 
 _CHECK = "dns"
 _TIMEOUT = 3.0
-_RESOLVED_STUB = "127.0.0.53"
+_OUTSIDE = "example.com"
+_RESOLV_CONF = "/etc/resolv.conf"
+_RESOLVED_STUB, _DOCKER_RESOLVER = "127.0.0.53", "127.0.0.11"
+_DROP_IN = "/etc/systemd/resolved.conf.d/covey.conf"
+_LINK, _LINK_ADDRESS = "dummy-covey", "192.0.2.53/32"
+"""systemd-resolved ignores a link without an address. This one is reserved for documentation (RFC 5737)."""
+_LINK_STATES = ("run/systemd/resolve/netif", "run/systemd/netif/links")
+_PUBLIC = ("1.1.1.1", "1.0.0.1", "8.8.8.8", "8.8.4.4", "9.9.9.", "2606:4700:", "2001:4860:", "2620:fe:")
+"""The beginnings of the fallback servers that systemd has by default."""
+_RESOLVERS = frozenset({"dnsmasq", "unbound", "named", "kresd", "coredns", "pdns_recursor", "dnscrypt-proxy"})
 _LOOPBACKS = {"*": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}
+
+
+class Setup(Value):
+    """The servers that systemd-resolved has globally, on links and as a fallback; and other running resolvers."""
+
+    global_servers: tuple[str, ...] = ()
+    link_servers: tuple[str, ...] = ()
+    fallback_servers: tuple[str, ...] = ()
+    programs: tuple[str, ...] = ()
 
 
 async def check_resolver(server: TcpAddress, domain: str, *, is_expected: bool) -> list[Finding]:
@@ -27,7 +49,8 @@ async def check_resolver(server: TcpAddress, domain: str, *, is_expected: bool) 
     """
     server = TcpAddress(_LOOPBACKS.get(server.host, server.host), server.port)
     name = f"{SELF}.{domain}"
-    lines = resolver_lines(await asyncio.to_thread(_resolv_conf), server, domain)
+    resolv_conf, setup = await asyncio.to_thread(lambda: (_read(Path(_RESOLV_CONF)), read_setup()))
+    lines = resolver_lines(resolv_conf, server, domain, setup=setup)
     try:
         code, addresses = await _ask(server, name)
     except ModuleNotFoundError:
@@ -44,11 +67,22 @@ async def check_resolver(server: TcpAddress, domain: str, *, is_expected: bool) 
         return [warning(_CHECK, f"the DNS server at {server} answers {code} for {domain}", remedy)]
     answers = ok(_CHECK, f"the agent answers DNS for {domain} at {server}")
     if addresses & set(await look_up(name) or ()):
-        return [answers, ok(_CHECK, f"programs on this machine resolve names in {domain}")]
+        inside = ok(_CHECK, f"programs on this machine resolve names in {domain}")
+        if await _is_answered(_OUTSIDE):
+            return [answers, inside, ok(_CHECK, "they also get answers for other names")]
+        problem = f"programs on this machine get no answer for names outside {domain}, such as {_OUTSIDE}"
+        remedy = f"the agent answers only for {domain}, so the resolver needs an upstream server too"
+        return [
+            answers,
+            inside,
+            warning(_CHECK, problem, f"{remedy}: {lines}" if _RESOLVED_STUB in resolv_conf else remedy),
+        ]
     return [answers, warning(_CHECK, f"programs on this machine cannot resolve names in {domain}", lines)]
 
 
-def resolver_lines(resolv_conf: str, server: TcpAddress, domain: str, system: str = sys.platform) -> str:
+def resolver_lines(
+    resolv_conf: str, server: TcpAddress, domain: str, system: str = sys.platform, setup: Setup | None = None
+) -> str:
     """Return how to make this machine's resolver send the queries for a domain to a server."""
     host, port = server.host, server.port
     if system == "darwin":
@@ -59,25 +93,101 @@ def resolver_lines(resolv_conf: str, server: TcpAddress, domain: str, system: st
     words = [line.split() for line in resolv_conf.splitlines()]
     servers = [line[1] for line in words if line[:1] == ["nameserver"] and len(line) > 1]
     if _RESOLVED_STUB in servers:
-        return (
-            f"write the lines `[Resolve]`, `DNS={server}` and `Domains=~{domain}` to"
-            " /etc/systemd/resolved.conf.d/covey.conf, and run `systemctl restart systemd-resolved`"
-        )
+        return _resolved_lines(setup or Setup(link_servers=("DHCP",)), server, domain)
+    if _DOCKER_RESOLVER in servers:
+        return "Docker's resolver cannot route one domain: set up the resolver of the host, and run the doctor there"
     line = f"write the line `server=/{domain}/{host}#{port}` to"
     if not any(ip.startswith("127.") or ip == "::1" for ip in servers):
         return (
             f"install dnsmasq, {line} /etc/dnsmasq.d/covey.conf, restart dnsmasq, and put"
             " `nameserver 127.0.0.1` first in /etc/resolv.conf"
         )
+    programs = setup.programs if setup else ()
+    if "unbound" in programs and "dnsmasq" not in programs:
+        return (
+            f"write the lines `server:`, `do-not-query-localhost: no`, `domain-insecure: {domain}`, `private-domain:"
+            f" {domain}`, `local-zone: {domain} transparent`, `forward-zone:`, `name: {domain}` and `forward-addr:"
+            f" {host}@{port}` to /etc/unbound/unbound.conf.d/covey.conf, and restart Unbound"
+        )
+    if programs and "dnsmasq" not in programs:
+        return f"make the resolver at {servers[0]} forward {domain}, and nothing else, to {host} port {port}"
     if "NetworkManager" in resolv_conf:
         return f"{line} /etc/NetworkManager/dnsmasq.d/covey.conf, and run `systemctl reload NetworkManager`"
     return f"{line} /etc/dnsmasq.d/covey.conf, and restart dnsmasq"
 
 
-def _resolv_conf() -> str:
+def _resolved_lines(setup: Setup, server: TcpAddress, domain: str) -> str:
+    """Return the steps for systemd-resolved.
+
+    It takes all global servers for equivalent, and stops using its fallback servers once it has any other.
+    """
+    restart = "run `systemctl restart systemd-resolved`"
+    others = [entry for entry in setup.global_servers if entry != str(server)]
+    if setup.link_servers and not others:
+        return f"write the lines `[Resolve]`, `DNS={server}` and `Domains=~{domain}` to {_DROP_IN}, and {restart}"
+    first = ""
+    if not others:
+        upstream = " ".join(setup.fallback_servers) or "ADDRESS"
+        unknown = "" if setup.fallback_servers else ", with the address of your network's DNS server,"
+        first = f"write only the lines `[Resolve]` and `DNS={upstream}`{unknown} to {_DROP_IN}, and {restart}; then "
+    elif len(others) < len(setup.global_servers):
+        first = f"remove {server} and ~{domain} from the files of resolved.conf, and {restart}; then "
+    return (
+        f"{first}give the agent a link of its own, now and at each boot: run `ip link add {_LINK} type dummy`,"
+        f" `ip address add {_LINK_ADDRESS} dev {_LINK}`, `ip link set {_LINK} up`, `resolvectl domain {_LINK}"
+        f" '~{domain}'`, `resolvectl default-route {_LINK} false` and `resolvectl dns {_LINK} {server}`"
+    )
+
+
+def read_setup(root: Path = Path("/")) -> Setup:
+    """Read how this machine's resolver is set up."""
+    settings: dict[str, list[str]] = {"DNS": [], "FallbackDNS": []}
+    folders = [root / place / "systemd" for place in ("usr/lib", "usr/local/lib", "run", "etc")]
+    drop_ins = {
+        path.name: path for folder in folders for path in _files(folder / "resolved.conf.d", "*.conf")
+    }
+    main = next((text for folder in reversed(folders) if (text := _read(folder / "resolved.conf"))), "")
+    for text in (main, *(_read(drop_ins[name]) for name in sorted(drop_ins))):
+        for key, value in re.findall(r"^[ \t]*(DNS|FallbackDNS)[ \t]*=(.*)$", text, re.M):
+            settings[key] = [*settings[key], *value.split()] if value.strip() else []
+    in_use = re.findall(r"^nameserver\s+(\S+)", _read(root / "run/systemd/resolve/resolv.conf"), re.M)
+    # The distribution's own fallback servers appear only as a comment.
+    built_in = " ".join(re.findall(r"^#\s*FallbackDNS=(.*)$", main, re.M)).split()
+    fallback = settings["FallbackDNS"] or built_in or [host for host in in_use if host.startswith(_PUBLIC)]
+    states = [_read(path) for place in _LINK_STATES for path in _files(root / place, "*")]
+    links = " ".join(re.findall(r"^(?:DNS|SERVERS)=(.*)$", "\n".join(states), re.M)).split()
+    known = {entry.partition("#")[0] for entry in (*settings["DNS"], *fallback)}
+    links = [
+        entry for entry in (*links, *(host for host in in_use if host not in known)) if not _is_local(entry)
+    ]
+    programs = {_read(path).strip() for path in _files(root / "proc", "[0-9]*/comm")} & _RESOLVERS
+    return Setup(tuple(settings["DNS"]), tuple(links), tuple(fallback), tuple(sorted(programs)))
+
+
+def _is_local(server: str) -> bool:
+    return server.startswith(("127.", "::1", "[::1]"))
+
+
+def _files(folder: Path, pattern: str) -> list[Path]:
     with suppress(OSError):
-        return Path("/etc/resolv.conf").read_text(errors="replace")
+        return list(folder.glob(pattern))
+    return []
+
+
+def _read(path: Path) -> str:
+    with suppress(OSError):
+        return path.read_text(errors="replace")
     return ""
+
+
+async def _is_answered(name: str) -> bool:
+    """Whether the system's resolver gets an answer for a name, even one that says that it does not exist."""
+    try:
+        async with asyncio.timeout(_TIMEOUT):
+            await lookup(name, 0)
+    except OSError as error:
+        return error.errno in (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME))
+    return True
 
 
 async def _ask(server: TcpAddress, name: str) -> tuple[str, set[str]]:

@@ -13,11 +13,13 @@ _REQUEST = Struct("=BB2xI48x")
 """`inet_diag_req_v2`: family, protocol, and a mask of states."""
 _RESPONSE = Struct("!4xH2x16s")
 """The start of `inet_diag_msg`: the local port and address."""
+_RESPONSE_SIZE = 72
+_INET_DIAG_SKV6ONLY = 11
 _IPV4_MAPPED = bytes(10) + b"\xff\xff"
 
 
 def listening_addresses() -> dict[int, set[str]]:
-    """Return the listening addresses by TCP port.
+    """Return the listening addresses by TCP port. A dual-stack socket on `::` is also listed as `0.0.0.0`.
 
     A kernel without sock_diag raises OSError, or reports no ports at all.
     """
@@ -29,4 +31,9 @@ def listening_addresses() -> dict[int, set[str]]:
             packed = packed[:size].removeprefix(_IPV4_MAPPED)
             address = socket.inet_ntop(socket.AF_INET if len(packed) == 4 else socket.AF_INET6, packed)
             ports.setdefault(port, set()).add(address)
+            if (
+                address == "::"
+                and netlink.attributes(body[_RESPONSE_SIZE:]).get(_INET_DIAG_SKV6ONLY) != b"\1"
+            ):
+                ports[port].add("0.0.0.0")
     return ports

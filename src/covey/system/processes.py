@@ -18,8 +18,6 @@ DETACHED: dict[str, Any] = {"creationflags": _NEW_GROUP} if _NEW_GROUP else {"st
 """Starts a child in its own process group, so that Ctrl-C does not reach it."""
 _PIPE_TIMEOUT = 2.0
 """Seconds to wait for the pipes of a killed child: a daemon that left the group may keep them open."""
-_GROUP_POLL = 0.05
-_PR_SET_PDEATHSIG = 1
 
 
 async def start_detached(program: Sequence[str], **options: Any) -> Process:
@@ -40,11 +38,10 @@ async def start_detached(program: Sequence[str], **options: Any) -> Process:
 
 
 @asynccontextmanager
-async def running(program: Sequence[str], *, grace: float = 0.0, **options: Any) -> AsyncIterator[Process]:
+async def running(program: Sequence[str], **options: Any) -> AsyncIterator[Process]:
     """Run a program during the block. Its process group is killed if the block fails or ends before the program.
 
     Args:
-        grace: seconds between SIGTERM and SIGKILL.
         options: as for `asyncio.create_subprocess_exec`.
     """
     process, has_finished = await start_detached(program, **options), False
@@ -52,22 +49,28 @@ async def running(program: Sequence[str], *, grace: float = 0.0, **options: Any)
         yield process
         has_finished = process.returncode is not None
     finally:
-        try:
-            if grace and process.returncode is None:
-                await _terminate_group(process, grace)
-        finally:
-            if not has_finished:
-                await kill_group(process)
+        if not has_finished:
+            await kill_group(process)
 
 
-def parent_death_options() -> dict[str, Any]:
-    """Return subprocess options that send the child SIGTERM when this process dies (Linux only)."""
-    if sys.platform != "linux":
-        return {}
-    import ctypes
+def exit_text(status: int) -> str:
+    """Return how a program ended, such as `exited with status 2`; a negative status is a signal."""
+    if status >= 0:
+        return f"exited with status {status}"
+    names = {number.value: number.name for number in signal.Signals}
+    return f"was ended by {names.get(-status, f'signal {-status}')}"
 
-    prctl = ctypes.CDLL(None).prctl
-    return {"preexec_fn": lambda: prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM))}
+
+def why_not_started(program: str, error: OSError) -> str:
+    """Return why a program could not be started. This reads the file, as the system blames it for its interpreter."""
+    if isinstance(error, FileNotFoundError):
+        with suppress(OSError), open(program, "rb") as file:
+            line = file.readline(256).decode(errors="replace").removesuffix("\n")
+            if not line.startswith("#!"):
+                return f"{program}: the loader that it needs was not found"
+            advice = "; save it with Unix line endings" if line.endswith("\r") else ""
+            return f"{program}: its interpreter {line[2:].strip(' ')!r} was not found{advice}"
+    return f"{program}: {error.strerror or error}"
 
 
 async def kill(process: Process) -> None:
@@ -102,18 +105,6 @@ async def _wait(process: Process, seconds: float) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(seconds):
             await process.wait()
-
-
-async def _terminate_group(process: Process, seconds: float) -> None:
-    """Send SIGTERM to a group, and wait for all its members: a shell ends before the server that it started."""
-    if sys.platform != "win32":
-        with suppress(ProcessLookupError, PermissionError, TimeoutError):
-            os.killpg(process.pid, signal.SIGTERM)
-            async with asyncio.timeout(seconds):
-                await process.wait()
-                while True:
-                    os.killpg(process.pid, 0)
-                    await asyncio.sleep(_GROUP_POLL)
 
 
 def _signal(process: Process, number: signal.Signals) -> None:

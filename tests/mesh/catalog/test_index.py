@@ -2,6 +2,8 @@ from __future__ import annotations
 
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from covey.mesh.catalog.index import KEEP_LOST, MAX_LOST, InstanceIndex
 from covey.mesh.catalog.instance import Instance, healthy
 
@@ -9,7 +11,7 @@ A, B = UUID(int=1), UUID(int=2)
 
 
 def web(node, state="up", *tags, address="10.0.0.1", port=80):
-    return Instance("web", "attic", address, port, state, tags, node)
+    return Instance("web", "attic", address, port, state, tags, node, (address,))
 
 
 def test_an_update_reports_only_the_names_that_changed():
@@ -48,7 +50,7 @@ def test_a_lost_port_stays_for_monitoring_until_it_expires_or_returns():
     assert (index.named("web"), len(index.named("web", lost=True))) == ([], 2)
     index.update(B, [web(B)])
     index.update(B, [])
-    assert index.ports() == [web(A, "lost", port=81)]
+    assert index.ports() == [replace(web(A, "lost", port=81), reason="its node vanished")]
     index.expire(KEEP_LOST)
     assert index.ports() == []
 

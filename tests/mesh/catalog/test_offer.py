@@ -96,12 +96,12 @@ async def test_a_server_at_another_address_is_down_with_an_explanation(node):
 async def test_one_odd_result_does_not_change_the_state(node, monkeypatch):
     results, states = iter("+-+--+-++!"), []
 
-    async def run(*_, **__):
+    async def run(_checker, _check, hosts, *_, **__):
         if states or offers:
             states.append(offers[0].is_healthy)
         if (result := next(results, "!")) != "+":
-            raise CheckFailed("ill", is_conclusive=result == "!")
-        return ""
+            return dict.fromkeys(hosts, CheckFailed("ill", is_conclusive=result == "!")), ""
+        return {}, ""
 
     monkeypatch.setattr(Checker, "run", run)
     offers = []
@@ -128,7 +128,7 @@ async def test_a_program_sets_only_the_tags_that_it_may(node, tmp_path):
         say("role=" + "x" * 240)
         await until(lambda: "invalid tags" in offer.problem)
         (tmp_path / "role").unlink()
-        await until(lambda: offer.problem == "cat exited with status 1")
+        await until(lambda: offer.problem.startswith("cat exited with status 1: cat: "))
 
 
 @pytest.mark.integration

@@ -6,14 +6,16 @@ from uuid import UUID
 
 from covey.mesh.catalog.index import InstanceIndex
 from covey.mesh.catalog.instance import Instance
+from covey.mesh.catalog.machine import Networks
 
 
-def instance(name, address, port=0, *tags, machine="attic", state="up"):
-    return Instance(name, machine, address, port, state, tags, UUID(int=1))
+def instance(name, address, port=0, *tags, machine="attic", state="up", more=()):
+    return Instance(name, machine, address, port, state, tags, UUID(int=1), (address, *more))
 
 
 class FakeCatalog:
     address = "10.0.0.99"
+    networks = Networks()
 
     def __init__(self, *instances):
         self.index, self.version = InstanceIndex(), 0

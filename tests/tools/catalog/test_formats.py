@@ -13,6 +13,7 @@ def test_tags_cannot_set_other_labels():
                 "machine": "attic",
                 "__meta_covey_name": "web",
                 "__meta_covey_state": "lost",
+                "__meta_covey_tags": ',__address__=10.6.6.6:1,machine=other,a"%2Cb="c,gpu,',
                 "__meta_covey_tag___address__": "10.6.6.6:1",
                 "__meta_covey_tag_machine": "other",
                 "__meta_covey_tag_a__b": '"c',

@@ -1,0 +1,122 @@
+"""Chooses among the addresses that another node states. It does no I/O.
+
+The address at which the mesh hears a node is known to work. Any other one may belong to a network that this machine
+cannot reach, or to a different machine here, so it is used only once it has answered a probe (`paths.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from ipaddress import ip_address, ip_interface
+
+from covey.values import Value
+
+from .machine import Networks
+from .wire import Details, is_loopback
+
+CHECKING = "this machine is still checking whether it can reach the address"
+_BEHIND_NAT = "its node is behind NAT; `covey offer --address` can name a forwarded port"
+_ON_LINK, _IN_TUNNEL, _ROUTE_OF_MESH, _ROUTED, _TRANSLATED = range(5)
+
+Verdict = Callable[[str], bool | None]
+"""Returns whether an address answers; None until that is known."""
+
+
+class Route(Value):
+    """How the mesh reaches a node."""
+
+    seen: str = ""
+    """The address by which the node is known; empty if other programs cannot use it."""
+    port: int = 0
+    """The port of its mailbox, if this node can connect to it."""
+    is_heard: bool = False
+    """Whether its packets arrive from that address, and not only through a relay."""
+    is_on_link: bool = False
+    is_local: bool = False
+    """Whether it runs on this machine."""
+
+
+class Choice(Value):
+    """The addresses of a port that this machine can use, the best first; or why there is none."""
+
+    addresses: tuple[str, ...] = ()
+    reason: str = ""
+
+
+def choose(
+    passing: Sequence[str], details: Details, route: Route, networks: Networks, answers: Verdict
+) -> Choice:
+    """Choose among the addresses of a node at which a port is up. Only the best of each family is probed."""
+    if route.is_local:
+        return Choice(tuple(passing))
+    hosts, is_translated = details.hosts, _is_behind_nat(details, route)
+    ranks = {
+        host: rank
+        for host in passing
+        if (rank := _rank(host, details, route, networks)) is not None
+        and (not is_translated or ip_address(host).is_global)
+    }
+    if route.port and route.seen and route.seen not in hosts and hosts[0] in passing:
+        ranks[route.seen] = _TRANSLATED  # Such as the public address of a machine in a cloud.
+    usable: list[str] = []
+    spare: list[str] = []
+    is_pending = False
+    for host in sorted(ranks, key=ranks.__getitem__):
+        if route.is_heard and host == route.seen and host in hosts:
+            usable.append(host)
+        elif any((":" in host) == (":" in other) for other in usable):
+            if ranks[host] <= _IN_TUNNEL:
+                spare.append(host)
+        elif verdict := answers(host):
+            usable.append(host)
+        elif verdict is None:
+            is_pending = True
+    if usable or is_pending:
+        return Choice((*usable, *spare), "" if usable else CHECKING)
+    return Choice(reason=_BEHIND_NAT if is_translated and not route.port else _why_unreachable(passing))
+
+
+def _why_unreachable(hosts: Sequence[str]) -> str:
+    if all(map(is_loopback, hosts)):
+        return "its machine has no address yet"
+    return f"this machine cannot reach {' or '.join(hosts)}"
+
+
+def choose_given(host: str, details: Details, route: Route, answers: Verdict) -> Choice:
+    """Decide whether to use an address that the user named, and that may belong to another device."""
+    if is_loopback(host) and not route.is_local:
+        return Choice(reason=f"{host} can be used only on its own machine")
+    if route.is_local or route.port or (route.is_heard and route.seen in details.hosts):
+        return Choice((host,))
+    address = ip_address(host)
+    networks = [ip_interface(entry).network for entry in (*details.addresses, *details.inner)]
+    if _is_behind_nat(details, route) and any(address in network for network in networks):
+        return Choice(reason=_BEHIND_NAT)
+    if verdict := answers(host):
+        return Choice((host,))
+    return Choice(reason=CHECKING if verdict is None else f"this machine cannot reach {host}")
+
+
+def _is_behind_nat(details: Details, route: Route) -> bool:
+    # The address that a seed once reported may be outdated, so the node's own word counts too.
+    return bool(route.seen) and route.seen not in details.hosts and not (details.direct or route.is_on_link)
+
+
+def _rank(host: str, details: Details, route: Route, networks: Networks) -> int | None:
+    """Return how good an address is, the lower the better; None if it would lead to the wrong machine."""
+    own = networks.containing(host)
+    is_heard = route.is_heard and host == route.seen
+    if not is_heard:
+        is_inner = details.hosts.index(host) >= len(details.addresses)
+        if is_inner or is_loopback(host) or networks.has(host):
+            return None
+        if own is None and ip_address(host).is_link_local:
+            return None
+        if own is not None and own.is_inner:
+            # Every Docker host has such a network, so the node must be known to live in this one.
+            home = networks.containing(route.seen) if route.is_heard and route.seen else None
+            if home is None or home.interface != own.interface:
+                return None
+    if own is not None:
+        return _IN_TUNNEL if own.is_tunnel else _ON_LINK
+    return _ROUTE_OF_MESH if host == route.seen else _ROUTED

@@ -1,0 +1,182 @@
+"""Derives the catalog's entries for one node from what it announces, and from how this machine reaches it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from functools import lru_cache, partial
+
+from covey.endpoint import parse_tcp
+from covey.errors import EndpointError
+from covey.security.trust.permissions import Action, Permissions
+
+from ..headers import HEADER_ADDRESS, HEADER_HOST
+from ..links.addresses import is_local_address
+from ..links.links import Links
+from ..peer import Liveness, Peer
+from ..peers.record import PeerRecord
+from . import wire
+from .choice import Choice, Route, choose, choose_given
+from .instance import Instance, State
+from .machine import Networks
+from .paths import Paths
+
+_INTERNAL_GROUPS = ("$covey/", "sealed/")
+_MAX_PROBED_PORTS = 2
+_NO_DETAILS = wire.PortDetails()
+
+_decode = lru_cache(maxsize=4096)(wire.decode)
+
+
+def route_to(links: Links, record: PeerRecord) -> Route:
+    """Return how the mesh reaches a peer."""
+    host, port = _host_and_port(record.endpoint)
+    seen, is_on_link = wire.host_address(host), record.via == "beacon"
+    if links.relays is None or links.open().routes.is_direct(record.uuid):
+        return Route(seen, port, is_heard=True, is_on_link=is_on_link, is_local=_is_local(host))
+    # Datagrams pass a firewall that blocks connections. Behind NAT, they come from the router's address.
+    place = links.announcer.direct_place(record.uuid)
+    return Route(seen, 0, is_heard=place is not None and place.host == host, is_on_link=is_on_link)
+
+
+@lru_cache(maxsize=4096)
+def _host_and_port(endpoint: str) -> tuple[str, int]:
+    try:
+        address = parse_tcp(endpoint, for_bind=False)
+    except EndpointError:  # Only TIPC reaches it.
+        return "", 0
+    return address.host, address.port
+
+
+def _is_local(host: str) -> bool:
+    return bool(host) and is_local_address(host)
+
+
+def tags_of(peer: Peer, permissions: Permissions) -> tuple[str, ...]:
+    """Return the groups of a node that count as tags. Permission to listen to a group is not enough."""
+    groups = (
+        group for group in peer.groups if group.isprintable() and not group.startswith(_INTERNAL_GROUPS)
+    )
+    return tuple(sorted(filter(permissions.may_shout_to, groups)))
+
+
+class NodeEntries:
+    """The source of one node's entries.
+
+    Attributes:
+        route: how the mesh reached the node at the last update.
+        details: what it stated then; None for a node of an earlier release.
+    """
+
+    def __init__(self, paths: Paths) -> None:
+        self.route = Route()
+        self.details: wire.Details | None = None
+        self._paths = paths
+        self._text = ""
+        self._heard_at = ""
+        self._once_used: set[str] = set()
+        """Addresses that have worked. If they stop answering, their ports are down, not hidden."""
+
+    def read_details(self, text: str) -> None:
+        """Set `details` from their encoded form."""
+        if text != self._text:
+            self._text, self.details = text, wire.decode_details(text)
+
+    def instances(
+        self, peer: Peer, machine: str, permissions: Permissions, tags: Collection[str], networks: Networks
+    ) -> list[Instance]:
+        """Return the machine of the node, if it represents one, and its ports."""
+        offers = [
+            (service, offered)
+            for service in peer.services
+            if (offered := _decode(service)) is not None and permissions.allow(Action.OFFER, service)
+        ]
+        if HEADER_HOST in peer.headers:
+            offers.append(("", wire.OfferedPort("", 0, is_up=True)))
+        live_state: State = "up" if peer.liveness is Liveness.ALIVE else "silent"
+        shared_tags, machine_id = tuple(sorted(tags)), self.details.id[:32] if self.details else ""
+        instances, used = [], set[str]()
+        for offered, extra, hosts, choice in self._choose_all(peer, offers, networks):
+            state: State = "lost" if extra.failed else live_state if offered.is_up else "down"
+            reason = "" if offered.is_up else wire.printable_reason(extra.why)
+            addresses = choice.addresses
+            if not addresses:
+                addresses = tuple(host for host in hosts if host in self._once_used)[:1]
+                if not addresses:
+                    state, reason = "hidden", choice.reason
+                elif state == "up":
+                    state, reason = "down", choice.reason
+            used.update(addresses)
+            own_tags = list(filter(permissions.may_shout_to, offered.tags))
+            all_tags = tuple(sorted({*tags, *own_tags})) if own_tags else shared_tags
+            where = machine, (addresses or hosts)[0], offered.port
+            instances.append(
+                Instance(offered.name, *where, state, all_tags, peer.uuid, addresses, reason, machine_id)
+            )
+        self._once_used = used
+        return instances
+
+    def _choose_all(
+        self, peer: Peer, offers: list[tuple[str, wire.OfferedPort]], networks: Networks
+    ) -> Iterator[tuple[wire.OfferedPort, wire.PortDetails, tuple[str, ...], Choice]]:
+        """Yield each offer with its details, its addresses, and the choice among them."""
+        details, route = self.details, self.route
+        if details is None:
+            for _, offered in offers:
+                if (guess := _guess(peer, route, offered.address)) is not None:
+                    yield offered, _NO_DETAILS, *guess
+            return
+        hosts = details.hosts
+        by_place: dict[int | str, list[tuple[wire.OfferedPort, wire.PortDetails]]] = {}
+        for service, offered in offers:
+            extra = details.ports.get(wire.port_key(service), _NO_DETAILS) if details.ports else _NO_DETAILS
+            by_place.setdefault(extra.at or offered.address or -1, []).append((offered, extra))
+        places = {place: _hosts_at(place, hosts) for place in by_place}
+        probed = set[str]()
+
+        def answers(host: str, *, is_given: bool) -> bool | None:
+            probed.add(host)
+            ports = {
+                offered.port
+                for place, group in by_place.items()
+                if host in places[place]
+                for offered, _ in group
+                if offered.is_up and offered.port
+            }
+            return self._paths.answers(
+                peer.uuid,
+                host,
+                0 if is_given else route.port,
+                sorted(ports)[:_MAX_PROBED_PORTS],
+                was_in_use=host == self._heard_at and host in hosts,
+            )
+
+        for place, group in by_place.items():
+            if isinstance(place, str) and place not in hosts:
+                choice = choose_given(place, details, route, partial(answers, is_given=True))
+            else:
+                choice = choose(places[place], details, route, networks, partial(answers, is_given=False))
+            for offered, extra in group:
+                yield offered, extra, places[place], choice
+        self._paths.retain(peer.uuid, probed)
+        self._heard_at = route.seen if route.is_heard else ""
+
+
+def _hosts_at(place: int | str, hosts: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the addresses that a bit mask selects, or the given address."""
+    if isinstance(place, str):
+        return (place,)
+    return tuple(host for bit, host in enumerate(hosts) if place >> bit & 1) or hosts
+
+
+def _guess(peer: Peer, route: Route, given: str) -> tuple[tuple[str], Choice] | None:
+    """Return the address of a port whose node states none, because it belongs to an earlier release."""
+    announced = wire.host_address(peer.headers.get(HEADER_ADDRESS, ""))
+    usable = [host for host in (route.seen, announced) if host and not wire.is_loopback(host)]
+    if not (host := given or next(iter(usable), route.seen)):
+        return None
+    if wire.is_loopback(host) and not route.is_local:
+        return (host,), Choice(reason=f"{host} can be used only on its own machine")
+    # A seed knows a member behind NAT by its router's address, but one behind a firewall by its own.
+    if route.is_heard and (route.port or route.is_on_link or announced in ("", route.seen)):
+        return (host,), Choice((host,))
+    return (host,), Choice(reason="its node is behind NAT, or is reached only through a relay")

@@ -1,0 +1,222 @@
+"""Follows the name and the addresses of this machine, and announces them with the details of its ports."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import cache
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+
+from covey.discovery.interfaces import _is_pinned as is_pinned
+from covey.discovery.interfaces import _why_skipped as why_skipped
+from covey.discovery.reach import own_address
+from covey.security.trust.node_ids import machine_mark
+from covey.security.trust.permissions import UNRESTRICTED, Permissions
+from covey.system.interface import Flag
+from covey.system.interface_watch import InterfaceWatch
+from covey.system.interfaces import interface_addresses
+from covey.system.ip_state import forwards_packets, unsettled_addresses
+from covey.unexpected import contained, keep_running
+from covey.values import Value
+
+from ..config import NodeConfig
+from ..headers import HEADER_HOST
+from ..links.links import Links
+from ..services.dispatcher import ServiceDispatcher
+from . import wire
+
+TUNNEL = "is a tunnel"
+_POLL_INTERVAL = 1.0
+"""Seconds between checks of the host name and of the seeds' view, whose changes cause no events."""
+_RESCAN_INTERVAL = 30.0
+"""Seconds between scans without a notification, which find a changed default route."""
+
+
+class LocalAddress(Value):
+    """An address of this machine."""
+
+    host: str
+    network: IPv4Network | IPv6Network
+    interface: str = ""
+    is_tunnel: bool = False
+    is_inner: bool = False
+    """Whether its network is private to this machine, such as a bridge for containers."""
+    is_stated: bool = True
+    """Whether the node offers ports there."""
+
+    def __str__(self) -> str:
+        return f"{self.host}/{self.network.prefixlen}"
+
+
+class Networks(Value):
+    """The addresses of this machine, the best first."""
+
+    addresses: tuple[LocalAddress, ...] = ()
+    is_router: bool = False
+
+    def containing(self, host: str) -> LocalAddress | None:
+        """Return this machine's address in the network that a host belongs to; None if it is in none of them."""
+        address = ip_address(host)
+        matches = [own for own in self.addresses if address in own.network]
+        return max(matches, key=lambda own: own.network.prefixlen, default=None)
+
+    def has(self, host: str) -> bool:
+        """Whether an address belongs to this machine."""
+        return any(own.host == host for own in self.addresses)
+
+
+_LOOPBACK = LocalAddress("127.0.0.1", ip_network("127.0.0.0/8"))
+
+
+def scan_networks(pins: Sequence[str], *, may_block: bool) -> Networks:
+    """Return the addresses of the interfaces that have a link. Raises OSError if they cannot be listed."""
+    tentative, temporary = unsettled_addresses()
+    default = own_address(pins)
+    ranked = []
+    for row in interface_addresses():
+        is_stated = is_pinned(row, pins)
+        is_usable = row.has(Flag.UP) and row.has(Flag.RUNNING) and row.address not in tentative
+        if (
+            is_usable
+            and wire.host_address(row.address)
+            and (not row.has(Flag.LOOPBACK) or (pins and is_stated))
+        ):
+            skipped = "" if pins and is_stated else why_skipped(row)
+            network = ip_network((row.address, row.prefix_length), strict=False)
+            is_inner = skipped not in ("", TUNNEL)
+            own = LocalAddress(row.address, network, row.name, skipped == TUNNEL, is_inner, is_stated)
+            rank = is_inner, row.address in temporary, row.family, own.is_tunnel, row.address != default
+            if own.host != "::1" or "::1" in pins:
+                ranked.append((rank, own))
+    ranked.sort(key=lambda entry: entry[0])
+    return Networks(tuple({own.host: own for _, own in ranked}.values()), may_block and forwards_packets())
+
+
+def _host_name() -> str:
+    return socket.gethostname().partition(".")[0].encode(errors="replace").decode()
+
+
+first_host_name = cache(_host_name)
+"""Returns the host name as this process first saw it. A node that names its machine so follows later changes."""
+
+
+class OwnMachine:
+    """The machine on which a node runs.
+
+    Attributes:
+        networks: all addresses of the machine.
+        hosts: those at which ports are offered, the best first; the loopback address if there is no other.
+        version: increases when `networks` changes.
+        observers: functions to call then, or when the name changes.
+    """
+
+    _task: asyncio.Task[None]
+
+    def __init__(self, config: NodeConfig, links: Links, services: ServiceDispatcher) -> None:
+        self.observers: set[Callable[[], None]] = set()
+        self.version = 0
+        self._config = config
+        self._links = links
+        self._services = services
+        self._id = ""
+        self._name = config.headers.get(HEADER_HOST) or first_host_name()
+        self._follows_name = self._name == first_host_name()
+        self._is_direct = False
+        self._ports: dict[object, tuple[str, wire.PortDetails]] = {}
+        self._set_networks(scan_networks(config.interfaces, may_block=False))
+
+    def start(self, tasks: asyncio.TaskGroup) -> None:
+        """Follow changes until `close`."""
+        self._task = tasks.create_task(keep_running("the addresses", self._follow), name="the addresses")
+
+    async def announce(self) -> None:
+        """Announce the machine from now on."""
+        if not self._id:
+            self._id = await asyncio.to_thread(machine_mark, b"catalog")
+            self._handle_change()
+            self._services.announce_details()
+
+    def close(self) -> None:
+        """Stop following changes."""
+        self._task.cancel()
+
+    @property
+    def permissions(self) -> Permissions:
+        """This node's current permissions."""
+        trust = self._config.trust
+        return UNRESTRICTED if trust is None else trust.permissions_of(None)
+
+    @property
+    def details(self) -> wire.Details:
+        """What this node states."""
+        return wire.Details(
+            self._name,
+            self._id,
+            tuple(str(own) for own in self._stated if not own.is_inner),
+            tuple(str(own) for own in self._stated if own.is_inner),
+            self._is_direct,
+            dict(self._ports.values()),
+        )
+
+    def describe_port(self, offer: object, key: str, details: wire.PortDetails) -> None:
+        """Set the details of an offer. They are announced together with the change of its service that follows."""
+        before = self._ports.get(offer)
+        if details == wire.PortDetails():
+            self._ports.pop(offer, None)
+        else:
+            self._ports[offer] = key, details
+        if self._ports.get(offer) != before:
+            self._announce()
+
+    def forget_port(self, offer: object) -> None:
+        """Remove the details of an offer."""
+        if self._ports.pop(offer, None):
+            self._announce()
+
+    def _announce(self) -> None:
+        if self._id:
+            self._services.set_details(wire.encode_details(self.details))
+
+    def _set_networks(self, networks: Networks) -> None:
+        self.networks = networks
+        self._stated = [own for own in networks.addresses if own.is_stated][: wire.MAX_ADDRESSES] or [
+            _LOOPBACK
+        ]
+        self.hosts = tuple(own.host for own in self._stated)
+        self.version += 1
+        self._handle_change()
+
+    def _handle_change(self) -> None:
+        self._announce()
+        for callback in list(self.observers):
+            with contained("a new address"):
+                callback()
+
+    async def _follow(self) -> None:
+        loop, changed, scan_at = asyncio.get_running_loop(), asyncio.Event(), 0.0
+        async with InterfaceWatch(changed.set):
+            while True:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_POLL_INTERVAL):
+                        await changed.wait()
+                if changed.is_set() or loop.time() >= scan_at:
+                    changed.clear()
+                    scan_at = 0.0
+                    with suppress(OSError):  # The process has no free descriptors.
+                        networks = await asyncio.to_thread(
+                            scan_networks, self._config.interfaces, may_block=True
+                        )
+                        scan_at = loop.time() + _RESCAN_INTERVAL
+                        if networks != self.networks:
+                            self._set_networks(networks)
+                self._poll()
+
+    def _poll(self) -> None:
+        name = _host_name() if self._follows_name else self._name
+        seen = [place.rpartition(":")[0].strip("[]") for place in self._links.seen_at]
+        is_direct = any(host in self.hosts for host in seen) if seen else self._is_direct
+        if (name, is_direct) != (self._name, self._is_direct):
+            self._name, self._is_direct = name, is_direct
+            self._handle_change()

@@ -1,0 +1,172 @@
+"""Probes whether this machine reaches the addresses of other nodes that the mesh itself does not use.
+
+A probe asks the node's mailbox for its owner. Only if a firewall blocks that, it connects to an offered port. An
+address that has answered before is first asked for a closed port: the refusal shows that the machine is still there,
+and no program has to handle it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from uuid import UUID
+
+from covey.endpoint import TcpAddress
+from covey.system.descriptors import OUT_OF_RESOURCES
+from covey.system.sockets import open_socket
+from covey.unexpected import contained
+
+from ..peers.port_owner import has_other_owner
+
+_TIMEOUT = 1.2
+"""Seconds per connection, which allows for one retransmission."""
+_ROUND_TRIP = 0.3
+"""Seconds for which a query waits for a first probe, although it has another address to offer."""
+_INTERVAL, _MAX_INTERVAL = 5.0, 60.0
+"""Seconds between probes. The longer one applies to offered ports, and to addresses that have never answered."""
+_MAX_RATE = 5.0
+"""Repeated probes per second; with more addresses, the interval grows."""
+_MAX_CONCURRENT = 64
+_DISCARD_PORT = 9
+
+
+@dataclass(eq=False, slots=True)
+class _Path:
+    mailbox: int
+    ports: Sequence[int]
+    verdict: bool | None
+    has_answered: bool
+    failures: int = 0
+    due: float = 0.0
+    task: asyncio.Task[None] | None = None
+
+
+class Paths:
+    """The probes of one catalog.
+
+    Args:
+        changed: called with a node when the verdict on one of its addresses, or `is_busy`, may have changed.
+    """
+
+    def __init__(self, tasks: asyncio.TaskGroup, changed: Callable[[UUID], None]) -> None:
+        self._tasks = tasks
+        self._changed = changed
+        self._loop = asyncio.get_running_loop()
+        self._paths: dict[UUID, dict[str, _Path]] = {}
+        self._fresh: set[_Path] = set()
+        self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
+        self._interval = _INTERVAL
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a first probe is under way that may succeed within a moment."""
+        return bool(self._fresh)
+
+    def answers(
+        self, node: UUID, host: str, mailbox: int, ports: Sequence[int], *, was_in_use: bool
+    ) -> bool | None:
+        """Return whether an address answers, and keep probing it; None until the first probe has ended.
+
+        Args:
+            mailbox: the port of the node; 0 if it is known to be blocked.
+            ports: offered ports to try if the mailbox does not answer.
+            was_in_use: whether the address has worked until now, so that it counts until a probe fails.
+        """
+        paths = self._paths.setdefault(node, {})
+        if (path := paths.get(host)) is None:
+            path = paths[host] = _Path(mailbox, ports, was_in_use or None, was_in_use)
+            self._fresh.add(path)
+            self._loop.call_later(_ROUND_TRIP, self._settle, node, path)
+            self._start(node, host, path)
+        elif (path.mailbox, path.ports) != (mailbox, ports):
+            path.mailbox, path.ports = mailbox, ports
+            if path.verdict is False and path.task is None:
+                self._start(node, host, path)
+        return path.verdict
+
+    def retain(self, node: UUID, hosts: Collection[str] = ()) -> None:
+        """Stop probing all other addresses of a node."""
+        paths = self._paths.get(node, {})
+        for host in paths.keys() - hosts:
+            path = paths.pop(host)
+            if path.task is not None:
+                path.task.cancel()
+        if not paths:
+            self._paths.pop(node, None)
+
+    def repeat(self, *, at_once: bool = False) -> None:
+        """Start the probes that are due, or all of them."""
+        now = self._loop.time()
+        self._interval = max(_INTERVAL, sum(map(len, self._paths.values())) / _MAX_RATE)
+        for node, paths in self._paths.items():
+            for host, path in paths.items():
+                if path.task is None and (at_once or path.due <= now):
+                    self._start(node, host, path)
+
+    def close(self) -> None:
+        """Stop all probes."""
+        for node in list(self._paths):
+            self.retain(node)
+        self._fresh.clear()
+
+    def _start(self, node: UUID, host: str, path: _Path) -> None:
+        path.task = self._tasks.create_task(self._probe(node, host, path), name="a probe of an address")
+
+    def _settle(self, node: UUID, path: _Path) -> None:
+        if path in self._fresh:
+            self._fresh.remove(path)
+            self._changed(node)
+
+    async def _probe(self, node: UUID, host: str, path: _Path) -> None:
+        before, ports = path.verdict, path.ports
+        with contained("a probe of an address"):
+            try:
+                async with self._slots:
+                    port = await _answering_port(node, host, path)
+            except OSError:  # The process is out of descriptors, which says nothing about the address.
+                path.verdict, delay = bool(before), _INTERVAL
+            else:
+                path.verdict, path.failures = bool(port), 0 if port else min(path.failures + 1, 8)
+                path.has_answered |= path.verdict
+                limit = self._interval if path.has_answered and port not in ports else _MAX_INTERVAL
+                delay = limit if port else min(2.0**path.failures, limit) * (ports == path.ports)
+            path.due = self._loop.time() + delay
+        path.task = None
+        self._settle(node, path)
+        if path.verdict != before:
+            self._changed(node)
+
+
+async def _answering_port(node: UUID, host: str, path: _Path) -> int:
+    """Return a port whose answer shows that the address works; 0 if there is none."""
+    if path.has_answered and await _connect(host, _DISCARD_PORT) is not None:
+        return _DISCARD_PORT
+    if path.mailbox and (is_open := await _connect(host, path.mailbox)) is not None:
+        # Another machine here may have the same IPv4 address. A node with chosen interfaces has no IPv6 mailbox.
+        endpoint = f"tcp://{TcpAddress(host, path.mailbox)}"
+        is_other = await has_other_owner(endpoint, node, _TIMEOUT) if is_open else ":" not in host
+        return 0 if is_other else path.mailbox
+    for port in path.ports:
+        if await _connect(host, port):
+            return port
+    return 0
+
+
+async def _connect(host: str, port: int) -> bool | None:
+    """Return whether a port accepts connections; None if nothing answers. Raises OSError without a free descriptor."""
+    try:
+        with open_socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM) as sock:
+            try:
+                async with asyncio.timeout(_TIMEOUT):
+                    await asyncio.get_running_loop().sock_connect(sock, (host, port))
+            except TimeoutError:
+                sock.getpeername()  # This succeeds if only this process was slow.
+    except ConnectionRefusedError:
+        return False
+    except OSError as error:
+        if error.errno in OUT_OF_RESOURCES:
+            raise
+        return None
+    return True

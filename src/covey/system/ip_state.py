@@ -1,0 +1,36 @@
+"""What Linux knows about IP beyond the list of interfaces. Other systems report nothing."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+
+from covey.errors import ProtocolError
+
+from . import netlink
+
+_ADDRESS_HEAD_SIZE, _IFA_ADDRESS = 8, 1
+_TEMPORARY, _OPTIMISTIC, _DEPRECATED, _TENTATIVE = 0x01, 0x04, 0x20, 0x40
+"""IFA_F_* in linux/if_addr.h."""
+
+
+def unsettled_addresses() -> tuple[set[str], set[str]]:
+    """Return the IPv6 addresses that cannot be used yet, and those that will soon expire, such as privacy addresses."""
+    tentative, temporary = set(), set()
+    with suppress(OSError, ProtocolError):
+        for body in netlink.dump(netlink.RTM_GETADDR):
+            if body[0] == socket.AF_INET6:
+                packed = netlink.attributes(body[_ADDRESS_HEAD_SIZE:])[_IFA_ADDRESS]
+                address, flags = socket.inet_ntop(socket.AF_INET6, packed), body[2]
+                if flags & (_TENTATIVE | _OPTIMISTIC) == _TENTATIVE:
+                    tentative.add(address)
+                if flags & (_TEMPORARY | _DEPRECATED):
+                    temporary.add(address)
+    return tentative, temporary
+
+
+def forwards_packets() -> bool:
+    """Whether this machine routes between its networks. This reads a file."""
+    with suppress(OSError), open("/proc/sys/net/ipv4/ip_forward", "rb") as setting:
+        return setting.read(1) == b"1"
+    return False

@@ -1,0 +1,110 @@
+"""Runs a server with all the processes that it starts, so that none of them outlives this process."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from asyncio.subprocess import DEVNULL, PIPE, Process
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+from .processes import kill, kill_group, running, start_detached
+
+_POLL_INTERVAL = 0.1
+_ORPHAN_TIMEOUT = 90
+"""Seconds between SIGTERM and SIGKILL once this process has died, as with systemd."""
+_GUARD = f"""
+trap '' HUP INT TERM PIPE
+read -r group || exit
+read -r _
+kill -s TERM -- "-$group" 2>/dev/null || exit
+echo "covey has died; stopping its program" >&2
+left={_ORPHAN_TIMEOUT}
+while sleep 1 2>/dev/null && kill -s 0 -- "-$group" 2>/dev/null; do
+    if [ $((left -= 1)) -eq 0 ]; then
+        echo "killing the program of covey, which has not ended in {_ORPHAN_TIMEOUT} s" >&2
+        kill -s KILL -- "-$group"
+        exit
+    fi
+done
+"""
+"""A script that reads the number of a process group, and ends that group when its input closes."""
+_PR_SET_PDEATHSIG = 1
+
+
+class Supervised:
+    """A running program, and the other processes of its group."""
+
+    def __init__(self, process: Process) -> None:
+        self.process = process
+
+    def hang_up(self) -> None:
+        """Send SIGHUP to the program alone, which decides what its workers should do."""
+        if sys.platform != "win32" and self.process.returncode is None:
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(self.process.pid, signal.SIGHUP)
+
+    async def is_running(self) -> bool:
+        """Whether any process of the group is left; a shell script ends before the server that it started."""
+        return self.process.returncode is None or await asyncio.to_thread(_has_members, self.process.pid)
+
+    async def stop(self) -> int:
+        """Send SIGTERM to the group, wait for all its members without a limit, and return the program's status."""
+        if sys.platform == "win32":
+            await kill_group(self.process)
+            return 0
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(self.process.pid, signal.SIGTERM)
+            os.killpg(self.process.pid, signal.SIGCONT)  # A stopped process would never see the first signal.
+        status = await self.process.wait()
+        while await self.is_running():  # noqa: ASYNC110 - only children can be awaited
+            await asyncio.sleep(_POLL_INTERVAL)
+        return status
+
+
+@asynccontextmanager
+async def supervised(program: Sequence[str]) -> AsyncIterator[Supervised]:
+    """Run a program during the block. If this process is killed meanwhile, a shell that waits for that stops it."""
+    guard = None
+    if sys.platform != "win32":
+        with suppress(OSError):  # A minimal container has no shell.
+            guard = await start_detached(("/bin/sh", "-c", _GUARD), stdin=PIPE, stdout=DEVNULL)
+    try:
+        async with running(program, **({} if guard else _parent_death_options())) as process:
+            if guard is not None and guard.stdin is not None:
+                guard.stdin.write(b"%d\n" % process.pid)
+            yield Supervised(process)
+    finally:
+        if guard is not None:
+            await kill(guard)
+
+
+def _parent_death_options() -> dict[str, object]:
+    """Return subprocess options that send the child alone SIGTERM when this process dies (Linux only)."""
+    if sys.platform != "linux":
+        return {}
+    import ctypes
+
+    prctl = ctypes.CDLL(None).prctl
+    return {"preexec_fn": lambda: prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM))}
+
+
+def _has_members(group: int) -> bool:
+    """Whether a process group has a member. On Linux, zombies do not count: process 1 may never reap them."""
+    if sys.platform == "win32":
+        return False
+    try:
+        os.killpg(group, 0)
+    except (ProcessLookupError, PermissionError):
+        return False
+    if sys.platform != "linux":
+        return True
+    for name in filter(str.isdecimal, os.listdir("/proc")):
+        with suppress(OSError, ValueError):
+            state, _, number = Path("/proc", name, "stat").read_bytes().rpartition(b")")[2].split()[:3]
+            if int(number) == group and state != b"Z":
+                return True
+    return False
