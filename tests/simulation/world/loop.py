@@ -72,6 +72,9 @@ class Loop(BaseSelectorEventLoop):
         heappush(self._events, (when, next(self.numbers), None, timer))
         return timer
 
+    def timers(self):
+        return [timer for _, _, function, timer in self._events if function is None and not timer.cancelled()]
+
     def _create_task(self, loop, coroutine, **options):
         task = _Task(coroutine, loop=loop, **options)
         self.tasks[task] = (options.get("context") or copy_context()).get(PROCESS)

@@ -225,5 +225,6 @@ def _replace_hashes(patches):
 
     for module in covey_modules():
         for kind in classes_of(module):
-            if kind.__hash__ is object.__hash__ and not kind.__module__.startswith("covey.errors"):
+            # Classes keep their hashes, because tables that exist already have them as keys.
+            if kind.__hash__ is object.__hash__ and not issubclass(kind, type):
                 patches.set(kind, "__hash__", number_of)

@@ -101,8 +101,10 @@ class World:
         self.network.taps.append(lambda packet: packets.append((self.now, packet)))
         return packets
 
-    def run(self, scenario, *, time_limit=86400.0):
+    def run(self, scenario, *, time_limit=86400.0, cleans_up=True):
         """Run `await scenario(world)`, and return its result. A world runs once.
+
+        Only a real process that exits afterwards can do without cleaning up.
 
         Raises:
             TimeoutError: the scenario has not ended after `time_limit` virtual seconds.
@@ -116,7 +118,8 @@ class World:
             try:
                 return self.loop.run_until_complete(limited())
             finally:
-                self._clean_up()
+                if cleans_up:
+                    self._clean_up()
 
     def _clean_up(self):
         """Cancel all tasks, so that none is finalized during a later test. What they report meanwhile is ignored."""

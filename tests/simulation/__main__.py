@@ -1,0 +1,113 @@
+"""Explores simulated scenarios, and lists the promises that covey breaks in them. Exits with 1 if there are any."""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import multiprocessing
+import os
+import signal
+import sys
+import tempfile
+import time
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from .explorer.scenario import Scenario
+from .explorer.timeline import Timeline
+from .world.patching import import_covey
+from .world.world import World
+
+_MAX_CPU_TIME = 600
+
+
+class Outcome(NamedTuple):
+    seed: int
+    description: str
+    nodes: int
+    seconds: float
+    cpu_seconds: float
+    digest: int
+    violations: dict[str, str]
+
+    def __str__(self):
+        head = f"seed {self.seed} ({self.description}): {self.seconds:.0f} s, digest {self.digest:08x}"
+        return "\n    ".join([head, *(f"{name}: {detail}" for name, detail in self.violations.items())])
+
+
+def play(seed, options):
+    """Run a scenario. It needs a process of its own, because it changes the environment and leaves tasks behind."""
+    started, world = time.process_time(), World(seed)
+    timeline = Timeline(world, prints=options.timeline, prints_packets=options.packets)
+    logging.basicConfig(handlers=[timeline], format="%(message)s", force=True)
+    logging.getLogger("covey").setLevel(logging.DEBUG if options.debug else logging.WARNING)
+    world.loop.set_exception_handler(
+        lambda _, context: timeline.error(
+            "the event loop", context.get("exception", Exception(context["message"]))
+        )
+    )
+    signal.signal(signal.SIGPROF, _interrupt)
+    signal.setitimer(signal.ITIMER_PROF, _MAX_CPU_TIME)
+    with tempfile.TemporaryDirectory(prefix="covey-simulation-") as folder:
+        os.environ.update(HOME=folder, XDG_CONFIG_HOME=folder, COVEY_STATE_DIR=folder)
+        scenario = Scenario(world, timeline, Path(folder))
+        try:
+            world.run(lambda _: scenario.play(), cleans_up=False)
+        except (Exception, KeyboardInterrupt) as error:
+            timeline.error("the scenario", error)
+    sys.stdout.flush()
+    cost = world.now, time.process_time() - started
+    return Outcome(seed, str(scenario), len(scenario.members), *cost, timeline.digest, timeline.violations)
+
+
+def _interrupt(*_):
+    raise KeyboardInterrupt(f"still running after {_MAX_CPU_TIME} s of CPU time")
+
+
+def seed_list(text):
+    ranges = (part.partition("-") for part in text.split(","))
+    return [seed for first, _, last in ranges for seed in range(int(first), int(last or first) + 1)]
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser("python -m tests.simulation", description=__doc__)
+    add = partial(parser.add_argument, action="store_true")
+    parser.add_argument("--seeds", type=seed_list, required=True, help="such as 1-1000, or 7,12,40-50")
+    parser.add_argument("--processes", type=int, default=os.cpu_count(), help="default: one for each core")
+    add("--all", help="also list the seeds that pass")
+    add("--timeline", help="print what happens; this is the default for a single seed")
+    add("--debug", help="enable covey's debug log, which the timeline includes")
+    add("--packets", help="include every packet in the timeline")
+    options = parser.parse_args()
+    options.timeline |= len(options.seeds) == 1
+    return options
+
+
+def main():
+    options = parse_arguments()
+    if os.environ.get("PYTHONHASHSEED") != "0":  # It decides the order in sets of strings.
+        os.execve(sys.executable, sys.orig_argv, {**os.environ, "PYTHONHASHSEED": "0"})
+    for name in [name for name in os.environ if name.startswith("COVEY_")]:
+        del os.environ[name]
+    os.umask(0o022)
+    import_covey()
+    outcomes = []
+    processes = 1 if options.timeline else options.processes
+    with multiprocessing.get_context("fork").Pool(processes, maxtasksperchild=1) as pool:
+        for outcome in pool.imap(partial(play, options=options), options.seeds):
+            outcomes.append(outcome)
+            if outcome.violations or options.all or options.timeline:
+                print(outcome, flush=True)
+    failed = [outcome.seed for outcome in outcomes if outcome.violations]
+    print(
+        f"{len(failed)} of {len(outcomes)} seeds broke a promise{': ' * bool(failed)}{','.join(map(str, failed))}"
+    )
+    if six := [outcome for outcome in outcomes if outcome.nodes == 6]:
+        speed = sum(outcome.seconds for outcome in six) / sum(outcome.cpu_seconds for outcome in six)
+        print(f"Scenarios of six nodes ran at {speed:.0f} simulated seconds per CPU second.")
+    return int(bool(failed))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

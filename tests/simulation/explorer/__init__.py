@@ -1,0 +1,11 @@
+"""Generates scenarios from seeds, and checks the manual's promises in each. `python -m tests.simulation` runs it.
+
+| module | what a seed chooses there |
+| --- | --- |
+| `layouts.py` | the network, and the limits of buffers |
+| `security.py` | the security mode, and when keys change |
+| `members.py`, `programs.py` | what each process does with its node |
+| `faults.py` | what goes wrong, and at which moment |
+
+`scenario.py` runs them, and `invariants.py` states what must hold.
+"""

@@ -1,0 +1,298 @@
+"""What goes wrong in a scenario.
+
+A fault is an async method that takes its victim and a duration, and has undone its damage when it returns. Half of all
+faults wait for a *moment* such as a handshake, and often provoke it, because random times rarely hit one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import contextmanager
+from math import inf
+
+from ..world.network import TCP, UDP, Packet
+from ..world.tcp import DATA, RESET, SYN, Segment
+
+_DURATIONS = (0.3, 1, 3, 6, 12, 12, 25, 45)
+_AFTERMATH = 25.0
+"""Seconds after a fault in which it may still cause an exit."""
+_WEIGHTS = {
+    "unplug": 4, "silence": 4, "lose": 3, "cut": 2, "cut_one_way": 3, "cut_protocol": 2, "partition": 1, "reset": 2,
+    "throttle": 2, "delay": 2, "move": 2, "disturb_router": 2, "drop_multicast": 1,
+    "stop": 4, "block": 1, "slow_down": 1, "kill": 3, "crash": 2, "restart": 3, "burst": 2,
+}  # fmt: skip
+_MOMENTS = (
+    "handshake", "handshake", "handshake", "catch-up", "catch-up", "entered", "evasive", "exited", "goodbye",
+    "subscribed", "unsubscribed", "job",
+)  # fmt: skip
+
+
+class Faults:
+    def __init__(self, scenario, random):
+        self._scenario, self._world, self._random = scenario, scenario.world, random
+        self._note = scenario.timeline.note
+        self._disturbances = []
+        """The hosts that faults have cut off or frozen, each with the time at which that ended."""
+        self._taken = set()
+        """Pairs of a member or host and what a fault is doing to it, so that two faults do not undo each other."""
+        self._countdown = None
+        # Leaving kinds out makes the others meet more often.
+        self._kinds = [kind for kind in _WEIGHTS if random.random() < 0.6] or ["unplug"]
+        self._world.network.taps.append(self._watch_handshakes)
+
+    async def run(self, seconds):
+        """Start faults for this long, and return when all have ended."""
+        random, deadline = self._random, self._world.now + seconds
+        interval = random.choice((1.5, 3, 6))
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._change_keys(seconds))
+            while self._world.now < deadline:
+                group.create_task(self._aim() if random.random() < 0.5 else self._strike(self._any_member()))
+                await asyncio.sleep(random.expovariate(1 / interval))
+
+    async def long_outage(self, seconds):
+        member = self._any_member()
+        self._scenario.dozing_until = self._world.now + seconds - 10
+        await self._apply(self._random.choice(("unplug", "silence", "partition", "stop")), member, seconds)
+
+    def may_separate(self, first, second):
+        """Return whether a recent fault can explain that one run has lost sight of another."""
+        layout, now = self._scenario.layout, self._world.now
+        if min(first.member.revoked_at, second.member.revoked_at) < inf:
+            return True
+        hosts = {first.host, second.host, *layout.seeds, *layout.routers}
+        # A process that was suspended learns only afterwards what happened before.
+        horizon = now - _AFTERMATH
+        for host, began, ended, separates in sorted(self._disturbances, key=lambda entry: -entry[2]):
+            if host in hosts and ended > horizon:
+                if separates:
+                    return True
+                horizon = min(horizon, began - _AFTERMATH)
+        return False
+
+    # Choosing
+
+    def _any_member(self):
+        return self._random.choice(self._scenario.members)
+
+    async def _strike(self, member):
+        random = self._random
+        [kind] = random.choices(self._kinds, [_WEIGHTS[kind] for kind in self._kinds])
+        await self._apply(kind, member, random.choice(_DURATIONS) * random.uniform(0.7, 1.2))
+
+    async def _apply(self, kind, member, seconds):
+        is_for_process = kind in ("stop", "block", "slow_down", "kill", "crash", "restart")
+        claim = (member, "process") if is_for_process else (member.host, kind)
+        if claim in self._taken:
+            return
+        self._taken.add(claim)
+        self._note(f"FAULT {kind} {member.run.name} for {seconds:.1f} s")
+        await getattr(self, f"_{kind}")(member, seconds)
+        self._note(f"END {kind} {member.name}")
+        self._taken.remove(claim)
+
+    async def _aim(self):
+        random, moment = self._random, self._random.choice(_MOMENTS)
+        reached = self._scenario.next_signal(moment)
+        if moment == "handshake":
+            self._countdown = [None, random.randint(0, 7)]
+        provocation = {
+            "handshake": random.choice(("reset", "restart")),
+            "evasive": "silence",
+            "exited": "silence",
+        }
+        kind = provocation.get(moment, "restart" if moment in ("catch-up", "entered", "goodbye") else None)
+        async with asyncio.TaskGroup() as group:
+            if kind is not None and random.random() < 0.7:
+                group.create_task(self._provoke(kind))
+            await asyncio.wait([reached], timeout=8)
+            if reached.done():
+                run = reached.result()
+                await asyncio.sleep(random.choice((0, 0, 0, 0.001, 0.02, 0.1)))
+                self._note(f"AIM at {moment} of {run.name}")
+                await self._strike(run.member if random.random() < 0.75 else self._any_member())
+
+    async def _provoke(self, kind):
+        await self._apply(kind, self._any_member(), 6 if kind == "silence" else 0.1)
+
+    def _watch_handshakes(self, packet):
+        """Signal a handshake after a certain number of segments on the next connection."""
+        if self._countdown is None or packet.protocol is not TCP or packet.process is None:
+            return
+        connection, left = self._countdown
+        if connection is None and packet.header.kind is SYN:
+            self._countdown[0] = packet.process, packet.destination[1]
+        elif connection is not None and packet.header.kind is DATA:
+            self._countdown[1] = left = left - (
+                connection[0] is packet.process or packet.source[1] == connection[1]
+            )
+        if self._countdown[0] is not None and left <= 0:
+            process, self._countdown = self._countdown[0][0], None
+            self._scenario.signal("handshake", self._scenario.runs[process.name])
+
+    @contextmanager
+    def _disturbing(self, *hosts, separates=True):
+        entries = [[host, self._world.now, inf, separates] for host in hosts]
+        self._disturbances += entries
+        yield
+        for entry in entries:
+            entry[2] = self._world.now
+
+    async def _during(self, rule, seconds, *hosts):
+        with self._disturbing(*hosts), rule:
+            await asyncio.sleep(seconds)
+
+    def _other_host(self, member):
+        hosts = [other.host for other in self._scenario.members if other.host is not member.host]
+        other = self._random.choice(hosts or [member.host])
+        self._note(f"    the other host is {other.name}")
+        return other
+
+    # The network
+
+    async def _unplug(self, member, seconds):
+        with self._disturbing(member.host):
+            unplugged = self._random.choice([member.host, member.host.interface])
+            unplugged.unplug()
+            await asyncio.sleep(seconds)
+            unplugged.plug()
+
+    async def _silence(self, member, seconds):
+        host = member.host
+        await self._during(self._world.drop(lambda packet, to: host in (packet.sender, to)), seconds, host)
+
+    async def _lose(self, member, seconds):
+        with self._disturbing(member.host):
+            member.host.interface.loss = self._random.choice((0.03, 0.1, 0.3))
+            await asyncio.sleep(seconds)
+            member.host.interface.loss = 0.0
+
+    async def _cut(self, member, seconds, **options):
+        hosts = self._random.sample([member.host, self._other_host(member)], 2)
+        await self._during(self._world.cut(*hosts, **options), seconds, *hosts)
+
+    async def _cut_one_way(self, member, seconds):
+        await self._cut(member, seconds, one_way=True)
+
+    async def _cut_protocol(self, member, seconds):
+        protocol, others = self._random.choice((TCP, UDP)), list(self._world.hosts.values())
+        self._note(f"    the protocol is {protocol}")
+        await self._during(self._world.cut(member.host, others, protocol=protocol), seconds, member.host)
+
+    async def _partition(self, member, seconds):
+        hosts = list(self._world.hosts.values())
+        side = [host for host in hosts if host is member.host or self._random.random() < 0.3]
+        self._note(f"    one side has {[host.name for host in side]}")
+        rule = self._world.cut(side, [host for host in hosts if host not in side])
+        await self._during(rule, seconds, *hosts)
+
+    async def _reset(self, member, _seconds):
+        with self._disturbing(member.host):
+            reset = Segment(RESET, 0, 0, 0)
+            for ends, connection in list(member.host.connections.items()):
+                self._world.network.send(member.host, Packet(TCP, *ends, b"", None, reset))
+                connection.receive(reset, b"")
+
+    async def _throttle(self, member, seconds):
+        interface = member.host.interface
+        with self._disturbing(member.host):
+            usual, interface.bandwidth = interface.bandwidth, self._random.choice((1e5, 1e6))
+            interface.queue_size = 65_536
+            await asyncio.sleep(seconds)
+            interface.bandwidth = usual
+
+    async def _delay(self, member, seconds):
+        """Let one protocol overtake the other. That is no reason for an exit."""
+        protocol, host = self._random.choice((TCP, TCP, UDP)), member.host
+
+        def matches(packet, to):
+            return packet.protocol is protocol and host in (packet.sender, to)
+
+        with self._world.delay(self._random.choice((0.02, 0.1)), matches):
+            await asyncio.sleep(seconds)
+
+    async def _move(self, member, _seconds):
+        if not member.is_seed:
+            with self._disturbing(member.host):
+                member.host.interface.change_address()
+
+    async def _disturb_router(self, member, _seconds):
+        if (router := member.host.interface.link.router) is not None:
+            with self._disturbing(router):
+                router.forget()
+                if router.nat and self._random.random() < 0.5:
+                    router.outside.change_address()
+
+    async def _drop_multicast(self, member, seconds):
+        host = member.host
+        await self._during(
+            self._world.drop(lambda packet, to: to is host and packet.is_multicast), seconds, host
+        )
+
+    # Processes
+
+    async def _stop(self, member, seconds):
+        # "It is kept for `2 * expired`." Members behind NAT depend on their seeds.
+        with self._disturbing(member.host, separates=seconds > 50 or member.is_seed):
+            member.run.process.stop()
+            await self._burst(member, seconds)
+            member.run.process.resume()
+
+    async def _block(self, member, seconds):
+        with self._disturbing(member.host, separates=seconds > 50 or member.is_seed):
+            member.run.process.block(seconds)
+            await asyncio.sleep(seconds)
+
+    async def _slow_down(self, member, seconds):
+        with self._disturbing(member.host, separates=False):
+            member.run.process.callback_time = self._random.choice((0.001, 0.01))
+            await asyncio.sleep(seconds)
+            member.run.process.callback_time = 0.0
+
+    async def _kill(self, member, seconds):
+        member.run.process.kill()
+        await self._start_after(member, seconds)
+
+    async def _crash(self, member, seconds):
+        """Lose power, unless another member shares the machine."""
+        if sum(other.host is member.host for other in self._scenario.members) > 1:
+            await self._kill(member, seconds)
+            return
+        member.host.crash()
+        await self._silence(member, seconds)
+        member.start()
+
+    async def _restart(self, member, seconds):
+        with self._disturbing(member.host, separates=member.is_seed):
+            await member.run.leave(fails=self._random.random() < 0.3)
+        await self._start_after(member, seconds)
+
+    async def _start_after(self, member, seconds):
+        with self._disturbing(member.host, separates=member.is_seed):
+            await asyncio.sleep(seconds)
+        member.start()
+
+    async def _burst(self, member, seconds):
+        """Have a publisher send a burst, which overflows queues if a subscriber is away or slow."""
+        for _ in range(2):
+            if self._random.random() < 0.5:
+                self._scenario.publishers[0].run.wants_burst.set()
+            await asyncio.sleep(seconds / 2)
+
+    # Keys
+
+    async def _change_keys(self, seconds):
+        scenario, random = self._scenario, self._random
+        if random.random() < 0.6:
+            return
+        await asyncio.sleep(random.uniform(0, seconds))
+        *others, last = [member for member in scenario.members if not member.is_seed]
+        if scenario.security.can_rotate:
+            member, delay = self._any_member(), random.choice((2, 10, 30))
+            self._note(f"FAULT {member.name} rotates the secret in {delay} s")
+            scenario.security.rotate(member.name, delay)
+            await asyncio.sleep(delay)
+        elif scenario.security.can_revoke and len(others) > 1:
+            self._note(f"FAULT {last.name} is revoked")
+            last.revoked_at = self._world.now
+            scenario.security.revoke(last.name, random.choice(others).name)

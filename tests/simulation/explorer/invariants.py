@@ -1,0 +1,251 @@
+"""The promises of the manual, as checks. A violation has one of these names:
+
+| name | promise | page |
+| --- | --- | --- |
+| order | a subscription gets the messages of a topic and publisher in order, and at most once | topics |
+| values | a message or answer is what was sent | topics, services |
+| count | the gap before a message is its `missed` | topics |
+| delivery | soon after healing, subscriptions have the newest messages and kept values, and `flush` returns | topics |
+| whispers | whispers keep their order, and have gaps only across an exit | liveness |
+| exits | a reachable peer does not exit, and one that leaves exits with a goodbye | liveness |
+| views | soon after healing, every node has exactly the living members as peers, and finds their offers | liveness |
+| calls | soon after healing, every node can call every other | services |
+| jobs | every call and every job ends, with one result or one error | services |
+| permissions | nobody gets what its certificate forbids, and a revoked member is excluded | promises |
+| leaks | no task, timer or socket is left for a departed peer, or by a node that has left | architecture |
+| errors | no unexpected error is logged, and no program fails | architecture |
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from math import inf
+
+import covey
+
+from .leaks import leftovers, references_to
+
+
+def payload(number, size):
+    return number.to_bytes(4) + bytes((number % 251,)) * size
+
+
+class Stream:
+    """Checks the messages of one subscription."""
+
+    def __init__(self, run, subscription):
+        self.subscription = subscription
+        self.last = {}
+        """The number of the newest message, by publisher and topic."""
+        self.states = {}
+        """The value of each `online` topic."""
+        self._run, self._scenario = run, run.scenario
+        self._label = f"{run.name} {subscription.pattern!r}{' latest' * subscription.latest}"
+        self._reported = Counter()
+        self._counting = set()
+        self._met_at = {}
+        self._scenario.timeline.note(f"{self._label} subscribes")
+
+    def check(self, message):
+        scenario, topic = self._scenario, message.topic
+        publisher = scenario.runs[message.publisher.name]
+        if not message.stored and publisher not in self._met_at:
+            self._met_at[publisher] = scenario.now
+            scenario.signal("catch-up", self._run)
+        if topic.endswith("/online"):
+            scenario.timeline.note(f"{self._label}: {publisher.name} is {message.value}{_flags(message)}")
+            self.states[topic] = message.value
+            return
+        key, number = (publisher, topic), int.from_bytes(message.data[:4])
+        last = self.last.get(key, -1)
+        if number != last + 1 or message.missed or message.kept:
+            scenario.timeline.note(self._describe(message, number, last))
+        log = publisher.published[topic]
+        sent_at, size = log[number] if number < len(log) else (scenario.now, len(message.data) - 4)
+        if message.data != payload(number, size):
+            self._fail("values", message, number, last)
+        if not scenario.invariants.may_receive(self._run, publisher, topic, sent_at):
+            self._fail("permissions", message, number, last)
+        self._reported[key] += message.missed
+        if number > last:
+            self._check_gap(message, key, number, sent_at)
+            self.last[key] = number
+        # "If a node that was declared dead returns, its kept values are delivered again."
+        elif not (message.kept and not message.stored and publisher.name in self._run.exits):
+            self._fail("order", message, number, last)
+
+    def _check_gap(self, message, key, number, sent_at):
+        reported, is_mixed = self._reported.pop(key), key[1].endswith("/mixed")
+        if key in self._counting and not (self.subscription.latest or message.stored):
+            gap = number - self.last[key] - 1
+            if is_mixed and message.keep and reported > gap:  # A kept value also reports the losses after it.
+                self._reported[key] = reported - gap
+            elif reported != gap:
+                self._fail("count", message, number, self.last[key])
+        # Of the kept messages from before it reached the publisher, a subscription may get only the latest.
+        if not message.stored and (not is_mixed or sent_at >= self._met_at[key[0]]):
+            self._counting.add(key)
+
+    def _describe(self, message, number, last):
+        what = f"{message.topic} of {message.publisher.name}"
+        return f"{self._label} got {what}: {number} after {last}, missed {message.missed}{_flags(message)}"
+
+    def _fail(self, invariant, message, number, last):
+        self._scenario.timeline.violation(invariant, self._describe(message, number, last))
+
+
+def _flags(message):
+    return ", stored" if message.stored else ", kept" * message.kept
+
+
+class Invariants:
+    HEALING_TIME = 30.0
+    """Seconds after the last fault by which everything must work again."""
+    LEAVING_TIME = 120.0
+    """Seconds that leaving may take. It waits for slow subscribers, and its process may be stopped meanwhile."""
+    CLEANUP_TIME = 90.0
+    """Seconds after its departure by which nothing may be left for a peer."""
+
+    def __init__(self, scenario):
+        self._scenario = scenario
+        self._note, self._fail = scenario.timeline.note, scenario.timeline.violation
+        self._checked_at = inf
+
+    # While the scenario runs
+
+    def check_entry(self, run, event):
+        name = event.peer.name
+        self._note(f"{run.name}: {name} entered")
+        if name in run.present:
+            self._fail("views", f"{name} entered twice at {run.name}")
+        run.present.add(name)
+
+    def check_exit(self, run, event):
+        scenario, name = self._scenario, event.peer.name
+        self._note(f"{run.name}: {name} exited ({event.reason})")
+        if name not in run.present:
+            self._fail("views", f"{name} exited at {run.name} without having entered")
+        run.present.discard(name)
+        run.exits[name] = scenario.now
+        peer = scenario.runs[name]
+        if not run.is_alive or scenario.faults.may_separate(run, peer):
+            return
+        if peer.is_alive:
+            self._fail("exits", f"{run.name} drops {name} ({event.reason}), which it can reach")
+        elif peer.left_at < inf and event.reason != "goodbye":
+            self._fail("exits", f"{name} said goodbye, but {run.name} reports {event.reason}")
+
+    def check_whisper(self, run, event):
+        sender, number = self._scenario.runs[event.peer.name], int.from_bytes(event.data)
+        last = run.whispers.get(sender, -1)
+        has_exited = sender.name in run.exits or run.name in sender.exits
+        if number <= last or (number > last + 1 and not has_exited):
+            self._fail("whispers", f"{run.name} got {number} after {last} from {sender.name}")
+        run.whispers[sender] = number
+
+    def check_answer(self, run, expected, answer):
+        if answer != expected:
+            self._fail("values", f"{run.name} got the answer {answer!r} instead of {expected!r}")
+
+    def check_results(self, run, jobs, results):
+        if results != Counter(jobs):
+            self._fail("jobs", f"{run.name} gave {len(jobs)} jobs, and got these results: {dict(results)}")
+
+    def may_receive(self, run, publisher, topic, sent_at):
+        if run.member.is_restricted and topic.startswith("private/"):
+            return False
+        is_revoked = run.member.revoked_at < inf or publisher.member.revoked_at < inf
+        return not (is_revoked and sent_at > self._checked_at)
+
+    def check_departure(self, run):
+        if run.process.is_dead:
+            return
+        if not run.process.task.done():
+            self._fail("leaks", f"{run.name} has not left after {self.LEAVING_TIME:g} s")
+        elif found := leftovers(run.process):
+            self._fail("leaks", f"{run.name} has left, but still has {found}")
+
+    # After healing
+
+    async def check_recovery(self):
+        self._checked_at = self._scenario.now
+        runs = [member.run for member in self._scenario.members if member.revoked_at == inf]
+        for run in runs:
+            self._check_view(run, runs)
+            # Jobs wait for as long as there is no worker.
+            if pending := [
+                text for kind, text in run.pending.items() if kind != "map" or self._has_worker(runs)
+            ]:
+                self._fail("jobs", f"{run.name} still waits for its {pending[0]}")
+        if "views" in self._scenario.timeline.violations:
+            return
+        wanted = {(run, topic): len(log) - 1 for run in runs for topic, log in run.published.items() if log}
+        await asyncio.gather(*(run.process.run(self._check_requests(run, runs)) for run in runs))
+        await asyncio.sleep(3)
+        for run in runs:
+            for stream in run.streams:
+                self._check_delivery(run, stream, wanted)
+
+    def _has_worker(self, runs):
+        return any("square" in run.node.own_services for run in runs)
+
+    def _check_view(self, run, runs):
+        expected, seen = {other.name for other in runs} - {run.name}, {peer.name for peer in run.node.peers()}
+        if revoked := [name for name in seen if self._scenario.runs[name].member.revoked_at < inf]:
+            self._fail("permissions", f"{run.name} still has the revoked {revoked[0]} as a peer")
+        elif seen != expected:
+            self._fail(
+                "views", f"{run.name} lacks {sorted(expected - seen)}, and keeps {sorted(seen - expected)}"
+            )
+        elif seen != run.present:
+            self._fail("views", f"the events of {run.name} show {sorted(run.present)}, not {sorted(seen)}")
+
+    async def _check_requests(self, run, runs):
+        node, others = run.node, [other for other in runs if other is not run]
+        for other in run.random.sample(others, min(2, len(others))):
+            try:
+                self.check_answer(run, 7, await node.call(f"echo/{other.member.name}", 7, timeout=10))
+            except covey.CoveyError as error:
+                self._fail("calls", f"{run.name} cannot call {other.name}: {error!r}")
+        if run is runs[-1]:
+            await self._check_offers(run, runs)
+        if run.published:
+            try:
+                await node.flush(timeout=20)
+            except TimeoutError as error:
+                self._fail("delivery", f"{run.name} cannot flush: {error}")
+
+    async def _check_offers(self, run, runs):
+        for other in runs:
+            try:
+                found = await run.node.find(other.member.name, count=1, timeout=10)
+            except TimeoutError:
+                found = []
+            if len(found) != 1:
+                self._fail("views", f"{run.name} finds {len(found)} offers of {other.name}")
+
+    def _check_delivery(self, run, stream, wanted):
+        fits = stream.subscription.asked.fits
+        for (publisher, topic), number in wanted.items():
+            if publisher is run or not fits(topic.encode()):
+                continue
+            last, sent_at = stream.last.get((publisher, topic), -1), publisher.published[topic][number][0]
+            # An earlier message may have been lost, with no later one on its topic to report that.
+            is_due = topic.startswith("k/") or sent_at > self._checked_at - 5
+            if last < number and is_due and self.may_receive(run, publisher, topic, sent_at):
+                what = f"{topic} of {publisher.name} up to {last}, not {number}"
+                self._fail("delivery", f"{run.name} {stream.subscription.pattern!r} has {what}")
+            online = f"k/{publisher.member.name}/online"
+            if fits(online.encode()) and (state := stream.states.get(online)) != "online":
+                self._fail(
+                    "delivery", f"{run.name} {stream.subscription.pattern!r} has {publisher.name} as {state}"
+                )
+
+    def check_cleanup(self, survivors):
+        departed = [run for run in self._scenario.runs.values() if not run.is_alive and run.uuid is not None]
+        for run in survivors:
+            if stale := sorted({peer.name for peer in run.node.peers()} & {other.name for other in departed}):
+                self._fail("views", f"{run.name} keeps {stale}")
+            elif found := references_to(run.process, {other.uuid: other.name for other in departed}):
+                self._fail("leaks", f"{run.name} still has {found}")

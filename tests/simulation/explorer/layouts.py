@@ -1,0 +1,76 @@
+"""The networks on which scenarios run."""
+
+from __future__ import annotations
+
+from covey.mesh.topics import manager
+from covey.mesh.topics.publishing import backlog, replay_buffer
+
+from ..world.patching import Patches
+
+KINDS = ("link", "link", "link", "two links", "routed", "firewalls", "nat", "nat", "nat")
+
+
+class Layout:
+    """Hosts for the seeds and the members.
+
+    Attributes:
+        seeds: the hosts of the seeds; none if everybody shares a link.
+        hosts: the host of each member. Two members may share one.
+    """
+
+    def __init__(self, world, random, size):
+        self.kind = random.choice(KINDS)
+        self.is_local = self.kind in ("link", "two links")
+        self.seeds, self.hosts, self.links = [], [], []
+        self._world, self._random = world, random
+        if self.is_local:
+            self._build_local(size)
+        else:
+            self._build_sites(size)
+        if random.random() < 0.15:
+            self.hosts[-1] = self.hosts[0]
+
+    @property
+    def routers(self):
+        return [link.router for link in self.links if link.router is not None]
+
+    def _link(self, **options):
+        latency, reordering = self._random.choice((1e-4, 3e-4, 2e-3)), self._random.choice((0, 0, 0.02))
+        self.links.append(link := self._world.link(latency=latency, reordering=reordering, **options))
+        return link
+
+    def _build_local(self, size):
+        main = self._link(bandwidth=self._random.choice((None, 125e6, 12.5e6)))
+        second = self._link() if self.kind == "two links" else None
+        for name in "abcdefgh"[:size]:
+            links = [main, second] if second and self._random.random() < 0.6 else [main]
+            self.hosts.append(self._world.host(name, *self._random.sample(links, len(links))))
+
+    def _build_sites(self, size):
+        world, random = self._world, self._random
+        world.backbone.latency = random.choice((0.002, 0.01, 0.04))
+        world.backbone.jitter = world.backbone.latency / 4
+        self.seeds = [world.host(f"seed{n}", world.backbone) for n in range(1, random.choice((1, 1, 2)) + 1)]
+        sites = [self._site() for _ in range(3)]
+        for name in "abcdefgh"[: max(2, size - len(self.seeds))]:
+            self.hosts.append(world.host(name, random.choice([*sites, *sites, world.backbone])))
+
+    def _site(self):
+        if self.kind == "nat":
+            return self._link(nat=self._random.choice(("cone", "cone", "symmetric")))
+        return self._link(routed=True, firewall=self.kind == "firewalls")
+
+
+def tight_limits(world):
+    """Shrink buffers and queues, so that a few hundred messages overflow them. Returns a context manager."""
+    for host in world.hosts.values():
+        host.max_buffer_size, host.tcp_buffer_size = 65_536, 32_768
+    patches = Patches()
+    for module, name, value in (
+        (replay_buffer, "_MAX_FRAMES", 100),
+        (backlog, "_MAX_MESSAGES", 120),
+        (manager, "_SUBSCRIBER_QUEUE_LENGTH", 120),
+    ):
+        assert hasattr(module, name), f"{module.__name__} no longer has {name}"
+        patches.set(module, name, value)
+    return patches

@@ -1,0 +1,73 @@
+"""Finds the tasks, timers and sockets that a process should no longer have."""
+
+from __future__ import annotations
+
+import gc
+from uuid import UUID
+
+from ..world.loop import PROCESS
+from ..world.streams import StreamSocket
+
+_STALE_AFTER = 60.0
+
+
+def _tasks(process):
+    return [task for task, owner in process.host.loop.tasks.items() if owner is process and not task.done()]
+
+
+def leftovers(process):
+    """Describe the tasks and sockets of a process whose node has left."""
+    return [f"the task {task.get_name()!r}" for task in _tasks(process)] + [
+        repr(one) for one in process.sockets
+    ]
+
+
+def references_to(process, departed):
+    """Describe what a process keeps running for nodes that are gone, given as their names by UUID."""
+    owners = {task: _owner(_frames_of(task), departed) for task in _tasks(process)}
+    found = [f"the task {task.get_name()!r} for {name}" for task, name in owners.items() if name]
+    for timer in process.host.loop.timers():
+        if timer._context.get(PROCESS) is process:
+            values = [getattr(timer._callback, "__self__", None), *timer._args]
+            if name := _owner(values, departed):
+                found.append(f"the timer {timer._callback!r} for {name}")
+    found += [repr(sock) for sock in process.sockets if _is_stale(sock)]
+    return found
+
+
+def _frames_of(task):
+    """Return `self` and the other arguments of covey's coroutines in a task."""
+    values, coroutine = [], task.get_coro()
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        if frame.f_globals["__name__"].startswith("covey"):
+            values += [
+                frame.f_locals.get(name) for name in frame.f_code.co_varnames[: frame.f_code.co_argcount]
+            ]
+        coroutine = coroutine.cr_await
+    return values
+
+
+def _owner(values, departed):
+    """Return the name of a departed node that one of the values, or one of their attributes, stands for."""
+    for value in values:
+        is_ours = type(value).__module__.startswith("covey")
+        attributes = (
+            (vars(value).values() if hasattr(value, "__dict__") else gc.get_referents(value))
+            if is_ours
+            else ()
+        )
+        for candidate in (value, *attributes):
+            if type(candidate).__name__ in ("Peer", "PeerRecord"):
+                candidate = candidate.uuid
+            if isinstance(candidate, UUID) and candidate in departed:
+                return departed[candidate]
+    return None
+
+
+def _is_stale(sock):
+    """Return whether a socket's connection ended long ago, or has no other end any more."""
+    if not isinstance(sock, StreamSocket) or sock.connection is None:
+        return False
+    connection = sock.connection
+    is_half_dead = connection.is_over or connection.has_received_fin
+    return is_half_dead and sock.loop.now > connection.heard_at + _STALE_AFTER

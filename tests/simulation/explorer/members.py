@@ -1,0 +1,109 @@
+"""A member of the mesh, which may be restarted, and each of its runs."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import defaultdict
+from math import inf
+
+import covey
+
+from .security import MESH
+
+
+class ProgramFailure(Exception):
+    """Ends a program on purpose, so that its node publishes its last words."""
+
+
+class Member:
+    """A named program on a host.
+
+    Attributes:
+        programs: the async functions that each run starts, with the run as their argument.
+        options: arguments of its `Node`.
+        runs: all runs so far.
+        revoked_at: when it lost its membership.
+    """
+
+    def __init__(self, scenario, name, host, programs, options, *, is_restricted=False):
+        self.scenario, self.name, self.host = scenario, name, host
+        self.programs, self.options, self.is_restricted = programs, options, is_restricted
+        self.is_seed = "gossip_bind" in options
+        self.revoked_at = inf
+        self.runs = []
+
+    @property
+    def run(self):
+        return self.runs[-1]
+
+    def start(self):
+        self.runs.append(run := Run(self))
+        self.scenario.runs[run.name] = run
+
+
+class Run:
+    """One process of a member. The attributes are the truth against which invariants are checked.
+
+    Attributes:
+        published: by topic, the time and size of each message; the index is the message's number.
+        present: the names of the peers that have entered and not exited.
+        exits: by name, when each peer last exited.
+        streams: the checks of the subscriptions that stay open.
+        pending: descriptions of the calls and maps that have not ended.
+    """
+
+    def __init__(self, member):
+        self.member, self.scenario, self.host = member, member.scenario, member.host
+        self.name = f"{member.name}{'.' * member.name[-1].isdigit()}{len(member.runs) + 1}"
+        self.random = random.Random(f"{self.scenario.seed} {self.name}")
+        self.node = self.uuid = None
+        self.started_at, self.left_at = self.scenario.now, inf
+        self.published = defaultdict(list)
+        self.present, self.exits, self.whispers = set(), {}, {}
+        self.streams, self.pending = [], {}
+        self.wants_burst = asyncio.Event()
+        self._ending = asyncio.get_running_loop().create_future()
+        self.process = self.host.start(self._main(), self.name)
+
+    @property
+    def is_alive(self):
+        return not self.process.is_dead and self.left_at == inf
+
+    async def leave(self, *, fails=False):
+        """End the program in order, or with an exception, and wait for that."""
+        self.left_at = self.scenario.now
+        self._ending.set_result(fails)
+        self.scenario.signal("goodbye", self)
+        await asyncio.wait([self.process.task], timeout=self.scenario.invariants.LEAVING_TIME)
+        self.scenario.invariants.check_departure(self)
+        self.process.kill()
+
+    async def pause(self, seconds):
+        """Sleep for about this long. During a long outage, programs do less, which saves CPU time."""
+        await asyncio.sleep(self.random.expovariate(1 / seconds))
+        if (rest := self.scenario.dozing_until - self.scenario.now) > 0:
+            await asyncio.sleep(min(rest, 300))
+
+    async def _main(self):
+        member = self.member
+        try:
+            credentials = self.scenario.security.credentials(member.name)
+            node = covey.Node(self.name, mesh=MESH, discover="beacon", **credentials, **member.options)
+            self.uuid = node.uuid
+            async with node:
+                self.node = node
+                await self._run_programs()
+        except ProgramFailure:
+            pass
+        except Exception as error:
+            self.scenario.timeline.error(self.name, error)
+
+    async def _run_programs(self):
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(program(self)) for program in self.member.programs]
+            fails = await self._ending
+            for task in tasks:
+                task.cancel()
+        if fails:
+            raise ProgramFailure

@@ -1,0 +1,214 @@
+"""What members do with their nodes. Each program takes a `Run`, and reports what it sees to the invariants."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import shutil
+from collections import Counter
+from contextlib import suppress
+
+import covey
+
+from .invariants import Stream, payload
+
+_PATTERNS = ("s/", "k/**", "s/*/mixed", "s/*/left", "")
+
+
+async def watch(run):
+    """Read the node's events. Every member does this."""
+    scenario = run.scenario
+    async for event in run.node.events():
+        if isinstance(event, covey.Entered):
+            scenario.invariants.check_entry(run, event)
+            scenario.signal("entered", run)
+        elif isinstance(event, covey.Exited):
+            scenario.invariants.check_exit(run, event)
+            scenario.signal("exited", run)
+        elif isinstance(event, covey.Evasive):
+            scenario.timeline.note(f"{run.name}: {event.peer.name} is evasive")
+            scenario.signal("evasive", run)
+        elif isinstance(event, covey.Whisper):
+            scenario.invariants.check_whisper(run, event)
+
+
+async def echo(run):
+    """Answer calls, and offer a port. Every member does this."""
+    name = run.member.name
+    async with (
+        run.node.serve(f"echo/{name}", lambda call: call.value),
+        run.node.offer(name, 80, check="none"),
+    ):
+        await run.node.forever()
+
+
+# Topics
+
+
+async def _publish(run, topic, size, **options):
+    log = run.published[topic]
+    await run.node.publish(topic, payload(len(log), size), **options)
+    log.append((run.scenario.now, size))
+
+
+async def publish(run):
+    name, random, node = run.member.name, run.random, run.node
+    interval, size = random.choice(((0.3, 8), (0.5, 8), (0.5, 500), (0.3, 20_000), (1, 100_000)))
+    await node.last_words(f"k/{name}/online", "offline")
+    await node.publish(f"k/{name}/online", "online", keep=True)
+    while True:
+        match random.choice(("left", "left", "right", "mixed", "mixed", "state", "three", "many", "private")):
+            case "mixed":
+                await _publish(run, f"s/{name}/mixed", size, keep=random.random() < 0.3)
+            case "state":
+                await _publish(run, f"k/{name}/state", size, keep=True)
+            case "three":
+                await _publish(run, f"k/{name}/three", 8, keep=3, properties={"unit": "m"})
+            case "many":
+                log, count = run.published[topic := f"s/{name}/right"], random.randint(2, 8)
+                values = [payload(len(log) + n, 8) for n in range(count)]
+                log += [(run.scenario.now, 8)] * count
+                await node.publish_many(topic, values)
+            case "private":
+                await _publish(run, f"private/{name}", 8)
+            case kind:
+                await _publish(run, f"s/{name}/{kind}", size)
+        await run.pause(interval)
+
+
+async def publish_reliably(run):
+    topic = f"s/{run.member.name}/sure"
+    while True:
+        for _ in range(run.random.randint(1, 5)):
+            await _publish(run, topic, 100, wait=True)
+        await run.pause(2)
+
+
+async def publish_bursts(run):
+    """Publish more than tight buffers hold, or fast enough for multicast, whenever a fault asks for it."""
+    random, name = run.random, run.member.name
+    while True:
+        await run.wants_burst.wait()
+        size, interval = random.choice(((8, 0), (1000, 0), (3000, 0), (3000, 0.002), (1000, 0.01)))
+        waits = random.random() < 0.3
+        for number in range(random.choice((150, 300))):
+            topic = f"s/{name}/burst{number % 2}"
+            await _publish(run, topic, size, wait=waits and number % 7 == 0)
+            if interval:
+                await asyncio.sleep(interval)
+        run.wants_burst.clear()
+
+
+async def _read(run, stream, subscription, delay=0.0):
+    while True:
+        for message in await subscription.next_many() if delay else [await anext(subscription)]:
+            stream.check(message)
+        if delay:
+            await asyncio.sleep(delay)
+
+
+def subscribe(pattern, *, latest=False, delay=0.0):
+    async def program(run):
+        async with run.node.subscribe(pattern, latest=latest) as subscription:
+            run.streams.append(stream := Stream(run, subscription))
+            await _read(run, stream, subscription, delay)
+
+    program.__name__ = f"subscribe({pattern!r}{', latest' * latest})"
+    return program
+
+
+async def subscribe_briefly(run):
+    while True:
+        async with run.node.subscribe(run.random.choice(_PATTERNS)) as subscription:
+            stream = Stream(run, subscription)
+            run.scenario.signal("subscribed", run)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(run.random.uniform(0.1, 20)):
+                    await _read(run, stream, subscription)
+        run.scenario.signal("unsubscribed", run)
+        await run.pause(4)
+        if run.scenario.is_healed:
+            return
+
+
+async def keep(run):
+    path = run.scenario.folder / f"{run.name}.db"
+    # A killed run still has its file locked, because all runs share one real process.
+    for earlier in run.member.runs[-2:-1]:
+        for file in run.scenario.folder.glob(f"{earlier.name}.db*"):
+            shutil.copy(file, path.with_suffix(file.suffix))
+    async with run.node.keeper("k/**", path):
+        await run.node.forever()
+
+
+# Calls, jobs and whispers
+
+
+async def call(run):
+    for number in itertools.count():
+        await run.pause(2)
+        member = run.random.choice(run.scenario.members)
+        if member is not run.member:
+            run.pending["call"] = f"call {number} to {member.name}"
+            with suppress(covey.CoveyError):
+                answer = await run.node.call(f"echo/{member.name}", number, timeout=5)
+                run.scenario.invariants.check_answer(run, number, answer)
+            del run.pending["call"]
+        if run.scenario.is_healed:
+            return
+
+
+async def work(run):
+    async def square(call):
+        run.scenario.signal("job", run)
+        await asyncio.sleep(run.random.choice((0, 0.1, 1.5)))
+        return call.value**2
+
+    async with run.node.serve("square", square, limit=run.random.choice((1, 4))):
+        await run.node.forever()
+
+
+async def give_jobs(run):
+    while not run.scenario.is_healed:
+        jobs, results = range(run.random.randint(1, 12)), Counter()
+        options = {"retry": run.random.random() < 0.6, "timeout": run.random.choice((None, 5))}
+        run.pending["map"] = f"map of {len(jobs)} jobs with {options}"
+        async for result in run.node.map("square", jobs, **options):
+            results[result.job] += 1
+            if result.error is None:
+                run.scenario.invariants.check_answer(run, result.job**2, result.value)
+        run.scenario.invariants.check_results(run, jobs, results)
+        del run.pending["map"]
+        await run.pause(5)
+
+
+async def whisper(run):
+    numbers = Counter()
+    while True:
+        await run.pause(1)
+        if peers := run.node.peers():
+            peer = run.random.choice(peers)
+            with suppress(covey.NoRoute):
+                await run.node.whisper(peer, numbers[peer.name].to_bytes(4))
+                numbers[peer.name] += 1
+
+
+def choose_programs(random, count):
+    """Return the programs of each of `count` members. The first two always publish and subscribe."""
+    chosen = [[watch, echo] for _ in range(count)]
+    for index, programs in enumerate(chosen):
+        if index == 0 or random.random() < 0.2:
+            programs += [publish, publish_bursts] + [publish_reliably] * (random.random() < 0.5)
+        if index == 1 or random.random() < 0.5:
+            for pattern in random.sample(_PATTERNS, random.choice((1, 1, 2, 3))):
+                latest, delay = random.random() < 0.15, random.choice((0, 0, 0.5))
+                programs.append(subscribe(pattern, latest=latest, delay=delay))
+        programs += [program for program in (subscribe_briefly, call, whisper) if random.random() < 0.3]
+    if random.random() < 0.3:
+        random.choice(chosen).append(keep)
+    if random.random() < 0.3:
+        boss, *workers = random.sample(chosen, min(count, 3))
+        boss.append(give_jobs)
+        for programs in workers:
+            programs.append(work)
+    return chosen

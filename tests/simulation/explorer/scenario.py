@@ -1,0 +1,119 @@
+"""One seed's scenario: members start, faults strike, the network heals, and most members depart."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+from collections import defaultdict
+from math import inf
+
+from . import programs
+from .faults import Faults
+from .invariants import Invariants
+from .layouts import Layout, tight_limits
+from .members import Member
+from .security import MODES
+
+_FAULT_TIME = 30.0
+_LONG_OUTAGE, _LONG_OUTAGE_EVERY = 3600.0, 100
+"""Every hundredth seed has an outage of an hour, in a small mesh."""
+
+
+class Scenario:
+    """Everything that a seed chooses.
+
+    Attributes:
+        runs: every process so far, by its name, which is also its node's.
+        is_healed: whether all faults have ended.
+        dozing_until: the end of a long outage, during which programs do little.
+    """
+
+    def __init__(self, world, timeline, folder):
+        self.world, self.timeline, self.folder, self.seed = world, timeline, folder, world.seed
+        self.random = random.Random(f"scenario {self.seed}")
+        self.has_long_outage = self.seed % _LONG_OUTAGE_EVERY == 0
+        self.layout = Layout(
+            world, self.random, 3 if self.has_long_outage else self.random.choice((3, 4, 6, 6, 6))
+        )
+        self.mode = self.random.choice(("open", "open", "secret", "secret", "pinned", "authority"))
+        self.has_tight_limits = self.random.random() < 0.5
+        self.faults = Faults(self, random.Random(f"faults {self.seed}"))
+        self.invariants = Invariants(self)
+        self.security = None
+        self.members, self.runs = [], {}
+        self.is_healed, self.dozing_until = False, 0.0
+        self._waiters = defaultdict(list)
+
+    def __str__(self):
+        return f"{self.layout.kind}, {self.mode}, {len(self.members)} nodes{', tight limits' * self.has_tight_limits}"
+
+    @property
+    def now(self):
+        return self.world.now
+
+    @property
+    def publishers(self):
+        return [member for member in self.members if programs.publish in member.programs]
+
+    def signal(self, moment, run):
+        """Tell the faults that wait for a moment that a run has reached it."""
+        for waiter in self._waiters.pop(moment, ()):
+            waiter.set_result(run)
+
+    def next_signal(self, moment):
+        self._waiters[moment].append(waiter := self.world.loop.create_future())
+        return waiter
+
+    async def play(self):
+        self._create_members()
+        with tight_limits(self.world) if self.has_tight_limits else contextlib.nullcontext():
+            for member in self.random.sample(self.members, len(self.members)):
+                member.start()
+                await asyncio.sleep(self.random.expovariate(50))
+            await asyncio.sleep(self.random.choice((0, 0.01, 3, 3)))
+            await self.faults.run(_FAULT_TIME / 3 if self.has_long_outage else _FAULT_TIME)
+            if self.has_long_outage:
+                await self.faults.long_outage(_LONG_OUTAGE)
+            self.is_healed = True
+            self.timeline.note("HEALED")
+            await asyncio.sleep(self.invariants.HEALING_TIME)
+            self.timeline.note("CHECK")
+            await self.invariants.check_recovery()
+            if not self.timeline.violations:
+                await self._depart()
+
+    def _create_members(self):
+        layout, self.security = self.layout, MODES[self.mode](self.folder)
+        options = {"multicast": self.random.choice((None, True, False))}
+        for host in layout.seeds:
+            seed_options = {
+                "gossip_bind": "tcp://*:5670",
+                "seeds": [s.address for s in layout.seeds if s is not host],
+            }
+            self.members.append(Member(self, host.name, host, [programs.watch, programs.echo], seed_options))
+        options["seeds"] = [host.address for host in layout.seeds]
+        chosen = programs.choose_programs(self.random, len(layout.hosts))
+        for name, host, its_programs in zip("abcdefgh", layout.hosts, chosen, strict=False):
+            is_restricted = self.security.can_restrict and self.random.random() < 0.4
+            self.members.append(Member(self, name, host, its_programs, options, is_restricted=is_restricted))
+        self.timeline.note(f"seed {self.seed}: {self}, multicast={options['multicast']}")
+        for member in self.members:
+            self.security.enroll(member.name, restricted=member.is_restricted)
+            addresses = " ".join(interface.address for interface in member.host.interfaces)
+            doing = ", ".join(program.__name__ for program in member.programs[2:])
+            self.timeline.note(f"{member.name} at {addresses}: {doing or 'only answers calls'}")
+
+    async def _depart(self):
+        """End all but one member and the seeds, in order or not, and check that nothing is left of them."""
+        self.timeline.note("DEPARTURES")
+        members = [member for member in self.members if not member.is_seed]
+        survivor = self.random.choice([member for member in members if member.revoked_at == inf])
+        self.dozing_until = inf
+        for member in members:
+            if member is not survivor and self.random.random() < 0.5:
+                await member.run.leave()
+            elif member is not survivor:
+                member.run.process.kill()
+        await asyncio.sleep(self.invariants.CLEANUP_TIME)
+        self.invariants.check_cleanup([member.run for member in self.members if member.run.is_alive])

@@ -1,0 +1,96 @@
+"""The security modes: each gives members their credentials, and some can change them while the mesh runs."""
+
+from __future__ import annotations
+
+import os
+import time
+
+import covey
+from covey.security.secret import Successor
+from covey.security.trust.authority import Authority
+from covey.security.trust.patterns import Patterns
+from covey.security.trust.permissions import Permissions
+from covey.security.trust.pinned import Pinned
+from tests.mesh.key_helpers import CertificateAuthority, Pins
+
+MESH = "lab"
+_DAY = 86_400
+
+
+class Open:
+    """No encryption. The other modes override what they support."""
+
+    can_rotate = can_revoke = can_restrict = False
+
+    def __init__(self, folder):
+        self._folder = folder
+
+    def enroll(self, name, *, restricted):
+        """Create a member's credentials. A restricted member may not subscribe to `private/`."""
+
+    def credentials(self, name):
+        """Return the arguments of `Node` for a new process of a member."""
+        return {"trust": "open"}
+
+
+class SharedSecret(Open):
+    can_rotate = True
+
+    def __init__(self, folder):
+        super().__init__(folder)
+        self._secret = covey.Secret.generate()
+
+    def enroll(self, name, *, restricted):
+        self._secret.save(self._folder / f"{name}.secret")
+
+    def credentials(self, name):
+        return {"secret": covey.Secret.load(self._folder / f"{name}.secret")}
+
+    def rotate(self, name, delay):
+        """Do what `covey secret rotate` does on one member."""
+        path = self._folder / f"{name}.secret"
+        secret, begins = covey.Secret.load(path), int(time.time() + delay)
+        secret.succeed(Successor(os.urandom(32), begins, begins + _DAY))
+        secret.save(path, overwrite=True)
+        os.utime(path, ns=(time.time_ns(),) * 2)  # The real clock may not have ticked since the last change.
+
+
+class PinnedKeys(Open):
+    can_revoke = True
+
+    def __init__(self, folder):
+        super().__init__(folder)
+        self._pins, self._keys = Pins(folder), {}
+
+    def enroll(self, name, *, restricted):
+        self._keys[name] = self._pins.member(name).keys
+
+    def credentials(self, name):
+        return {"trust": Pinned(self._pins.pinned, self._keys[name])}
+
+    def revoke(self, name, informed):
+        self._pins.unpin(name)
+
+
+class Certificates(Open):
+    can_revoke = can_restrict = True
+
+    def __init__(self, folder):
+        super().__init__(folder)
+        self._authority = CertificateAuthority(folder, MESH)
+
+    def enroll(self, name, *, restricted):
+        permissions = Permissions(subscribe=Patterns(("s/**", "k/**"))) if restricted else Permissions()
+        self._authority.member(name, permissions, seconds=30 * _DAY)
+
+    def credentials(self, name):
+        return {"trust": Authority(self._folder / name)}
+
+    def revoke(self, name, informed):
+        """Revoke a member, and copy the list to one other."""
+        self._authority.revoke(Authority(self._folder / name))
+        with open(self._authority.issuer.revocations_path, "rb") as file:
+            (self._folder / informed / "revocations").write_bytes(file.read())
+
+
+MODES = {"open": Open, "secret": SharedSecret, "pinned": PinnedKeys, "authority": Certificates}
