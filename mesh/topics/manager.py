@@ -196,17 +196,17 @@ class Topics:
         self.start_publishing()
         self.publisher.forget(topic)
 
-    def set_will(self, topic: str, message: tuple[int, bytes] | None) -> None:
+    def set_will(self, topic: str, message: tuple[int, bytes] | None, *, always: bool = False) -> None:
         """Set the last words of a topic, given as encoding and content, or withdraw them."""
         self.start_publishing()
         if message is None:
             self.publisher.notices.withdraw_will(topic)
         else:
-            self.publisher.notices.set_will(topic, *message)
+            self.publisher.notices.set_will(topic, *message, always=always)
 
-    def publish_wills(self) -> None:
-        """Publish all last words now, because the program is ending with an error."""
-        self.publisher.publish_wills()
+    def publish_wills(self, *, has_failed: bool) -> None:
+        """Publish last words as the node leaves: all of them after a failure, or else those with `always`."""
+        self.publisher.publish_wills(has_failed=has_failed)
 
     async def wait_subscribed(self, topic: str, count: int, timeout: float | None) -> None:
         """Implement `Node.wait_subscribed`."""
@@ -251,7 +251,14 @@ class Topics:
     # -- subscribing
 
     def subscribe(
-        self, pattern: str, *, own: bool, latest: bool = False, kind: Any = Any, requested_at: float
+        self,
+        pattern: str,
+        *,
+        own: bool,
+        exact: bool = False,
+        latest: bool = False,
+        kind: Any = Any,
+        requested_at: float,
     ) -> Subscription[Any]:
         """Implement `Node.subscribe`, which was called at the monotonic time `requested_at`."""
 
@@ -267,10 +274,10 @@ class Topics:
         if latest:
             is_due = self._reader.is_replacement_due
             subscription = LatestSubscription(
-                pattern, start, self._close, own=own, kind=kind, is_replacement_due=is_due
+                pattern, start, self._close, exact=exact, own=own, kind=kind, is_replacement_due=is_due
             )
         else:
-            subscription = Subscription(pattern, start, self._close, own=own, kind=kind)
+            subscription = Subscription(pattern, start, self._close, exact=exact, own=own, kind=kind)
         self._reader.check_limits(subscription)
         return subscription
 
@@ -283,27 +290,31 @@ class Topics:
         self._local.remove(subscription)
         self._reader.remove(subscription)
 
-    async def get(self, pattern: str, since: float | None, timeout: float | None) -> list[TopicMessage[Any]]:
+    async def get(
+        self, pattern: str, since: float | None, timeout: float | None, *, exact: bool = False
+    ) -> list[TopicMessage[Any]]:
         """Implement `Node.get`."""
 
         async def fill(snapshot: Subscription[Any]) -> None:
-            await self._host.wait_for_discovery()
             for keeper in self.publisher.stored.keepers:
                 await keeper.deliver_to(snapshot)
+            await self._host.wait_for_discovery()
             await self._reader.wait_complete(snapshot)
 
-        return await collect(pattern, self._open, self._close, fill, since=since, timeout=timeout)
+        return await collect(
+            pattern, self._open, self._close, fill, exact=exact, since=since, timeout=timeout
+        )
 
     async def ping_publishers(self, topic: str, timeout: float) -> frozenset[UUID]:
         """Make a round trip to every publisher by subscribing to an unused topic; return those that do not answer."""
-        async with Subscription[Any](topic, self._open, self._close) as probe:
+        async with Subscription[Any](topic, self._open, self._close, exact=True) as probe:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout):
                     await self._host.wait_for_discovery()
                     await self._reader.wait_complete(probe)
             return frozenset(self._reader.incomplete(probe))
 
-    def traffic(self, pattern: str, *, nodes: bool, values: str) -> TrafficWatch:
+    def traffic(self, pattern: str, *, nodes: bool, values: str, exact: bool = False) -> TrafficWatch:
         """Implement `Node.traffic`."""
 
         def start(watch: Subscription[Any]) -> None:
@@ -318,7 +329,7 @@ class Topics:
 
         flags = wants(nodes=nodes, values=values)
         return TrafficWatch(
-            pattern, start, stop, lambda: (self._host.as_peer(), self.publisher.reporter), flags
+            pattern, start, stop, lambda: (self._host.as_peer(), self.publisher.reporter), flags, exact=exact
         )
 
     def keeper(

@@ -1,19 +1,24 @@
-"""Subscription patterns: a topic prefix, or a pattern with wildcards."""
+"""Subscription patterns: a topic prefix, one topic, or a pattern with wildcards."""
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from typing import Generic, TypeVar
 
+from covey.bounded import BoundedTable
 from covey.errors import OptionError
 
+_log = logging.getLogger(__name__)
 MAX_TOPIC_BYTES = 0xFFFF
 """The limit for a topic or a prefix."""
 MAX_PATTERN_BYTES = 4096
 """The limit for a pattern with wildcards."""
 _PATTERN_OVERHEAD, _STAR_OVERHEAD = 500, 500
 """Bytes of memory for a pattern without its text, and for each of its wildcards."""
+_MAX_KEYS = 8
+_MAX_WARNED = 1000
 _Level = Callable[[bytes], bool]
 P = TypeVar("P", bound=Hashable)
 
@@ -24,30 +29,42 @@ class TopicPattern:
     `*` matches one level or a part of one, and `**` any number of levels, including none. A pattern without wildcards
     is a prefix: `temp/` matches `temp/kitchen`. Matching takes O(pattern levels * topic levels) comparisons.
 
+    Args:
+        exact: a pattern without wildcards matches only that topic. One with wildcards always covers whole topics.
+
     Attributes:
         text: the pattern as it was given.
         prefix: the start of every matching topic. Publishers that do not support wildcards get this instead.
         is_prefix: whether every topic with this prefix matches.
+        is_exact: whether only the topic `text` matches.
+        ends_in_level: whether it is a prefix that can match a part of a level, as `motor/1` does in `motor/10`.
+        keys: for a pattern with wildcards, how some levels of every matching topic begin. A whole level has a final
+            slash.
         size: its approximate memory use in bytes.
 
     Raises:
         OptionError: `**` is not a level of its own, or the pattern is too long.
     """
 
-    __slots__ = ("_levels", "is_prefix", "prefix", "size", "text")
+    __slots__ = ("_levels", "ends_in_level", "is_exact", "is_prefix", "keys", "prefix", "size", "text")
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, *, exact: bool = False) -> None:
         self.text = text
         encoded = text.encode()
-        self.is_prefix = b"*" not in encoded
+        is_plain = b"*" not in encoded
+        self.is_prefix, self.is_exact = is_plain and not exact, is_plain and bool(exact)
+        self.ends_in_level = self.is_prefix and encoded[-1:] not in b"/"
+        self.keys: tuple[bytes, ...] = ()
         self.prefix = encoded
         self.size = _PATTERN_OVERHEAD + 2 * len(encoded) + _STAR_OVERHEAD * encoded.count(b"*")
         self._levels: list[_Level | None] = []
-        limit = MAX_TOPIC_BYTES if self.is_prefix else MAX_PATTERN_BYTES
+        limit = MAX_TOPIC_BYTES if is_plain else MAX_PATTERN_BYTES
         if len(encoded) > limit:
             raise OptionError("pattern", f"must have at most {limit} bytes; got {len(encoded)}")
-        if self.is_prefix:
+        if is_plain:
             return
+        starts = (key.partition(b"*")[0] for key in level_keys(encoded))
+        self.keys = tuple(filter(None, starts))[-_MAX_KEYS:]
         literal, _, _ = encoded.partition(b"*")
         # `robot/**` also matches `robot`.
         self.prefix = literal[:-1] if encoded[len(literal) :].startswith(b"**") and literal else literal
@@ -66,46 +83,107 @@ class TopicPattern:
         """Whether a topic matches."""
         if not topic.startswith(self.prefix):
             return False
-        return self.is_prefix or _match(self._levels, topic.split(b"/"))
+        if self._levels:
+            return _match(self._levels, topic.split(b"/"))
+        return self.is_prefix or len(topic) == len(self.prefix)
 
     def __repr__(self) -> str:
-        return f"TopicPattern({self.text!r})"
+        return f"TopicPattern({self.text!r}{', exact=True' * self.is_exact})"
+
+
+class _Buckets(Generic[P]):
+    """Patterns, each filed under a key. A lookup takes one step for each distinct length of the keys."""
+
+    def __init__(self) -> None:
+        self.by_key: dict[bytes, dict[P, TopicPattern]] = {}
+        self.lengths: Counter[int] = Counter()
+
+    def add(self, key: bytes, owner: P, pattern: TopicPattern) -> None:
+        if key not in self.by_key:
+            self.by_key[key] = {}
+            self.lengths[len(key)] += 1
+        self.by_key[key][owner] = pattern
+
+    def remove(self, key: bytes, owner: P) -> None:
+        del self.by_key[key][owner]
+        if not self.by_key[key]:
+            del self.by_key[key]
+            self.lengths[len(key)] -= 1
+            if not self.lengths[len(key)]:
+                del self.lengths[len(key)]
+
+    def find(self, texts: Iterable[bytes], topic: bytes) -> Iterator[P]:
+        """Yield the owners whose pattern matches a topic, among those whose key begins one of the texts."""
+        keys = {text[:length]: None for text in texts for length in self.lengths if length <= len(text)}
+        for key in keys:
+            for owner, pattern in self.by_key.get(key, {}).items():
+                if pattern.is_prefix or pattern.fits(topic):
+                    yield owner
 
 
 class PatternIndex(Generic[P]):
-    """Finds the owners of the patterns that match a topic.
+    """Finds the owners of the patterns that match a topic, without comparing it with all of them.
 
-    It does one lookup for each distinct prefix length, so the time does not depend on the number of patterns.
+    A pattern is filed under its prefix or under one of its levels, whichever it shares with the fewest others. A topic
+    is compared only with the patterns under its own prefixes and levels.
     """
 
     def __init__(self) -> None:
-        self._entries: dict[bytes, dict[P, TopicPattern]] = {}
-        self._lengths: Counter[int] = Counter()
+        self._by_prefix: _Buckets[P] = _Buckets()
+        self._by_level: _Buckets[P] = _Buckets()
+        self._places: dict[P, tuple[_Buckets[P], bytes]] = {}
+
+    @staticmethod
+    def of(patterns: Iterable[TopicPattern]) -> PatternIndex[int]:
+        """Return an index in which each pattern's owner is its position."""
+        index: PatternIndex[int] = PatternIndex()
+        for position, pattern in enumerate(patterns):
+            index.add(position, pattern)
+        return index
+
+    def __len__(self) -> int:
+        return len(self._places)
 
     def add(self, owner: P, pattern: TopicPattern) -> None:
-        """Add a pattern. Each owner has at most one."""
-        entries = self._entries.get(pattern.prefix)
-        if entries is None:
-            entries = self._entries[pattern.prefix] = {}
-            self._lengths[len(pattern.prefix)] += 1
-        entries[owner] = pattern
+        """Add a pattern, replacing the owner's previous one."""
+        self.remove(owner)
+        places = [(self._by_prefix, pattern.prefix), *((self._by_level, key) for key in pattern.keys[::-1])]
+        buckets, key = self._places[owner] = min(places, key=lambda at: len(at[0].by_key.get(at[1], ())))
+        buckets.add(key, owner, pattern)
 
-    def remove(self, owner: P, pattern: TopicPattern) -> None:
+    def remove(self, owner: P) -> None:
         """Remove an owner's pattern, if present."""
-        entries = self._entries.get(pattern.prefix, {})
-        if entries.pop(owner, None) is not None and not entries:
-            del self._entries[pattern.prefix]
-            self._lengths[len(pattern.prefix)] -= 1
-            if not self._lengths[len(pattern.prefix)]:
-                del self._lengths[len(pattern.prefix)]
+        if (place := self._places.pop(owner, None)) is not None:
+            place[0].remove(place[1], owner)
 
     def find(self, topic: bytes) -> Iterator[P]:
         """Yield the owners of the patterns that match a topic."""
-        for length in self._lengths:
-            if length <= len(topic):
-                for owner, pattern in self._entries.get(topic[:length], {}).items():
-                    if pattern.is_prefix or pattern.fits(topic):
-                        yield owner
+        yield from self._by_prefix.find((topic,), topic)
+        if self._by_level.lengths:
+            yield from self._by_level.find(level_keys(topic), topic)
+
+
+class PrefixWarnings:
+    """Warns once for each plain pattern that has matched only part of a level, which is rarely intended."""
+
+    def __init__(self) -> None:
+        self._warned: BoundedTable[str, None] = BoundedTable(_MAX_WARNED)
+
+    def check(self, pattern: TopicPattern, topic: bytes) -> None:
+        """Check a topic that has matched a pattern."""
+        end = len(pattern.prefix)
+        if pattern.ends_in_level and topic[end : end + 1] not in b"/" and pattern.text not in self._warned:
+            self._warned[pattern.text] = None
+            _log.warning(
+                "%r also matches the topic %r, because a pattern without * is a prefix. Use exact=True or --exact for"
+                " that one topic, or %r to match all without this warning",
+                pattern.text, topic.decode(errors="replace"), f"{pattern.text}*/**",
+            )  # fmt: skip
+
+
+def level_keys(topic: bytes) -> dict[bytes, None]:
+    """Return the distinct levels of a topic, each with a final slash; compare `TopicPattern.keys`."""
+    return {level + b"/": None for level in topic.split(b"/")}
 
 
 def without_mqtt(text: str) -> str:

@@ -22,7 +22,7 @@ from covey.unexpected import note
 from .ledger import Ledger
 from .losses import Losses
 from .message import Messages, T, TopicMessage, overhead_of, size_of
-from .pattern import TopicPattern
+from .pattern import PrefixWarnings, TopicPattern
 from .values import decode_value, decoder
 from .wire import WANTS_HISTORY, WANTS_KEPT
 
@@ -79,12 +79,15 @@ class Subscription(Generic[T]):
         opened: Callable[[Subscription[Any]], None],
         closed: Callable[[Subscription[Any]], None],
         *,
+        exact: bool = False,
         own: bool = False,
         kind: Any = Any,
         since: int = 0,
     ) -> None:
         self.pattern = pattern
-        self.asked = TopicPattern(pattern)
+        self.asked = TopicPattern(pattern, exact=exact)
+        self.prefix_warnings = PrefixWarnings()
+        """The subscriptions of a node share this, so that each pattern is reported once."""
         self.own = own
         self.number = next(_numbers)
         """Identifies the subscription to publishers."""
@@ -133,6 +136,10 @@ class Subscription(Generic[T]):
         self._readers = ResumingQueue()
 
     # -- received messages
+
+    def note_topic(self, topic: bytes) -> None:
+        """Record that messages of a matching topic are about to be delivered."""
+        self.prefix_warnings.check(self.asked, topic)
 
     def put(self, message: TopicMessage[Any]) -> None:
         """Queue a message."""
@@ -324,6 +331,7 @@ class Subscription(Generic[T]):
         return self
 
     async def _dispatch(self, callback: Callable[[TopicMessage[T]], object]) -> None:
+        task = asyncio.current_task()
         async for message in self:
             if time.monotonic() >= self._yield_at:  # Thousands of messages may have arrived together.
                 await asyncio.sleep(0)
@@ -331,7 +339,10 @@ class Subscription(Generic[T]):
             try:
                 if inspect.isawaitable(result := callback(message)):
                     await result
-            except Exception:
+            except (Exception, asyncio.CancelledError) as error:
+                # The callback may have awaited something that was cancelled, without being cancelled itself.
+                if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
+                    raise
                 _log.exception(
                     "the callback for %r failed on a message of topic %r", self.pattern, message.topic
                 )

@@ -43,6 +43,8 @@ Kinds from 48 on belong to multicast (`multicast/wire.py`).
     FORGOTTEN   26  since(8)                                    the next SUBSCRIBE also wants deletions since then
     LATEST*     33                                              the next SUBSCRIBE wants only the newest messages
     OVERTAKEN*  37  times(8 each)                               the next SUBSCRIBE got these messages from keepers
+    EXACT       46                                              the next SUBSCRIBE's pattern is not a prefix
+    SYNCHRONIZED 47                                             the next SUBSCRIBE's time is by the publisher's clock
     UNSUBSCRIBE 18  subscription(4)
     ASK_CLOCK   19  clock(8)
     MARK        24  time(8)                                     states the newest checkpoint; after HELLO, also
@@ -136,6 +138,7 @@ class Kind(enum.IntEnum):
     END = 36
     OVERTAKEN = 37
     GAP = 38
+    EXACT = 46
     SYNCHRONIZED = 47
     OFFER = 48
     REPORT = 49

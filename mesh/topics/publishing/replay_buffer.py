@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
+from itertools import takewhile
+from operator import itemgetter
 
 from covey.transports.link import Message
 
@@ -17,6 +19,8 @@ _MAX_FRAMES = 10_000
 _MAX_BYTES, _MAX_EXPANDED_BYTES = 2 << 20, 32 << 20
 """The usual size limit, and the limit while a subscriber is expected. The usual one fits into the CPU cache; the
 larger one makes each message a fifth slower."""
+_INDEX_LIFETIME = 1.0
+"""Seconds for which the index by topic is kept. Subscriptions come in bursts, and it holds on to evicted frames."""
 _MAX_AGE = 30.0
 """Seconds after which frames are released."""
 
@@ -37,6 +41,9 @@ class ReplayBuffer:
         self._loop = asyncio.get_running_loop()
         self._release: asyncio.TimerHandle | None = None
         self._bytes, self._max_bytes = 0, _MAX_BYTES
+        self._by_topic: dict[Topic, list[ReplayEntry]] = {}
+        self._indexed_until = 0
+        self._index_expiry: asyncio.TimerHandle | None = None
 
     def add(self, frames: Iterable[ReplayEntry], size: int) -> None:
         """Append frames whose total size is `size`, and evict the oldest ones that no longer fit."""
@@ -47,6 +54,24 @@ class ReplayBuffer:
         self._bytes = size
         if self._release is None:
             self._release = self._loop.call_later(_MAX_AGE, self._release_old)
+
+    def of_topics(self, topics: Iterable[Topic]) -> list[ReplayEntry]:
+        """Return the entries of some topics, oldest first."""
+        if not self.frames:
+            return []
+        new = [*takewhile(lambda entry: entry[0] > self._indexed_until, reversed(self.frames))]
+        for entry in reversed(new):
+            self._by_topic.setdefault(entry[1], []).append(entry)
+        oldest, self._indexed_until = self.frames[0][0], self.frames[-1][0]
+        if self._index_expiry is None:
+            self._index_expiry = self._loop.call_later(_INDEX_LIFETIME, self._drop_index)
+        found = (entry for topic in topics for entry in self._by_topic.get(topic, ()) if entry[0] >= oldest)
+        return sorted(found, key=itemgetter(0))
+
+    def _drop_index(self) -> None:
+        if self._index_expiry is not None:
+            self._index_expiry.cancel()
+        self._by_topic, self._indexed_until, self._index_expiry = {}, 0, None
 
     def is_filling(self, size: int) -> bool:
         """Return whether `size` more bytes would exceed half the size limit, or half the frame limit is exceeded."""
@@ -70,6 +95,7 @@ class ReplayBuffer:
     def close(self) -> None:
         """Release all frames."""
         self.frames.clear()
+        self._drop_index()
         self._bytes = 0
         if self._release is not None:
             self._release.cancel()

@@ -29,10 +29,10 @@ class Timeline:
         """For each message, its timestamp and the hash of its topic."""
 
     def watch(self, pattern: TopicPattern, topics: Iterable[Topic]) -> None:
-        """Record the messages that match a keeper's pattern from now on. `topics` are the existing candidates."""
-        self._patterns[pattern.text] = pattern
+        """Record the messages that match a keeper's pattern from now on. `topics` are those that exist already."""
+        self._patterns[repr(pattern)] = pattern
         for topic in topics:
-            topic.is_stored = topic.is_stored or pattern.fits(topic.encoded)
+            topic.is_stored = True
 
     def covers(self, topic: bytes) -> bool:
         """Return whether a keeper has subscribed to a topic."""

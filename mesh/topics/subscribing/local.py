@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from ..host import TopicHost
 from ..ledger import SAME_TIME
 from ..message import TopicMessage, message_of
+from ..pattern import PatternIndex
 from ..publishing.table import TopicTable
 from ..subscription import Subscription
 from .wills import WillRegistry
@@ -29,7 +30,7 @@ class LocalDelivery:
         self._table = table
         self._wills = wills
         self._host = host
-        self._subscriptions: dict[int, Subscription[Any]] = {}
+        self._subscriptions: PatternIndex[Subscription[Any]] = PatternIndex()
 
     def add(self, subscription: Subscription[Any]) -> None:
         """Deliver the kept values to a subscription, and new messages from now on."""
@@ -37,13 +38,14 @@ class LocalDelivery:
         if subscription.began < inf:
             if not self._subscriptions:
                 self._table.set_local_sink(self._deliver)
-            self._subscriptions[subscription.number] = subscription
+            self._subscriptions.add(subscription, subscription.asked)
         for kept in self._table.kept(subscription.asked):
             _put(subscription, replace(self._message(*kept), kept=True))
 
     def remove(self, subscription: Subscription[Any]) -> None:
         """Stop delivering to a subscription."""
-        if self._subscriptions.pop(subscription.number, None) is not None and not self._subscriptions:
+        self._subscriptions.remove(subscription)
+        if not self._subscriptions and self._table.local_sink is not None:
             self._table.set_local_sink(None)
 
     def _message(self, topic: str, data: bytes, encoding: int, published: int) -> TopicMessage[Any]:
@@ -55,12 +57,12 @@ class LocalDelivery:
     def _deliver(self, topic: str, data: bytes, encoding: int, published: int) -> None:
         message, encoded = self._message(topic, data, encoding, published), topic.encode()
         self._wills.put_many([message])
-        for subscription in self._subscriptions.values():
-            if subscription.asked.fits(encoded):
-                _put(subscription, message)
+        for subscription in [*self._subscriptions.find(encoded)]:
+            _put(subscription, message)
 
 
 def _put(subscription: Subscription[Any], message: TopicMessage[Any]) -> None:
+    subscription.note_topic(message.topic.encode())
     if message.keep:
         subscription.ledger.note_kept(message)
     subscription.put(message)

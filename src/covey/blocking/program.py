@@ -16,6 +16,7 @@ from time import monotonic
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 from covey.errors import ResourceError, StateError
+from covey.system.signals import is_failure
 from covey.system.threads import run_in_thread
 from covey.unexpected import note
 
@@ -255,7 +256,11 @@ async def _close(opened: Any) -> None:
         linger = opened.socket.linger
         await opened.close_now(_EXIT_LINGER if linger < 0 else min(linger, _EXIT_LINGER))
     else:
-        await opened.__aexit__(None, None, None)
+        # An interactive session survives its errors. In a script, the last one has ended the program.
+        error = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
+        is_node = type(opened).__name__ == "Node"
+        reason = (type(error), error, None) if is_node and is_failure(error) else (None, None, None)
+        await opened.__aexit__(*reason)
 
 
 async def _resume(coroutine: Coroutine[Any, Any, Any], awaited: Any) -> Any:

@@ -8,7 +8,8 @@ import re
 import pytest
 
 from covey.errors import OptionError
-from covey.mesh.topics.pattern import TopicPattern, without_mqtt
+from covey.mesh.topics.pattern import PatternIndex, PrefixWarnings, TopicPattern, without_mqtt
+from tests.mesh.topics.generated import random_pattern, random_topic
 
 
 @pytest.mark.parametrize(
@@ -69,3 +70,55 @@ def test_invalid_patterns_are_refused(pattern: str) -> None:
 )
 def test_patterns_of_mqtt_are_recognised(pattern: str, meant: str) -> None:
     assert without_mqtt(pattern) == meant
+
+
+@pytest.mark.parametrize(
+    ("pattern", "fitting"),
+    [("motor/1", ["motor/1"]), ("motor/", []), ("motor/*", ["motor/1", "motor/10"]), ("", [""])],
+)
+def test_exact_removes_only_the_implicit_prefix(pattern, fitting):
+    asked = TopicPattern(pattern, exact=True)
+    assert [
+        topic for topic in ("", "motor/1", "motor/10", "motor/1/x") if asked.fits(topic.encode())
+    ] == fitting
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_index_agrees_with_comparing_every_pattern(seed):
+    rng, index, patterns = random.Random(seed), PatternIndex(), {}
+    for _ in range(1500):
+        owner = rng.randrange(60)
+        if rng.random() < 0.3:
+            index.remove(owner)
+            patterns.pop(owner, None)
+        else:
+            patterns[owner] = random_pattern(rng)
+            index.add(owner, patterns[owner])
+        topic = random_topic(rng).encode()
+        assert sorted(index.find(topic)) == sorted(key for key in patterns if patterns[key].fits(topic))
+
+
+def test_patterns_with_a_common_prefix_are_not_all_compared(monkeypatch):
+    index = PatternIndex.of(TopicPattern(f"robot/*/signal{number}") for number in range(1000))
+    compared, fits = [], TopicPattern.fits
+    monkeypatch.setattr(TopicPattern, "fits", lambda self, topic: compared.append(self) or fits(self, topic))
+    assert [*index.find(b"robot/7/signal70")] == [70]
+    assert len(compared) <= 3
+
+
+@pytest.mark.parametrize(
+    ("pattern", "topic", "warns"),
+    [
+        ("motor/1", "motor/10", True),
+        ("motor/1", "motor/1", False),
+        ("motor/1", "motor/1/speed", False),
+        ("motor/", "motor/10", False),
+        ("", "motor/10", False),
+        ("motor/1*/**", "motor/10", False),
+    ],
+)
+def test_a_prefix_that_matches_part_of_a_level_is_reported_once(pattern, topic, warns, caplog):
+    warnings = PrefixWarnings()
+    for _ in range(2):
+        warnings.check(TopicPattern(pattern), topic.encode())
+    assert caplog.text.count("exact=True") == warns

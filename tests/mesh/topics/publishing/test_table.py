@@ -24,7 +24,7 @@ async def test_old_topics_are_evicted_unless_they_keep_a_value_and_their_message
         kept = ["t/00", "t/20", "t/40", "t/60", "t/80"]
         assert [topic for topic, *_ in publisher.table.kept(TopicPattern("t/"))] == kept
         left = [*kept, "t/95", "t/96", "t/97", "t/98", "t/99"]
-        assert [topic.name for topic in publisher.table.with_prefix(b"t/")] == left
+        assert [topic.name for topic in publisher.table.index.with_prefix(b"t/")] == left
         publisher.forget("t/00")
         for number in range(5):
             publisher.table.publish(f"new/{number}", b"")
@@ -61,7 +61,7 @@ async def test_topics_stay_sorted_while_they_come_and_go(monkeypatch: pytest.Mon
                 topics.publish(f"{choose.randrange(10)}/{choose.randrange(100)}", b"")
             prefix = f"{choose.randrange(10)}/"
             expected = sorted(name for name in topics.topics if name.startswith(prefix))
-            assert [topic.name for topic in topics.with_prefix(prefix.encode())] == expected
+            assert [topic.name for topic in topics.index.with_prefix(prefix.encode())] == expected
 
 
 async def test_long_topic_names_take_bounded_memory() -> None:
@@ -72,7 +72,7 @@ async def test_long_topic_names_take_bounded_memory() -> None:
             for number in range(600):
                 publisher.publish(str(number).ljust(65_000), b"")
                 if number % 50 == 0:
-                    assert [topic.name for topic in publisher.table.with_prefix(b"k")] == ["kept"]
+                    assert [topic.name for topic in publisher.table.index.with_prefix(b"k")] == ["kept"]
             size, _ = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()

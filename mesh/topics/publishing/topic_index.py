@@ -1,0 +1,119 @@
+"""Finds the topics that match a pattern, without comparing it with all of them."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping
+from itertools import chain
+from operator import attrgetter
+
+from ..pattern import TopicPattern, level_keys
+from .topic import Topic
+
+_MAX_LEVELS = 16
+"""Topics with more levels are candidates for every pattern, which bounds the memory of the index."""
+_MAX_STALE_BYTES, _TOPIC_OVERHEAD = 2 << 20, 200
+"""The index is rebuilt when the evicted topics that it still refers to take this much memory."""
+_FEW = 8
+"""Comparing this many topics with a pattern is faster than looking for fewer candidates."""
+_by_name = attrgetter("encoded")
+
+
+class TopicIndex:
+    """Indexes a table's topics by name and by level. Each index is built when it is first needed.
+
+    Args:
+        topics: the table's topics by name. Report each change with `add` or `remove`.
+    """
+
+    def __init__(self, topics: Mapping[str, Topic]) -> None:
+        self._topics = topics
+        self._sorted: list[Topic] | None = None
+        self._by_level: dict[bytes, list[Topic]] | None = None
+        self._levels: list[bytes] = []
+        """The keys of `_by_level`."""
+        self._deep: list[Topic] = []
+        self._is_sorted = False
+        self._stale_bytes = 0
+
+    def add(self, topic: Topic) -> None:
+        """Index a new topic."""
+        self._is_sorted = False
+        if self._sorted is not None:
+            self._sorted.append(topic)
+        if self._by_level is not None:
+            self._add_levels(self._by_level, topic)
+
+    def remove(self, topic: Topic) -> None:
+        """Record that a topic was evicted."""
+        self._stale_bytes += _TOPIC_OVERHEAD + len(topic.encoded)
+        if self._stale_bytes > _MAX_STALE_BYTES:
+            self._sorted = self._by_level = None
+            self._levels, self._deep, self._stale_bytes = [], [], 0
+
+    def with_prefix(self, prefix: bytes) -> list[Topic]:
+        """Return the topics with a prefix, sorted by name."""
+        order = self._sort()
+        return [topic for topic in order[_range(order, prefix)] if self._topics.get(topic.name) is topic]
+
+    def matching(self, pattern: TopicPattern) -> list[Topic]:
+        """Return the topics that match a pattern, sorted by name."""
+        if pattern.is_prefix:
+            return self.with_prefix(pattern.prefix)
+        if pattern.is_exact:
+            return [topic] if (topic := self._topics.get(pattern.text)) else []
+        found = {
+            topic
+            for topic in self._candidates(pattern)
+            if pattern.fits(topic.encoded) and self._topics.get(topic.name) is topic
+        }
+        return sorted(found, key=_by_name)
+
+    def _candidates(self, pattern: TopicPattern) -> Iterator[Topic]:
+        """Yield the topics that share the pattern's prefix or one of its levels, whichever are fewest."""
+        order = self._sort()
+        span = _range(order, pattern.prefix)
+        fewest, best = span.stop - span.start, None
+        for key in reversed(pattern.keys):
+            if fewest > _FEW and (groups := self._with_level(key, fewest)) is not None:
+                fewest, best = sum(map(len, groups)), groups
+        return iter(order[span]) if best is None else chain(*best)
+
+    def _with_level(self, key: bytes, limit: int) -> list[list[Topic]] | None:
+        """Return the topics with a level that begins with a key; None if there are at least `limit`."""
+        if self._by_level is None:
+            self._by_level, self._is_sorted = {}, False
+            for topic in self._topics.values():
+                self._add_levels(self._by_level, topic)
+            self._sort()
+        levels, groups, count = self._levels, [self._deep], len(self._deep)
+        for at in range(bisect_left(levels, key), len(levels)):
+            if count >= limit or not levels[at].startswith(key):
+                break
+            groups.append(self._by_level[levels[at]])
+            count += len(groups[-1])
+        return groups if count < limit else None
+
+    def _add_levels(self, by_level: dict[bytes, list[Topic]], topic: Topic) -> None:
+        if topic.encoded.count(b"/") >= _MAX_LEVELS:
+            self._deep.append(topic)
+            return
+        for key in level_keys(topic.encoded):
+            if key not in by_level:
+                by_level[key] = []
+                self._levels.append(key)
+            by_level[key].append(topic)
+
+    def _sort(self) -> list[Topic]:
+        if self._sorted is None:
+            self._sorted, self._is_sorted = [*self._topics.values()], False
+        if not self._is_sorted:  # Python's sort takes linear time if only the end is new.
+            self._sorted.sort(key=_by_name)
+            self._levels.sort()
+            self._is_sorted = True
+        return self._sorted
+
+
+def _range(order: list[Topic], prefix: bytes) -> slice:
+    # No UTF-8 text contains the byte 0xFF.
+    return slice(bisect_left(order, prefix, key=_by_name), bisect_left(order, prefix + b"\xff", key=_by_name))
