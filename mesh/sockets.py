@@ -2,7 +2,7 @@
 
 A bound socket is registered as a service whose name holds the endpoint, socket type and port, such as
 `mesh://prices PUB 49152`. Peers therefore discover it like any service, service permissions apply, and it
-disappears with its node. The node's keys protect the connections.
+disappears with its node. The node's keys protect the connections, which both ends recheck when trust changes.
 """
 
 from __future__ import annotations
@@ -12,21 +12,21 @@ import re
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary
 
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError, PermissionDenied, ServiceError
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Authenticator, Security
 from covey.security.trust.permissions import Action
-from covey.security.z85 import encode_z85
+from covey.security.z85 import decode_z85
 from covey.transports.authentication import with_authenticator
 from covey.transports.names import BoundName, BoundSocket
 from covey.transports.transport import ListeningSocket
+from covey.unexpected import keep_running
 
 from .events import AnyEvent, Entered, Exited, Offered, Withdrew
 from .links.ports import listen
-from .peer import ExpulsionReason
 
 if TYPE_CHECKING:
     from .node import Node
@@ -35,8 +35,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _SERVICE: Final = re.compile(r"mesh://[^ ]+ [A-Z]+ [0-9]{1,5}")
-_EXPELLED: Final = frozenset(get_args(ExpulsionReason))
-"""Exit reasons that require closing the peer's connections."""
 
 
 async def run_in(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T]) -> T:
@@ -67,13 +65,19 @@ class SocketNames:
         self.loop = asyncio.get_running_loop()
         self.unused: Callable[[], None] = lambda: None
         self.node = node
-        self._own: dict[str, tuple[Serving, Callable[[str], None]]] = {}
-        """The bound sockets by service name, each with a callback that bans a key from it."""
+        self._own: dict[str, tuple[Serving, Callable[[], None]]] = {}
+        """The bound sockets by service name, each with a callback that makes it check its connections."""
         self._followers: dict[object, tuple[str, Callable[[Sequence[BoundSocket]], None]]] = {}
         self._known: dict[str, BoundSocket] = {}
         self._refresh_pending = False
         self._tasks: set[asyncio.Task[Any]] = set()
+        self._trust = node._config.trust
+        self._watching: asyncio.Task[None] | None = None
+        """Follows the trust's files and clock for the sockets that outlive their node."""
         node._hub.add_interceptor(self._on_event)
+        if node._config.has_long_term_keys and (authorization := node._running.authorization) is not None:
+            authorization.permissions.watchers.add(self._recheck)
+            authorization.on_stop = self._watch_alone
 
     @classmethod
     async def of(cls, node: Node) -> SocketNames:
@@ -92,7 +96,7 @@ class SocketNames:
         endpoint: str,
         socket_type: str,
         loop: asyncio.AbstractEventLoop,
-        refuse: Callable[[str], None],
+        recheck: Callable[[], None],
     ) -> BoundName:
         """Listen on a free port for a socket, and announce it; see `NameService`.
 
@@ -112,12 +116,13 @@ class SocketNames:
             for sock in listening:
                 sock.close()
             raise
-        self._own[service] = serving, partial(_post, loop, refuse)
+        self._own[service] = serving, partial(_post, loop, recheck)
         self._schedule_refresh()
-        trust = self.node._config.trust
+        trust = self._trust
         return BoundName(
             [ListeningSocket(sock, f"tcp://{TcpAddress('127.0.0.1', port)}") for sock in listening],
             None if trust is None else self._server_security(trust, service),
+            partial(_permits_client, trust, service),
             partial(_post, self.loop, self._withdraw, service),
         )
 
@@ -146,9 +151,7 @@ class SocketNames:
         reply = authenticator(request)
         if isinstance(reply, Awaitable):
             reply = await reply
-        if reply.status == 200 and not trust.permissions_of(request.credentials[0]).allow(
-            Action.CALL, service
-        ):
+        if reply.status == 200 and not _permits(trust, service, client=request.credentials[0]):
             return AuthenticationReply(400, f"may not connect to {service!r}")
         return reply
 
@@ -162,7 +165,7 @@ class SocketNames:
         Raises:
             PermissionDenied: the node's certificate does not permit connecting to this name.
         """
-        trust = self.node._config.trust
+        trust = self._trust
         if trust is not None and not (permitted := trust.permissions_of(None).call).overlaps(f"{endpoint} "):
             raise PermissionDenied("connect to", endpoint, str(permitted))
         follower = object()
@@ -176,13 +179,27 @@ class SocketNames:
 
     def _notify_if_unused(self) -> None:
         if not self.is_used:
+            if self._watching is not None:
+                self._watching.cancel()
             self.unused()
+
+    # -- changes of trust
+
+    def _recheck(self, *_change: object) -> None:
+        """Make all sockets check their connections. Their peers need not be peers of the node any more."""
+        for _, recheck in self._own.values():
+            recheck()
+        self._schedule_refresh()
+
+    def _watch_alone(self) -> None:
+        if self.is_used and (trust := self._trust) is not None:
+            trust.changed = self._recheck
+            trust.added = trust.list_changed = lambda: None
+            watch = partial(trust.watch, self._recheck, self.node._config.timings)
+            self._watching = self.loop.create_task(keep_running("the membership watcher", watch))
 
     def _on_event(self, event: AnyEvent) -> bool:
         """Handle a peer event; always return False, so that other readers receive it too."""
-        if isinstance(event, Exited) and event.reason in _EXPELLED and event.peer.public_key:
-            for _, refuse in self._own.values():
-                refuse(encode_z85(event.peer.public_key))
         if isinstance(event, (Entered, Exited, Offered, Withdrew)):
             self._schedule_refresh()
         return False
@@ -195,21 +212,20 @@ class SocketNames:
     def _refresh(self) -> None:
         """Report the bound sockets to the connected ones."""
         self._refresh_pending = False
-        if self.node._runtime is None:
-            return  # existing connections work without the node
-        self._known = {key: self._known.get(key) or make() for key, make in self._bound_sockets()}
+        if self.node._runtime is not None:  # Existing connections work without the node.
+            self._known = {key: self._known.get(key) or make() for key, make in self._bound_sockets()}
         for endpoint, found in self._followers.values():
             found(
                 [
                     bound
                     for key, bound in self._known.items()
-                    if key.partition(" ")[2].startswith(f"{endpoint} ")
+                    if key.partition(" ")[2].startswith(f"{endpoint} ") and bound.is_permitted()
                 ]
             )
 
     def _bound_sockets(self) -> Iterator[tuple[str, Callable[[], BoundSocket]]]:
         """Yield a key for each bound socket, and a function that creates its description."""
-        node, trust = self.node, self.node._config.trust
+        node, trust = self.node, self._trust
         own_host = (node._running.ports.addresses or ["127.0.0.1"])[0]
         own_key = None if trust is None else trust.keys.public_bytes
         for service in self._own:
@@ -226,7 +242,22 @@ class SocketNames:
 def _describe(key: str, host: str, trust: Trust | None, public_key: bytes | None) -> BoundSocket:
     _, _, socket_type, port = key.split(" ")
     security = None if trust is None or public_key is None else trust.client_security(public_key)
-    return BoundSocket(key, f"tcp://{TcpAddress(host, int(port))}", socket_type, security)
+    is_permitted = partial(_permits, trust, key.partition(" ")[2], server=public_key)
+    return BoundSocket(key, f"tcp://{TcpAddress(host, int(port))}", socket_type, security, is_permitted)
+
+
+def _permits_client(trust: Trust | None, service: str, user_id: str) -> bool:
+    return trust is None or _permits(trust, service, client=decode_z85(user_id))
+
+
+def _permits(
+    trust: Trust | None, service: str, *, client: bytes | None = None, server: bytes | None = None
+) -> bool:
+    """Whether the owners of two keys may be connected at a bound socket now; None means this node."""
+    return trust is None or all(
+        (key is None or trust.admits(key)) and trust.permissions_of(key).allow(action, service)
+        for key, action in ((client, Action.CALL), (server, Action.OFFER))
+    )
 
 
 def _reject_call(call: Call) -> bytes:

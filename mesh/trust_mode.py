@@ -52,7 +52,7 @@ class Trust(MediaCodecs, ABC):
         """Set by the node: returns whether the owner of a key may use a uuid."""
         self.added: Callable[[], None] = lambda: None
         """Set by the node: called when more members are trusted."""
-        self.changed: Callable[[bytes | None], None] = lambda _key: None
+        self.changed: Callable[[bytes | None], object] = lambda _key: None
         """Set by the node: called with the key of a member that has a new certificate; None means this node."""
         self.list_changed: Callable[[], None] = lambda: None
         """Set by the node: called for every new list that did not come through `apply_list`."""

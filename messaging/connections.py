@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from covey.transports.transport import GroupLink
 
 _STOP_REFUSED, _STOP_HANDSHAKE, _STOP_AFTER_DISCONNECT = 1, 2, 4  # bits of reconnect_stop
+_NOT_PERMITTED = "the mesh no longer permits this connection"
 _CLOSED = "the socket was closed"
 
 
@@ -54,6 +55,7 @@ class Connections:
         pipes: the pipes that the socket may use, in order of arrival.
         dialers: the dialer of each outgoing pipe.
         leaving: pipes that are detached from the socket but still have messages to send.
+        guards: by endpoint and `Pipe.connecting`, a function that says whether a peer may be connected now.
         handshakes: the handshakes in progress.
         monitor: publishes the socket's events.
         changed: wakes tasks when a peer connects or disconnects.
@@ -69,6 +71,7 @@ class Connections:
         self.pipes: dict[Pipe, None] = {}
         self.dialers: dict[Pipe, Dialer] = {}
         self.leaving: dict[Pipe, Dialer | None] = {}
+        self.guards: dict[tuple[str, bool], Callable[[Pipe, PeerProperties], bool]] = {}
         self.monitor = Monitor()
         guarded = security is not None and security.mechanism != "NULL"
         self.handshakes = Handshakes(self.monitor, guarded=guarded)
@@ -241,7 +244,7 @@ class Connections:
         self.monitor.emit(socket_events.HandshakeSucceeded(pipe.endpoint, pipe.properties))
         if pipe.leaving:
             return
-        if reason := self.socket.refusal(pipe):
+        if reason := self.socket.refusal(pipe) if self._is_permitted(pipe) else _NOT_PERMITTED:
             self.refuse(pipe, reason)
             return
         self.attach(pipe)
@@ -320,6 +323,17 @@ class Connections:
         for pipe in selected:
             self.refuse(pipe, reason)
         return len(selected)
+
+    def recheck(self) -> None:
+        """Disconnect the peers that their endpoint's guard no longer permits."""
+        for pipe in [pipe for pipe in self.pipes if not self._is_permitted(pipe)]:
+            self.refuse(pipe, _NOT_PERMITTED)
+        for pipe in [pipe for pipe in self.leaving if not self._is_permitted(pipe)]:
+            self.forget(pipe, _NOT_PERMITTED)
+
+    def _is_permitted(self, pipe: Pipe) -> bool:
+        guard = self.guards.get((pipe.endpoint, pipe.connecting))
+        return guard is None or pipe.link is None or pipe.properties is None or guard(pipe, pipe.properties)
 
     def close_gracefully(self, pipe: Pipe, reason: str, linger: int) -> None:
         """Detach a pipe from the socket, and keep sending its queued messages for at most `linger` milliseconds."""

@@ -181,7 +181,8 @@ class Endpoints:
 
     async def _bind_to_name(self, names: NameService, endpoint: str) -> list[Binding]:
         canonical = names.check(endpoint, for_bind=True)
-        offer = await names.offer(canonical, self._socket.socket_type, self._node, self._refuse_user)
+        offer = await names.offer(canonical, self._socket.socket_type, self._node, self._connections.recheck)
+        self._connections.guards[canonical, False] = lambda _pipe, peer: offer.permits(peer.user_id)
         transport = stream_transport(offer.listening[0].endpoint)
         listeners = self._accept(offer.listening, transport, canonical, offer.security)
         return [_NamedBinding(canonical, offer, listeners)]
@@ -200,11 +201,6 @@ class Endpoints:
 
         accept = self._connections.acceptor(transport, endpoint, security)
         return [Listener(sock, accept, failed) for sock in listening]
-
-    def _refuse_user(self, user_id: str) -> None:
-        self._connections.refuse_peers(
-            lambda peer: peer.user_id == user_id, "the peer no longer belongs to the mesh"
-        )
 
     # -- multicast ----------------------------------------------------------------------------------------
 

@@ -46,6 +46,7 @@ class NamedPeers:
         Raises:
             CoveyError: discovery cannot start.
         """
+        self.connections.guards[self.endpoint, True] = lambda pipe, _peer: self._is_permitted(pipe)
         self._stop_following = await service.follow(self.endpoint, node, self._found)
 
     def dialer(self, pipe: Pipe) -> NamedDialer:
@@ -57,7 +58,12 @@ class NamedPeers:
         """Replace the list of bound sockets, skipping those of incompatible types."""
         types = self.connections.socket.peer_types
         self._bound = {target.key: target for target in bound if target.socket_type in types}
+        self.connections.recheck()
         self.schedule_assignment()
+
+    def _is_permitted(self, pipe: Pipe) -> bool:
+        dialer = self.dialers.get(pipe)
+        return dialer is None or dialer.target is None or dialer.target.is_permitted()
 
     def schedule_assignment(self) -> None:
         """Assign sockets to pipes in the next event loop iteration."""

@@ -22,6 +22,8 @@ class BoundSocket(Value):
     """The socket type, such as PUSH or PULL."""
     security: Security | None
     """The security for connections to it; None to use the connecting socket's."""
+    is_permitted: Callable[[], bool]
+    """Returns whether a connection to it is permitted now."""
 
 
 class BoundName(Value):
@@ -30,6 +32,8 @@ class BoundName(Value):
     listening: Sequence[ListeningSocket]
     security: Security | None
     """The security for accepted connections; None to use the socket's."""
+    permits: Callable[[str], bool]
+    """Returns whether the peer with a user id may be connected now."""
     withdraw: Callable[[], None]
     """Withdraws the name."""
 
@@ -49,7 +53,7 @@ class NameService(Protocol):
         ...
 
     async def offer(
-        self, endpoint: str, socket_type: str, node: object, refuse: Callable[[str], None]
+        self, endpoint: str, socket_type: str, node: object, recheck: Callable[[], None]
     ) -> BoundName:
         """Listen on a free port and publish it under a name.
 
@@ -57,7 +61,7 @@ class NameService(Protocol):
             endpoint: the name to publish.
             socket_type: the type to advertise for the socket.
             node: the socket's `node=` argument.
-            refuse: called with the user id of a peer that must be disconnected, because it has left the mesh.
+            recheck: called when the answers of `BoundName.permits` may have changed.
 
         Raises:
             CoveyError: the name cannot be published.

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, MutableMapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -73,6 +74,7 @@ class Authorization:
         self._workers: list[asyncio.Task[None]] = []
         self.refused_by: set[str] = set()
         """Endpoints of nodes that refused this node's key; only the first few dozen."""
+        self.on_stop: Callable[[], None] = lambda: None
 
     # -- lifecycle
 
@@ -121,15 +123,12 @@ class Authorization:
             )
             trust.list_changed = self._exchange.changed
 
-        def expel(public_key: bytes, reason: ExitReason) -> None:
-            for peer in links.peers():
-                if peer.public_key == public_key:
-                    links.topics.peer_expelled(peer.uuid)
-            links.expel(public_key, reason)
-
+        recheck = partial(self._recheck, links)
+        # Deferred, because a certificate may arrive during a handshake or while the core is handling a message.
+        trust.changed = partial(self._loop.call_soon, recheck)
         self._workers = [
             tasks.create_task(
-                keep_running("the membership watcher", lambda: trust.watch(expel, self._timings)),
+                keep_running("the membership watcher", lambda: trust.watch(recheck, self._timings)),
                 name="the membership watcher",
             )
         ]
@@ -146,6 +145,26 @@ class Authorization:
             worker.cancel()
         for stream in self._streams:
             stream.close()
+        self.on_stop()
+
+    def _recheck(self, links: Links, public_key: bytes | None, expulsion: ExitReason | None = None) -> None:
+        """Apply a change of trust to everything that is open. Every such change comes through here.
+
+        Args:
+            public_key: the member whose rights have changed; None means this node.
+            expulsion: why its key is no longer accepted; None if it has a new certificate.
+        """
+        if public_key is not None and expulsion is not None:
+            for peer in links.peers():
+                if peer.public_key == public_key:
+                    links.topics.peer_expelled(peer.uuid)
+            links.expel(public_key, expulsion)
+        elif self._renewals is not None:
+            links.topics.permissions_changed()
+            self._renewals.apply(public_key)
+        for watcher in tuple(self.permissions.watchers):
+            with contained("a change of trust"):
+                watcher(public_key)
 
     # -- revocations
 

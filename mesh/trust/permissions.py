@@ -120,7 +120,7 @@ class PermissionChecks:
     def __init__(self, trust: Trust, note: Callable[[Offence, str, str, str], None]) -> None:
         self.trust = trust
         self.watchers: set[Callable[[bytes | None], None]] = set()
-        """Called with the key of a member that has a new certificate; None means this node."""
+        """Called with the key of a member that has a new certificate or was expelled; None means this node."""
         self._note = note
         self._generation = 0
         self._cache: dict[tuple[bytes | None, bytes], bool] = {}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -11,7 +10,6 @@ from zlib import crc32
 
 from covey.errors import PermissionDenied
 from covey.security.trust.permissions import Action
-from covey.unexpected import contained
 
 from ..peer import Peer
 
@@ -36,7 +34,6 @@ class Renewals:
     certificate does not permit.
 
     Args:
-        permissions: its `watchers` are called afterwards.
         dispatcher: returns the node's service dispatcher, or None if it uses no services.
         set_header: adds a header to HELLO and announcements.
     """
@@ -53,8 +50,6 @@ class Renewals:
         self._links = links
         self._dispatcher = dispatcher
         self._set_header = set_header
-        self._loop = asyncio.get_running_loop()
-        self._trust.changed = self._changed
 
     def handle_whisper(self, peer: Peer, frames: Sequence[bytes]) -> str | None:
         """Handle a whisper that carries a certificate.
@@ -65,18 +60,12 @@ class Renewals:
             return None
         return self._trust.refusal_of(peer.public_key or b"", frames[1])
 
-    def _changed(self, public_key: bytes | None) -> None:
-        # Deferred, because this may be called during a handshake or while the core is handling a message.
-        self._loop.call_soon(self._apply, public_key)
-
-    def _apply(self, public_key: bytes | None) -> None:
+    def apply(self, public_key: bytes | None) -> None:
+        """Apply the new certificate of the member with this key; None means this node."""
         if public_key is None:
             self._apply_own()
         else:
             self._apply_peer(public_key)
-        for watcher in tuple(self._permissions.watchers):
-            with contained("a certificate change"):
-                watcher(public_key)
 
     # -- this node's certificate
 
@@ -114,7 +103,6 @@ class Renewals:
     def _apply_peer(self, public_key: bytes) -> None:
         """Withdraw the groups, services and calls that a peer's new certificate no longer permits."""
         links = self._links
-        links.topics.permissions_changed()
         permissions = self._trust.permissions_of(public_key)
         dispatcher = self._dispatcher()
         for peer in [peer for peer in links.peers() if peer.public_key == public_key]:

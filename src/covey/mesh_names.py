@@ -48,11 +48,11 @@ class MeshNames:
         return endpoint
 
     async def offer(
-        self, endpoint: str, socket_type: str, node: object, refuse: Callable[[str], None]
+        self, endpoint: str, socket_type: str, node: object, recheck: Callable[[], None]
     ) -> BoundName:
         """Listen on a free port, and announce it under the name."""
         loop = asyncio.get_running_loop()
-        return await _with_names(node, lambda names: names.offer(endpoint, socket_type, loop, refuse))
+        return await _with_names(node, lambda names: names.offer(endpoint, socket_type, loop, recheck))
 
     async def follow(
         self, endpoint: str, node: object, found: Callable[[Sequence[BoundSocket]], None]
