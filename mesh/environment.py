@@ -1,6 +1,6 @@
 """The one place where a node's settings are read, for commands, `Node`, `Node.from_environment` and `mesh://`.
 
-Arguments take precedence over `COVEY_*` variables, and variables over the memberships stored on this machine. An
+Arguments take precedence over `COVEY_*` variables, and variables over the stored memberships. An
 argument that is None counts as not given, and so does an empty variable. A mesh is open only if that was requested,
 or if none of the three sources has credentials for it.
 """
@@ -15,7 +15,13 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from covey.errors import OptionError
-from covey.security.member_files import member_folder, membership_advice, secret_path, stored_modes
+from covey.security.member_files import (
+    member_folder,
+    membership_advice,
+    searched_folders,
+    secret_path,
+    stored_modes,
+)
 from covey.values import Value
 
 from .config import (
@@ -202,7 +208,7 @@ def _stored_mode(mesh: str) -> str:
 
 
 def _playback_secret() -> str | None:
-    """Return the secret file of this machine's default mesh, so that its recordings are not played in the clear."""
+    """Return the secret file of this user's default mesh, so that its recordings are not played in the clear."""
     mesh = _setting({}, "mesh")
     if mesh in (None, PLAYBACK_MESH):
         mesh = DEFAULT_MESH
@@ -210,7 +216,7 @@ def _playback_secret() -> str | None:
     if modes == ("authority",):
         raise OptionError(
             "trust",
-            f"this machine's certificate for {mesh!r} is not valid in the mesh {PLAYBACK_MESH!r}; "
+            f"the certificate for {mesh!r} is not valid in the mesh {PLAYBACK_MESH!r}; "
             "give --secret-file FILE, or `--trust open` for no encryption",
         )
     return secret_path(mesh) if modes else None
@@ -313,7 +319,12 @@ def warn_if_open(config: NodeConfig) -> None:
         return
     mesh = config.mesh
     invite = "covey invite --new" + ("" if mesh == DEFAULT_MESH else " --mesh NAME")
-    advice = membership_advice(mesh) or f"protect it with `{invite}` and `covey join`, a secret, or keys"
+    advice = membership_advice(mesh) or (
+        f"there is no membership in {searched_folders()}; protect it with `covey join`, a secret or keys, "
+        f"or with `{invite}` if it has no members yet"
+    )
+    if (named := _setting({}, "mesh")) not in (None, mesh) and mesh == DEFAULT_MESH:
+        advice += f". For the open mesh {named!r} of COVEY_MESH, use Node.from_environment()"
     _node_log.warning(
         "mesh %r is open and unprotected: anybody on the network can read, join and forge; %s", mesh, advice
     )

@@ -1,4 +1,4 @@
-"""Reads and writes key files: owner-only, and replaced atomically."""
+"""Reads and writes key files, and finds the folder for state."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from collections.abc import Sequence
 from io import FileIO
 
 from covey.errors import KeyFileError
-from covey.system.files import replace_file, sync_file
-from covey.system.permissions import check_new_secret, check_secret, warn_if_unprotected
+from covey.system.accounts import home_folder
+from covey.system.entries import open_for_reading
+from covey.system.permissions import check_secret, warn_if_unprotected
+from covey.system.private_files import write_file
 from covey.system.shell import shell_command
 
 MAX_KEY_FILE = 65_536
 """Maximum size of a key file, in bytes."""
-_SECRET_MODE = 0o600
-_PUBLIC_MODE = 0o644
 _LEFTOVER = re.compile(r"\..+\.[0-9a-f]{16}")
 
 
@@ -42,7 +42,7 @@ def read_key_file(
     name = os.fspath(path)
     try:
         # O_NONBLOCK: a FIFO in the file's place must not make us wait for a writer.
-        descriptor = os.open(name, os.O_RDONLY | getattr(os, "O_NONBLOCK", 0))
+        descriptor = open_for_reading(name, os.O_RDONLY | getattr(os, "O_NONBLOCK", 0))
         with open(descriptor, "rb", buffering=0) as file:
             status = os.fstat(descriptor)
             if not (stat.S_ISREG(status.st_mode) or stat.S_ISFIFO(status.st_mode)):
@@ -93,28 +93,16 @@ def text_of(name: str, content: bytes, limit: int) -> str:
 
 
 def write_key_file(path: str | os.PathLike[str], text: str, *, secret: bool, overwrite: bool) -> None:
-    """Write a key file; with `secret`, only its owner can read it.
+    """Write a key file; with `secret`, only its owner can read a new one, or the group of a shared folder.
 
-    An existing file is replaced only with `overwrite`, and then atomically.
+    An existing file is replaced only with `overwrite`. It keeps its owner, group, mode and links.
 
     Raises:
         KeyFileError: the file exists and may not be overwritten, or cannot be written.
     """
     target = os.fspath(path)
-    folder, name = os.path.split(target)
-    scratch = os.path.join(folder, f".{name}.{os.urandom(8).hex()}") if overwrite else target
-    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
     try:
-        descriptor = os.open(scratch, flags, _SECRET_MODE if secret else _PUBLIC_MODE)
-        try:
-            _write_and_close(descriptor, text, secret=target if secret else "")
-            if overwrite:
-                replace_file(scratch, target)
-        except BaseException:
-            with contextlib.suppress(FileNotFoundError):
-                os.unlink(scratch)
-            raise
-        _sync_folder(folder)
+        write_file(target, text.encode(), secret=secret, overwrite=overwrite)
         if secret:
             warn_if_unprotected(target)
     except FileExistsError as error:
@@ -128,26 +116,6 @@ def remove_leftovers(folder: str) -> None:
     with contextlib.suppress(OSError):
         for name in filter(_LEFTOVER.fullmatch, os.listdir(folder)):
             os.unlink(os.path.join(folder, name))
-
-
-def _sync_folder(folder: str) -> None:
-    """Sync the directory entry to disk on systems that support it."""
-    with contextlib.suppress(OSError):
-        descriptor = os.open(folder or ".", os.O_RDONLY)
-        try:
-            sync_file(descriptor)
-        finally:
-            os.close(descriptor)
-
-
-def _write_and_close(descriptor: int, text: str, *, secret: str) -> None:
-    """Write a new file, and close it. If it is a secret, `secret` is its name."""
-    with open(descriptor, "w", encoding="utf-8", newline="\n") as file:
-        if secret:
-            check_new_secret(secret, descriptor)
-        file.write(text)
-        file.flush()
-        sync_file(descriptor)
 
 
 def _reason(error: OSError) -> str:
@@ -166,6 +134,6 @@ def state_path(*names: str) -> str:
     folder = os.environ.get(STATE_VARIABLE) or os.environ.get("STATE_DIRECTORY", "").partition(":")[0]
     if not folder:
         base = os.environ.get("XDG_STATE_HOME") or os.environ.get("LOCALAPPDATA")
-        base = base or os.path.join(os.path.expanduser("~"), ".local", "state")
+        base = base or os.path.join(home_folder(), ".local", "state")
         folder = os.path.join(base, "covey")
     return os.path.join(folder, *names)

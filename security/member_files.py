@@ -1,15 +1,35 @@
-"""The memberships of this machine, each stored in a folder `~/.config/covey/MESH`."""
+"""Finds memberships. Each is a folder `MESH` in a store: the user's, that of the user behind sudo, or the machine's.
+
+The first store that has a membership of a mesh applies. A store that cannot be read is never taken for an empty one.
+"""
 
 from __future__ import annotations
 
 import errno
 import os
+import stat
+import sys
 from collections.abc import Sequence
-from typing import Final
+from contextlib import suppress
+from typing import Final, Literal
 
 from covey.errors import KeyFileError, OptionError
+from covey.system.accounts import (
+    account,
+    group_id,
+    group_name,
+    home_folder,
+    invoking_account,
+    is_foreign,
+    own_uid,
+    user_name,
+)
+from covey.system.entries import make_folders
 from covey.system.file_names import file_name
+from covey.system.permissions import is_shared_folder
+from covey.system.private_files import share_folder
 from covey.system.shell import shell_command
+from covey.values import Value
 
 from .key_file import read_key_file, write_key_file
 
@@ -17,16 +37,77 @@ SECRET_FILE: Final = "secret"
 SEEDS_FILE: Final = "seeds"
 """Lists one seed per line, for networks in which broadcasts do not reach the other members."""
 MEMBER_FILES: Final = {"secret": (SECRET_FILE,), "authority": ("membership", "known_authority")}
-"""For each security mode, the files that exist only after the machine has joined."""
+"""For each security mode, the files that exist only after joining."""
+SYSTEM_GROUP: Final = "covey"
+SYSTEM_VARIABLE: Final = "COVEY_SYSTEM_DIR"
 _MAX_NAME_BYTES: Final = 255
 _MAX_LISTED: Final = 8
-_ABSENT: Final = (errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG)
+_OPEN_ADVICE: Final = "for an open mesh, give --trust open (COVEY_TRUST=open)"
+
+
+class Store(Value):
+    """A folder that contains memberships."""
+
+    scope: Literal["user", "sudo", "machine"]
+    path: str
+    holder: str
+    """Whose memberships these are, for messages."""
+    group: int | None = None
+    """For the machine's store: the group that is to read a membership; None for the default."""
+
+    def folder(self, mesh: str) -> str:
+        """Return the folder for a mesh.
+
+        Raises:
+            OptionError: the mesh's name cannot be the name of a folder.
+        """
+        if not is_folder_name(mesh):
+            raise OptionError("mesh", f"{mesh[:40]!r} cannot be the name of a folder; choose another name")
+        return os.path.join(self.path, file_name(mesh))
+
+    def meshes(self) -> list[str]:
+        """Return the meshes that have a membership here, or a folder that cannot be read."""
+        try:
+            names = sorted(os.listdir(self.path))
+        except OSError:
+            return []
+        return [name for name in names if _may_be_membership(os.path.join(self.path, name))]
+
+
+class StoreHidden(KeyFileError):
+    """A folder above a membership cannot be entered, so it is unknown whether there is one."""
 
 
 def config_folder() -> str:
-    """Return the folder that contains all memberships of this user."""
-    base = os.environ.get("XDG_CONFIG_HOME") or os.path.join(os.path.expanduser("~"), ".config")
-    return os.path.join(base, "covey")
+    """Return the folder that contains the memberships of this user."""
+    return os.path.join(os.environ.get("XDG_CONFIG_HOME") or os.path.join(home_folder(), ".config"), "covey")
+
+
+def user_store() -> Store:
+    """Return the store of this user."""
+    return Store("user", config_folder(), "this account")
+
+
+def system_store() -> Store:
+    """Return the store of this machine."""
+    return Store("machine", os.environ.get(SYSTEM_VARIABLE) or "/etc/covey", "this machine")
+
+
+def has_system_store() -> bool:
+    """Whether there is a machine's store. On Windows, every user could create the default one."""
+    return sys.platform != "win32" or bool(os.environ.get(SYSTEM_VARIABLE))
+
+
+def stores() -> list[Store]:
+    """Return the stores in the order in which nodes search them."""
+    found = [user_store()]
+    if account(own_uid()) is None and is_foreign(home_folder()) and is_foreign(found[0].path):
+        found = []  # This user has no home folder at all, as after `docker run --user`.
+    if (user := invoking_account()) is not None:
+        path = os.path.join(user.home, ".config", "covey")
+        if all(path != store.path for store in found):
+            found.append(Store("sudo", path, f"the account {user.name}"))
+    return [*found, system_store()] if has_system_store() else found
 
 
 def is_folder_name(mesh: str) -> bool:
@@ -38,115 +119,190 @@ def is_folder_name(mesh: str) -> bool:
     return mesh not in ("", ".", "..") and "\0" not in mesh and size <= _MAX_NAME_BYTES
 
 
+def find_store(mesh: str) -> Store | None:
+    """Return the store whose membership of a mesh applies; None if there is certainly none.
+
+    Raises:
+        KeyFileError: a membership cannot be read, or none was found and a store could not be searched.
+    """
+    hidden = None
+    for store in stores() if is_folder_name(mesh) else ():
+        try:
+            if modes_in(store.folder(mesh)):
+                return store
+        except StoreHidden as error:
+            hidden = hidden or error
+    if hidden is not None:
+        raise hidden
+    return None
+
+
 def member_folder(mesh: str) -> str:
-    """Return the folder for a mesh.
+    """Return the folder of the membership that applies to a mesh; without one, this user's folder for it.
 
     Raises:
         OptionError: the mesh's name cannot be the name of a folder.
+        KeyFileError: as in `find_store`.
     """
-    if not is_folder_name(mesh):
-        raise OptionError("mesh", f"{mesh[:40]!r} cannot be the name of a folder; choose another name")
-    return os.path.join(config_folder(), file_name(mesh))
+    return (find_store(mesh) or user_store()).folder(mesh)
 
 
 def secret_path(mesh: str) -> str:
-    """Return the path of a mesh's secret. Raises OptionError like `member_folder`."""
+    """Return the path of a mesh's secret. Raises like `member_folder`."""
     return os.path.join(member_folder(mesh), SECRET_FILE)
 
 
 def stored_modes(mesh: str) -> tuple[str, ...]:
-    """Return the security modes for which this machine has a membership of a mesh; usually one or none.
+    """Return the `modes_in` the membership that applies to a mesh. Raises like `find_store`."""
+    return () if (store := find_store(mesh)) is None else modes_in(store.folder(mesh))
+
+
+def modes_in(folder: str) -> tuple[str, ...]:
+    """Return the security modes for which a folder has a membership; usually one or none.
 
     The files are not read, so a damaged membership counts too, and fails when it is loaded.
 
     Raises:
         KeyFileError: the folder cannot be read, so it is unknown whether there is a membership.
     """
-    if not is_folder_name(mesh):
+    if not _is_folder(os.path.abspath(folder)):
         return ()
-    folder = member_folder(mesh)
-    if not _exists(folder):
-        return ()
-    if not _exists(os.path.join(folder, os.curdir)) and os.path.islink(folder):
-        raise KeyFileError(folder, "is a link to a folder that does not exist")
-    return tuple(
-        mode
-        for mode, names in MEMBER_FILES.items()
-        if any(_exists(os.path.join(folder, name)) for name in names)
-    )
+    try:
+        return tuple(
+            mode
+            for mode, names in MEMBER_FILES.items()
+            if any(_exists(os.path.join(folder, name)) for name in names)
+        )
+    except OSError as error:
+        raise KeyFileError(folder, _reason(error), _access_advice(folder)) from None
 
 
 def _exists(path: str) -> bool:
-    """Like `os.path.lexists`, but raise KeyFileError if the answer is unknown."""
+    """Like `os.path.lexists`, but raise OSError if the answer is unknown."""
     try:
         os.lstat(path)
-    except OSError as error:
-        if error.errno in _ABSENT or (isinstance(error, PermissionError) and _is_foreign_home()):
-            return False
-        raise KeyFileError(path, (error.strerror or str(error)).lower()) from error
+    except FileNotFoundError:
+        return False
     return True
 
 
-def _is_foreign_home() -> bool:
-    """Whether the configuration is inside another user's private folder, as after dropping root privileges."""
-    folder = config_folder()
-    if os.path.lexists(folder) or not hasattr(os, "geteuid"):
-        return False
-    while not os.path.lexists(folder) and os.path.dirname(folder) != folder:
-        folder = os.path.dirname(folder)
-    return not os.path.lexists(folder) or os.lstat(folder).st_uid != os.geteuid()
-
-
-def memberships() -> tuple[str, ...]:
-    """Return the names of the meshes that this machine has joined, for use in messages."""
-    base = config_folder()
+def _is_folder(path: str) -> bool:
+    """Whether a folder exists. Only a name that is missing from a readable folder counts as absent."""
+    parent = os.path.dirname(path)
     try:
-        names = sorted(os.listdir(base)) if os.path.lexists(base) else []
-    except OSError:
-        return ()
-    files = [file for files in MEMBER_FILES.values() for file in files]
-    return tuple(name for name in names if any(os.path.lexists(os.path.join(base, name, f)) for f in files))
+        mode = os.stat(path).st_mode
+    except OSError as error:
+        if parent == path or not _is_folder(parent) or error.errno == errno.ENAMETOOLONG:
+            return False
+        if isinstance(error, FileNotFoundError):
+            if os.path.islink(path):
+                raise KeyFileError(path, "is a link to a folder that does not exist") from None
+            return False
+        if isinstance(error, PermissionError) and not os.path.islink(path):
+            reason = f"permission denied, so user {user_name(own_uid())} cannot look for a membership there"
+            advice = f"to share one with all accounts, use `covey join --system`; {_OPEN_ADVICE}"
+            raise StoreHidden(parent, reason, advice) from None
+        raise KeyFileError(path, _reason(error)) from error
+    if stat.S_ISREG(mode):
+        raise KeyFileError(path, "is a file, but must be a folder")
+    return stat.S_ISDIR(mode)  # Some service accounts have /dev/null as their home.
+
+
+def _access_advice(folder: str) -> str:
+    with suppress(OSError):
+        status, user = os.stat(folder), user_name(own_uid())
+        if is_shared_folder(status) and status.st_gid != 0:
+            command = shell_command("sudo", "usermod", "-aG", group_name(status.st_gid), user)
+            return f"only its group may use this membership: {command}, then log in again"
+        if status.st_uid != own_uid():
+            return (
+                f"this membership belongs to user {user_name(status.st_uid)}; to share one with user {user}: "
+                "sudo covey join --system --system-group GROUP CODE"
+            )
+    return ""
+
+
+def _reason(error: OSError) -> str:
+    return (error.strerror or str(error)).lower()
+
+
+def _may_be_membership(folder: str) -> bool:
+    try:
+        return not os.path.isfile(folder) and bool(modes_in(folder))
+    except KeyFileError:
+        return True
+
+
+def memberships() -> dict[str, Store]:
+    """Return the meshes that have a membership, each with the store that applies, for use in messages."""
+    found = {mesh: store for store in reversed(stores()) for mesh in store.meshes()}
+    return dict(sorted(found.items()))
 
 
 def membership_advice(mesh: str, *, for_python: bool = True) -> str:
-    """Return advice for a node of `mesh` that uses no membership; empty if this machine has none."""
-    names = memberships()
-    if not names:
+    """Return advice for a node of `mesh` that uses no membership; empty if there is none."""
+    found = memberships()
+    if not found:
         return ""
-    if mesh in names:
-        return f"this machine is a member of {mesh!r}: omit --trust, COVEY_TRUST and trust= to use that membership"
+    if mesh in found:
+        remedy = "omit --trust, COVEY_TRUST and trust= to use that membership"
+        return f"{found[mesh].holder} is a member of {mesh!r}: {remedy}"
+    names, holders = list(found), {store.holder for store in found.values()}
+    holder = holders.pop() if len(holders) == 1 else "this account"
     listed = ", ".join(map(repr, names[:_MAX_LISTED])) + (", ..." if len(names) > _MAX_LISTED else "")
     which = "it" if len(names) == 1 else "one"
-    advice = f"this machine is a member of {listed}: select {which} with --mesh {shell_command(names[0])}"
+    advice = f"{holder} is a member of {listed}: select {which} with --mesh {shell_command(names[0])}"
     return f"{advice} (in Python, mesh={names[0]!r})" if for_python else advice
 
 
+def searched_folders() -> str:
+    """Return the stores' folders, for messages."""
+    return " or ".join(store.path for store in stores())
+
+
 def seeds_of(mesh: str) -> tuple[str, ...]:
-    """Return the seeds that were stored with a membership."""
-    if not is_folder_name(mesh):
-        return ()
-    path = os.path.join(member_folder(mesh), SEEDS_FILE)
-    if not os.path.lexists(path):
-        return ()
-    return tuple(read_key_file(path, secret=False).split())
+    """Return the seeds that were stored with the membership that applies to a mesh."""
+    return seeds_in(member_folder(mesh)) if is_folder_name(mesh) else ()
 
 
-def save_seeds(mesh: str, seeds: Sequence[str]) -> None:
-    """Store the seeds of a mesh. Raises KeyFileError if they cannot be written."""
+def seeds_in(folder: str) -> tuple[str, ...]:
+    """Return the seeds in a membership's folder."""
+    path = os.path.join(folder, SEEDS_FILE)
+    return tuple(read_key_file(path, secret=False).split()) if os.path.lexists(path) else ()
+
+
+def save_seeds(mesh: str, seeds: Sequence[str], store: Store | None = None) -> None:
+    """Store the seeds of a mesh, by default for this user. Raises KeyFileError if they cannot be written."""
     if seeds:
-        path = os.path.join(member_folder(mesh), SEEDS_FILE)
+        path = os.path.join((store or user_store()).folder(mesh), SEEDS_FILE)
         write_key_file(path, "".join(f"{seed}\n" for seed in seeds), secret=False, overwrite=True)
 
 
-def make_folder(mesh: str) -> str:
-    """Return the folder for a mesh, and create it if necessary, accessible to its owner only.
+def make_folder(mesh: str, store: Store | None = None) -> str:
+    """Return the folder for a mesh, by default this user's. Only its owner, or the machine's group, can read a new one.
 
     Raises:
         KeyFileError: it cannot be created.
     """
-    folder = member_folder(mesh)
+    store = store or user_store()
+    folder = store.folder(mesh)
     try:
-        os.makedirs(folder, mode=0o700, exist_ok=True)
+        if store.scope == "machine" and not os.path.lexists(store.path):
+            make_folders(store.path)
+            os.chmod(store.path, 0o755)  # Whatever the umask, all users must see which meshes are protected.
+        is_new = not os.path.lexists(folder)
+        make_folders(folder)
+        if store.scope == "machine" and own_uid() == 0 and (is_new or store.group is not None):
+            share_folder(folder, _default_group() if store.group is None else store.group)
     except OSError as error:
-        raise KeyFileError(folder, (error.strerror or str(error)).lower()) from error
+        raise KeyFileError(folder, _reason(error)) from error
     return folder
+
+
+def _default_group() -> int:
+    """Return the group `covey`, else the personal group of the user behind sudo, else root's group."""
+    if (gid := group_id(SYSTEM_GROUP)) is not None:
+        return gid
+    user = invoking_account()
+    # A primary group such as `users` or `staff` would let everybody in.
+    return user.gid if user is not None and group_name(user.gid) in (user.name, str(user.uid)) else 0

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import os
+import time
+from contextlib import suppress
 from math import inf
 from typing import ClassVar, NoReturn, Self
 
 from msgspec.structs import replace
 
 from covey.errors import KeyFileError, OptionError
+from covey.system.entries import make_folders
 from covey.values import Value
 
 from .hkdf import expand, extract
-from .key_file import read_key_file, write_key_file
+from .key_file import STATE_VARIABLE, read_key_file, state_path, write_key_file
 from .sodium import AeadKey
 from .tracebacks import scrub_traceback
 
@@ -182,17 +185,61 @@ class Secret:
     @classmethod
     @scrub_traceback
     def load(cls, path: str | os.PathLike[str]) -> Self:
-        """Read a secret from its file.
+        """Read a secret from its file, with the rotations that this user's nodes could not save there.
 
         Raises:
             KeyFileError: the file is missing, malformed, or accessible to other users.
         """
-        create_command = ("covey", "secret", "new", os.fspath(path))
-        secret = cls.read(
-            read_key_file(path, secret=True, create_command=create_command, mark=_TAG), os.fspath(path)
-        )
-        secret.path = os.path.abspath(path) if os.path.isfile(path) else ""
+        secret = cls._read_file(path)
+        if not os.path.isfile(path):
+            return secret
+        with suppress(KeyFileError):
+            later = cls._read_file(secret._state_path())
+            if later != secret:
+                secret = later
+            elif later.successor is not None:
+                secret.succeed(later.successor, time.time() if secret.successor is not None else inf)
+        secret.path = os.path.abspath(path)
         return secret
+
+    @classmethod
+    def _read_file(cls, path: str | os.PathLike[str]) -> Self:
+        create_command = ("covey", "secret", "new", os.fspath(path))
+        text = read_key_file(path, secret=True, create_command=create_command, mark=_TAG)
+        return cls.read(text, os.fspath(path))
+
+    @classmethod
+    def discard_state(cls, path: str) -> None:
+        """Delete the successors that this user's nodes have saved for a secret's file, if there are any."""
+        with suppress(KeyFileError, OSError):
+            os.unlink(cls._read_file(path)._state_path())
+
+    def _state_path(self) -> str:
+        """Return where the successors of a read-only file with this secret are kept.
+
+        The name depends on the secret, so they no longer apply once the file is replaced by hand.
+        """
+        return state_path("secrets", self.derive("state file", "")[:16].hex())
+
+    @scrub_traceback
+    def save_rotation(self) -> None:
+        """Write the secret and its successor to its file or, if this user may not, to the user's state folder.
+
+        Raises:
+            KeyFileError: it has no file, or neither place can be written.
+        """
+        if not self.path:
+            raise KeyFileError("the secret", "does not come from a file")
+        try:
+            self.save(self.path, overwrite=True)
+        except KeyFileError as error:
+            try:
+                path = self._read_file(self.path)._state_path()
+                make_folders(os.path.dirname(path))
+                self.save(path, overwrite=True)
+            except (KeyFileError, OSError):
+                advice = f"set {STATE_VARIABLE} to a writable folder that is kept after the program ends"
+                raise KeyFileError(error.path, error.reason, advice) from error
 
     @classmethod
     @scrub_traceback

@@ -54,12 +54,15 @@ _FOREIGN_VARIABLES = frozenset(
     {
         "COLUMNS",
         "DBUS_SESSION_BUS_ADDRESS",
+        "DOAS_USER",
         "FORCE_COLOR",
         "NO_COLOR",
         "NOTIFY_SOCKET",
+        "PKEXEC_UID",
         "PYZMQ_BACKEND",
         "STATE_DIRECTORY",
         "SUDO_UID",
+        "SUDO_USER",
         "XDG_STATE_HOME",
     }
 )
@@ -114,6 +117,7 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     os.environ["PYTHONUSERBASE"] = site.getuserbase()
     os.environ["HOME"] = os.environ["USERPROFILE"] = str(home)
     os.environ["XDG_CONFIG_HOME"] = str(home / ".config")
+    os.environ["COVEY_SYSTEM_DIR"] = str(home / "system")
     os.environ["COVEY_STATE_DIR"] = tempfile.mkdtemp(prefix="state-", dir=home)
     if is_in_user_namespace():
         # The real root's folders, such as /tmp, have an unknown owner here. covey trusts the user who ran sudo.
@@ -195,7 +199,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         for package in marker.args:
             _check_installed(package)
     # A membership that one test stores would otherwise apply to the nodes of later tests.
-    os.environ["XDG_CONFIG_HOME"] = str(item.config.stash[_home] / f"config-{next(_test_numbers)}")
+    for variable in ("XDG_CONFIG_HOME", "COVEY_SYSTEM_DIR"):
+        os.environ[variable] = str(item.config.stash[_home] / f"config-{next(_test_numbers)}")
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -264,7 +269,10 @@ def never_blocks() -> Iterator[None]:
     # The test LAN drives its hosts through the benchmark's shells, which block.
     excluded = [
         "covey.security",
+        "covey.system.accounts",
+        "covey.system.entries",
         "covey.system.files",
+        "covey.system.private_files",
         "covey.system.permissions",
         "covey.tools.bench.multicast.segment",
     ]
@@ -272,7 +280,7 @@ def never_blocks() -> Iterator[None]:
         # The constructor of `Node` reads this machine's membership, and warnings list the others.
         for function in blockbuster.functions.values():
             function.can_block_in("environment.py", "resolve_trust")
-            function.can_block_in("member_files.py", "memberships")
+            function.can_block_in("member_files.py", ("memberships", "stores"))
         yield
 
 

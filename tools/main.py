@@ -47,7 +47,9 @@ OVERVIEW = {
         "secret": "Create or replace the secret file that the nodes of a mesh share.",
         "keys": "Create, show and replace key pairs, and remove trusted keys.",
         "invite": "Let a new machine join a mesh with a short code.",
-        "join": "Make this machine a member of a mesh.",
+        "join": "Make this account or machine a member of a mesh.",
+        "status": "Show this account's memberships and covey's version.",
+        "leave": "Remove a membership.",
         "authority": "Run an authority: approve, renew and revoke members.",
     },
     "Examine the network": {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -11,7 +12,7 @@ import click
 from covey.errors import KeyFileError, ProtocolError
 from covey.security.curve.keys import CurveKeys
 from covey.security.curve.protection import Protection, describe, save_keys
-from covey.security.member_files import member_folder
+from covey.security.member_files import modes_in, stores, system_store, user_store
 from covey.security.os_key_store import delete_secret
 from covey.security.trust.authority import (
     KEY_FILE,
@@ -27,6 +28,7 @@ from covey.security.trust.membership import MEMBERSHIP_TITLE, JoinRequest, Membe
 from covey.security.trust.registry import CLOCK_SKEW
 from covey.security.trust.signing import Signer
 from covey.security.z85 import encode_z85
+from covey.system.entries import make_folders
 from covey.system.files import locked as locked_folder
 from covey.system.shell import shell_command
 from covey.tools.certificates import date, document_in, permissions_of, read_document, write_document
@@ -46,7 +48,7 @@ def member_keys(
         passphrases(path, is_new=True) if locked and (new or not os.path.lexists(path + "_secret")) else None
     )
     try:
-        os.makedirs(folder, mode=0o700, exist_ok=True)
+        make_folders(folder)
     except OSError as error:
         raise KeyFileError(folder, (error.strerror or str(error)).lower()) from error
     with locked_folder(folder):
@@ -83,13 +85,16 @@ def certificate_for(mesh: str, request: JoinRequest, given: dict[str, Any], now:
     )
 
 
-def save_membership(text: str, source: str, folder: str | None) -> tuple[Membership, str]:
+def save_membership(
+    text: str, source: str, folder: str | None, *, system: bool = False
+) -> tuple[Membership, str]:
     """Save a membership in this machine's folder; return it with the folder.
 
     Args:
         text: the contents of the membership file.
         source: its path or another name, for errors.
-        folder: where the request was made; by default the mesh's folder.
+        folder: where the request was made; by default the mesh's folder that has its keys.
+        system: whether to use the machine's folder instead.
 
     Raises:
         KeyFileError: it is not a membership, or cannot be written.
@@ -101,7 +106,9 @@ def save_membership(text: str, source: str, folder: str | None) -> tuple[Members
     except ProtocolError as error:
         raise KeyFileError(source, str(error)) from error
     certificate = membership.certificate
-    directory = folder or member_folder(certificate.mesh)
+    directory = folder or (
+        system_store().folder(certificate.mesh) if system else _folder_of_request(certificate)
+    )
     if not os.path.lexists(os.path.join(directory, KEY_FILE)):
         mesh = shell_command(certificate.mesh)
         raise click.UsageError(
@@ -114,10 +121,24 @@ def save_membership(text: str, source: str, folder: str | None) -> tuple[Members
             "get the current request approved"
         )
     with locked_folder(directory):
+        if "secret" in modes_in(directory):
+            raise click.UsageError(
+                f"{directory} has the secret of a different mesh named {certificate.mesh!r}; nothing was changed. "
+                f"To leave that mesh for this one: covey leave {shell_command(certificate.mesh)}, then accept again"
+            )
         _check_against_existing(source, text, membership, directory)
         remember_authority(directory, membership.authority)
         write_document(MEMBERSHIP_TITLE, data, os.path.join(directory, MEMBERSHIP_FILE), rotation)
     return membership, directory
+
+
+def _folder_of_request(certificate: Certificate) -> str:
+    for store in stores():
+        folder = store.folder(certificate.mesh)
+        with suppress(KeyFileError):
+            if describe(os.path.join(folder, KEY_FILE)).public_key == certificate.curve_key:
+                return folder
+    return user_store().folder(certificate.mesh)
 
 
 def _check_against_existing(file: str, text: str, membership: Membership, directory: str) -> None:

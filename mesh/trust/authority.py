@@ -286,6 +286,12 @@ class AuthorityTrust(KeyTrust):
 
     async def watch(self, expel: Expel, timings: Timings) -> None:
         self._expel, self._timings = expel, timings
+        try:
+            await self._watch()
+        finally:
+            await self._save_list()  # A short command may leave as soon as a list has arrived.
+
+    async def _watch(self) -> None:
         has_changes, started = self._has_changes, time.monotonic()
         async with DirectoryWatch(self._authority.directory, has_changes.set), asyncio.TaskGroup() as tasks:
             tasks.create_task(self._expire(), name="expiring certificates")
@@ -380,11 +386,19 @@ class AuthorityTrust(KeyTrust):
     async def _save(self) -> None:
         while True:
             await self._must_save.wait()
-            self._must_save.clear()
-            try:
-                await asyncio.to_thread(self._authority.save_revocations, self.list_data, self.rotation)
-            except KeyFileError as error:
-                _log.warning("cannot save the revocation list: %s", error)
+            await self._save_list()
+
+    async def _save_list(self) -> None:
+        if not self._must_save.is_set():
+            return
+        self._must_save.clear()
+        try:
+            await asyncio.to_thread(self._authority.save_revocations, self.list_data, self.rotation)
+        except asyncio.CancelledError:
+            self._must_save.set()  # The thread may not have started.
+            raise
+        except KeyFileError as error:
+            _log.warning("cannot save the revocation list: %s", error)
 
     async def _change_secret(self) -> None:
         while True:

@@ -78,10 +78,13 @@ class TrustOptions(Value):
         """Return the seeds that `covey join` stored, if these options select that membership."""
         if self.mode not in member_files.MEMBER_FILES or not member_files.is_folder_name(mesh):
             return ()
-        if self.mode == "secret":
-            given, stored = self.secret_file, member_files.secret_path(mesh)
-        else:
-            given, stored = self.authority, member_files.member_folder(mesh)
+        given = self.secret_file if self.mode == "secret" else self.authority
+        try:
+            stored = (
+                member_files.secret_path(mesh) if self.mode == "secret" else member_files.member_folder(mesh)
+            )
+        except KeyFileError:
+            return ()  # If that membership is needed, loading it reports the error.
         if given and os.path.normpath(os.path.expanduser(given)) != os.path.normpath(stored):
             return ()
         return tuple(seed for seed in member_files.seeds_of(mesh) if _is_valid_seed(seed, mesh))
@@ -94,12 +97,12 @@ def _require_membership(mesh: str, mode: str, option: str) -> None:
     folder = member_files.member_folder(mesh)
     path = member_files.secret_path(mesh) if mode == "secret" else folder
     if modes:
-        reason = f"this machine's membership of {mesh!r} has the security mode {modes[0]}, not {mode}"
+        reason = f"the membership of {mesh!r} has the security mode {modes[0]}, not {mode}"
         raise KeyFileError(path, reason, "omit --trust, COVEY_TRUST and trust=")
     advice = f"run `covey join CODE`, or give {option}"
     if others := member_files.membership_advice(mesh):
         advice = f"{others}; otherwise {advice}"
-    raise KeyFileError(path, f"this machine has not joined the mesh {mesh!r}", advice)
+    raise KeyFileError(path, f"this account has not joined the mesh {mesh!r}", advice)
 
 
 def _is_valid_seed(seed: str, mesh: str) -> bool:

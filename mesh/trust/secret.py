@@ -47,9 +47,13 @@ class SecretTrust(MeshTrust, Trust):
         secret.turn(time.time())
         self._signer = Signer.of_member(self.keys)
         """Proves to hubs that this node's uuid is its own."""
+        self._file_secrets = [Secret.read(secret.text(), "the secret")]
+        """The secrets that this node has used; its file has another only if that was replaced by hand."""
+        self._is_replaced = False
         self._modified = 0
         """Modification time of the secret's file when it was last read."""
         self._saved = secret.successor
+        self._has_news = asyncio.Event()
         self._last_received = b""
         """The latest successor from a peer, which may become acceptable once this machine's clock is set."""
 
@@ -120,45 +124,72 @@ class SecretTrust(MeshTrust, Trust):
         now = time.time()
         if not self._secret.hear_successor(data, now):
             return False
-        self._secret.turn(now)
+        self._turn(now)
+        self._has_news.set()
         _log.info("mesh %r has a next secret", self._mesh)
         return True
+
+    def _turn(self, now: float) -> None:
+        self._secret.turn(now)
+        self._file_secrets += [
+            Secret.read(used.text(), "the secret")
+            for used in self._secret.in_use
+            if used not in self._file_secrets
+        ]
 
     async def follow(self, connect: Callable[[], object], timings: Timings) -> None:
         """Switch to the next secret on time, and keep the secret's file and the peers in sync."""
         must_announce = True
-        while True:
-            if must_announce and self.list_number:  # The number is 0 while this machine's clock is wrong.
-                must_announce = False
-                connect()
-                self.list_changed()
-            await asyncio.sleep(timings.secret_check)
-            must_announce |= self.apply_list(self._last_received)
-            # The file is read first, so that saving cannot overwrite what `covey secret rotate` has just added.
-            if (stored := await asyncio.to_thread(self._reload)) is not None:
-                must_announce |= self._secret.take_from(stored, time.time())
-                if self._secret.successor == stored.successor:
-                    self._saved = stored.successor
-            self._secret.turn(time.time())
-            if self._secret.successor != self._saved:
-                self._saved = self._secret.successor
-                await asyncio.to_thread(self._save)
+        try:
+            while True:
+                if must_announce and self.list_number:  # The number is 0 while this machine's clock is wrong.
+                    must_announce = False
+                    connect()
+                    self.list_changed()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(timings.secret_check):
+                        await self._has_news.wait()
+                must_announce |= self.apply_list(self._last_received)
+                self._has_news.clear()
+                must_announce |= await self._sync_file()
+        finally:
+            if self._secret.successor != self._saved:  # A short command may leave at once.
+                await self._sync_file()
 
-    def _reload(self) -> Secret | None:
-        """Return the content of the secret's file if that has changed."""
+    async def _sync_file(self) -> bool:
+        """Read the secret's file, then save what it lacks; return whether it had news for the peers."""
+        self._modified, stored = await asyncio.to_thread(self._read)
+        is_news = self._merge(stored)
+        if (successor := self._secret.successor) != self._saved:
+            await asyncio.to_thread(self._save)
+            self._saved = successor
+        return is_news
+
+    def _read(self) -> tuple[int, Secret | None]:
+        """Return the modification time of the secret's file, and its content if that has changed."""
         with contextlib.suppress(KeyFileError, OSError):
-            modified = os.stat(self._secret.path).st_mtime_ns
-            if modified != self._modified:
-                stored = Secret.load(self._secret.path)
-                self._modified = modified
-                return stored
-        return None
+            if (modified := os.stat(self._secret.path).st_mtime_ns) != self._modified:
+                return modified, Secret.load(self._secret.path)
+        return self._modified, None
+
+    def _merge(self, stored: Secret | None) -> bool:
+        """Adopt what `covey secret rotate` has added, so that saving cannot undo it; return whether it is news."""
+        now = time.time()
+        is_news = stored is not None and self._secret.take_from(stored, now)
+        self._turn(now)
+        if stored is not None:
+            self._is_replaced = stored not in self._file_secrets
+            if self._secret.successor == stored.successor:
+                self._saved = stored.successor
+        return is_news
 
     def _save(self) -> None:
+        if self._is_replaced:
+            # Saving would let the members of the old secret back in.
+            _log.warning("%s has a different secret now; restart this node to use it", self._secret.path)
+            return
         try:
-            if not self._secret.path:
-                raise KeyFileError("the secret", "does not come from a file")
-            self._secret.save(self._secret.path, overwrite=True)
+            self._secret.save_rotation()
         except KeyFileError as error:
             _log.warning(
                 "the next secret of mesh %r cannot be saved (%s); copy the new file here before the old secret expires",

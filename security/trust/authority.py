@@ -20,6 +20,7 @@ from typing import Final
 from msgspec import field
 
 from covey.errors import KeyFileError, OptionError, ProtocolError
+from covey.system.entries import make_folders
 from covey.system.files import locked
 from covey.system.permissions import why_writable_by_others
 from covey.system.shell import shell_command
@@ -224,7 +225,7 @@ class Authority:
                 write_key_file(path, text, secret=False, overwrite=True)
         except KeyFileError as error:
             try:
-                os.makedirs(os.path.dirname(self._fallback_list_path), mode=0o700, exist_ok=True)
+                make_folders(os.path.dirname(self._fallback_list_path))
                 write_key_file(self._fallback_list_path, text, secret=False, overwrite=True)
             except (KeyFileError, OSError):
                 raise KeyFileError(

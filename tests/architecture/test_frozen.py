@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from importlib.util import find_spec
@@ -55,8 +56,14 @@ def freeze(program: Path, place: Path) -> str:
 
 def run(*command: str) -> str:
     """Return what a frozen program prints, without a traceback at its end."""
+    stores = {name: os.environ[name] for name in ("XDG_CONFIG_HOME", "COVEY_SYSTEM_DIR")}
     done = subprocess.run(
-        command, env={"COVEY_INTERFACE": "lo"}, capture_output=True, text=True, check=False, timeout=100
+        command,
+        env={"COVEY_INTERFACE": "lo", **stores},
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=100,
     )
     assert (done.returncode, "Traceback" in done.stderr) == (0, False), done.stderr
     return done.stdout

@@ -28,8 +28,6 @@ HOME, LAB, FILE = (covey.Secret(bytes([number]) * 32) for number in (1, 2, 3))
 @pytest.fixture(autouse=True)
 def machine(tmp_path, monkeypatch):
     """A member of `home` and `lab` with secrets, and of `farm` with an authority."""
-    for name in [name for name in os.environ if name.startswith("COVEY_") and name != "COVEY_STATE_DIR"]:
-        monkeypatch.delenv(name)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     monkeypatch.chdir(tmp_path)
     join("home", HOME)
@@ -297,8 +295,10 @@ def test_a_damaged_membership_is_an_error(monkeypatch, read, mesh, file, damage)
 
 
 def test_an_unreadable_membership_is_an_error(monkeypatch):
+    folder = member_folder("lab")
+
     def lstat(path, lstat=os.lstat):
-        if os.path.dirname(path) == member_folder("lab"):
+        if os.path.dirname(path) == folder:
             raise PermissionError(13, "Permission denied")
         return lstat(path)
 
@@ -337,7 +337,9 @@ def test_a_test_network_ignores_stored_and_configured_discovery(monkeypatch, rea
 
 @pytest.mark.parametrize("read", [*READERS, covey.Node])
 def test_a_test_network_survives_a_cleared_environment(read):
-    variables = {"COVEY_MESH": "lab", "XDG_CONFIG_HOME": os.environ["XDG_CONFIG_HOME"]}
+    variables = {"COVEY_MESH": "lab"} | {
+        name: os.environ[name] for name in ("XDG_CONFIG_HOME", "COVEY_SYSTEM_DIR")
+    }
     with mock.patch.dict(os.environ), network():
         os.environ.clear()
         os.environ.update(variables)

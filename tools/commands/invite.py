@@ -14,7 +14,18 @@ from msgspec.structs import replace
 
 from covey.mesh.environment import TEST_INTERFACES, in_test_network, read_trust
 from covey.mesh.trust.choice import TrustOptions, chosen_mode
-from covey.security.member_files import make_folder, membership_advice, secret_path, stored_modes
+from covey.security.member_files import (
+    SECRET_FILE,
+    Store,
+    StoreHidden,
+    find_store,
+    make_folder,
+    membership_advice,
+    modes_in,
+    secret_path,
+    seeds_in,
+    stored_modes,
+)
 from covey.security.secret import Secret
 from covey.security.trust.certificate import document_text
 from covey.security.trust.membership import MEMBERSHIP_TITLE, JoinRequest
@@ -38,6 +49,7 @@ from covey.tools.pairing.invitation import Invitation, Unconfirmed
 from covey.tools.pairing.seeds import SeedRendezvous
 from covey.tools.passphrases import Passphrases, passphrase_options
 from covey.tools.signals import run_interruptible
+from covey.tools.stores import report_access, store_options
 
 _CODE_LIFETIME = 600.0
 """Seconds for which a code is valid."""
@@ -54,7 +66,8 @@ _AUTHORITY_OPTIONS = ("name", "roles", "publish", "subscribe", "group", "service
     show_envvar=True,
     help="The mesh's secret. Default: where `covey join` puts it.",
 )
-@click.option("--new", "is_new", is_flag=True, help="Start a new mesh: create its secret on this machine.")
+@click.option("--new", "is_new", is_flag=True, help="Start a new mesh: create its secret here.")
+@store_options
 @click.option(
     "--authority",
     metavar="DIR",
@@ -97,6 +110,7 @@ def command(
     interfaces: tuple[str, ...],
     port: int,
     passphrases: Passphrases,
+    store: Store,
     *,
     is_new: bool,
     as_json: bool,
@@ -108,6 +122,8 @@ def command(
     one machine and one attempt.
     """
     approval = None
+    if store.scope == "machine" and (authority or secret_file):
+        raise click.UsageError(f"give either --system or {'--authority' if authority else '--secret-file'}")
     if authority is not None:
         if is_new:
             raise click.UsageError("--new creates a secret; to create an authority: covey authority new MESH")
@@ -115,12 +131,12 @@ def command(
         mesh = approval.mesh
     elif named := [option for option in _AUTHORITY_OPTIONS if given[option]]:
         raise click.UsageError(f"--{named[0].removesuffix('s')} needs --authority DIR")
-    offer = SecretOffer(mesh, seeds or TrustOptions("secret").stored_seeds(mesh))
+    offer = SecretOffer(mesh, seeds or _stored_seeds(mesh, store))
     if in_test_network():
         offer, interfaces = SecretOffer(mesh), TEST_INTERFACES
     offer.check()
     if approval is None:
-        secret = _new_secret(secret_file, mesh) if is_new else _load_secret(secret_file, mesh)
+        secret = _new_secret(secret_file, mesh, store) if is_new else _load_secret(secret_file, mesh, store)
         offer = replace(offer, secret=secret.text())
     rendezvous_points = _rendezvous_points(offer)
     return run_interruptible(
@@ -128,24 +144,46 @@ def command(
     )
 
 
-def _new_secret(path: str | None, mesh: str) -> Secret:
+def _stored_seeds(mesh: str, store: Store) -> tuple[str, ...]:
+    return (
+        seeds_in(store.folder(mesh))
+        if store.scope == "machine"
+        else TrustOptions("secret").stored_seeds(mesh)
+    )
+
+
+def _new_secret(path: str | None, mesh: str, store: Store) -> Secret:
     if path is not None and os.path.lexists(path):
         raise click.UsageError(f"{path} already exists; to invite a machine with that secret, omit --new")
-    if path is None and (modes := stored_modes(mesh)):
-        options = mesh_argument(mesh) if "secret" in modes else " --authority DIR"
-        raise click.UsageError(
-            f"this machine is already a member of {mesh!r}. To invite another machine: covey invite{options}; "
-            "for a second mesh: covey invite --new --mesh NAME"
-        )
+    secret, is_stored = Secret.generate(), path is None
     if path is None:
-        make_folder(mesh)
-    secret, path = Secret.generate(), path or secret_path(mesh)
+        _refuse_second_mesh(mesh, store)
+        path = os.path.join(make_folder(mesh, store), SECRET_FILE)
     secret.save(path)
     write_notice(f"created the secret of {mesh}: {path}")
+    if is_stored:
+        report_access(store, mesh)
     return secret
 
 
-def _load_secret(path: str | None, mesh: str) -> Secret:
+def _refuse_second_mesh(mesh: str, store: Store) -> None:
+    """Refuse to create a mesh that would replace or hide a membership of the same name."""
+    if store.scope == "user":
+        with suppress(StoreHidden):
+            store = find_store(mesh) or store
+    if modes := modes_in(store.folder(mesh)):
+        options = mesh_argument(mesh) if "secret" in modes else " --authority DIR"
+        raise click.UsageError(
+            f"{store.holder} is already a member of {mesh!r}. To invite another machine: covey invite{options}; "
+            "for a second mesh: covey invite --new --mesh NAME"
+        )
+
+
+def _load_secret(path: str | None, mesh: str, store: Store) -> Secret:
+    if store.scope == "machine":
+        if "secret" not in modes_in(folder := store.folder(mesh)):
+            raise click.UsageError(f"{folder} has no secret. For a new mesh, add --new")
+        path = os.path.join(folder, SECRET_FILE)
     if path is None and "secret" not in (modes := stored_modes(mesh)):
         if modes:
             raise click.UsageError(
@@ -153,7 +191,7 @@ def _load_secret(path: str | None, mesh: str) -> Secret:
             )
         others = membership_advice(mesh, for_python=False)
         raise click.UsageError(
-            f"this machine has no secret for the mesh {mesh!r}{others and '; '}{others}. For a new mesh: "
+            f"this account has no secret for the mesh {mesh!r}{others and '; '}{others}. For a new mesh: "
             f"covey invite --new{mesh_argument(mesh)}; for an existing one: --secret-file FILE, or --authority DIR"
         )
     return Secret.load(path or secret_path(mesh))
@@ -197,7 +235,7 @@ def _rendezvous_points(offer: SecretOffer) -> list[SeedRendezvous]:
         )
     else:
         write_notice(
-            f"the code works only on this LAN: seeds serve members, and this machine has not joined {offer.mesh}"
+            f"the code works only on this LAN: seeds serve members, and this account has not joined {offer.mesh}"
         )
         return []
     assert trust is not None
@@ -240,7 +278,7 @@ async def _invite(
     if as_json:
         write_json({"joined": name})
     else:
-        write_line(f"{printable(name)} is a member of {printable(offer.mesh)}")
+        write_line(f"{printable(name)} is a member of the mesh '{printable(offer.mesh)}'")
     return 0
 
 

@@ -1,4 +1,4 @@
-"""`covey join`: make this machine a member of a mesh."""
+"""`covey join`: make this account or machine a member of a mesh."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ import os
 import socket
 import sys
 import time
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from msgspec.structs import asdict
 
 from covey.errors import KeyFileError, ProtocolError
 from covey.mesh.environment import TEST_INTERFACES, in_test_network
-from covey.security.member_files import member_folder
+from covey.security.member_files import Store, make_folder
 from covey.security.trust.authority import (
     MEMBERSHIP_FILE,
     REQUEST_FILE,
@@ -43,6 +43,10 @@ from covey.tools.options import DEFAULT_MESH, interface_option, json_option, mes
 from covey.tools.output import show_fields, write_json, write_line, write_notice
 from covey.tools.pairing.code import Code, normalized
 from covey.tools.passphrases import Passphrases, passphrase_options
+from covey.tools.stores import report_access, store_options
+
+if TYPE_CHECKING:
+    from covey.tools.pairing.exchange import NewMember
 
 
 class _JoinGroup(click.Group):
@@ -54,11 +58,14 @@ class _JoinGroup(click.Group):
         return super().parse_args(ctx, ["CODE", *args] if has_code and args[0] not in self.commands else args)
 
 
-@click.group(cls=_JoinGroup, short_help="Make this machine a member of a mesh.")
+@click.group(cls=_JoinGroup, short_help="Make this account or machine a member of a mesh.")
 def command() -> None:
-    """Make this machine a member of a mesh.
+    """Make this account or machine a member of a mesh.
 
     `covey invite` on a member prints a code; type it here: covey join 69-bacon-zenith
+
+    The membership belongs to this account, also under sudo. For services and other accounts, store it for the whole
+    machine: sudo covey join --system CODE
 
     Without a code, a mesh with an authority takes three steps: run `covey join request` on the new machine. The
     authority's owner approves it with `covey join approve`. Then run `covey join accept` on the machine with the
@@ -72,12 +79,19 @@ def command() -> None:
 @click.option(
     "--replace",
     is_flag=True,
-    help="Replace this machine's membership of a different mesh with the same name; a backup is kept.",
+    help="Replace the membership of a different mesh with the same name; a backup is kept.",
 )
+@store_options
 @interface_option
 @json_option
 def by_code(
-    words: tuple[str, ...], name: str | None, interfaces: tuple[str, ...], *, replace: bool, as_json: bool
+    words: tuple[str, ...],
+    name: str | None,
+    interfaces: tuple[str, ...],
+    store: Store,
+    *,
+    replace: bool,
+    as_json: bool,
 ) -> int:
     """Join with the code that `covey invite` printed."""
     from covey.tools.pairing.exchange import receive_membership
@@ -89,21 +103,32 @@ def by_code(
     if in_test_network():
         interfaces, seed = TEST_INTERFACES, ""
 
+    joined: list[NewMember] = []
+
     async def join() -> int:
         async with connected(code, interfaces, seed) as channel:
-            joined = await receive_membership(
-                channel, name or socket.gethostname(), seed=seed, replace=replace
+            own_name = name or socket.gethostname()
+            joined.append(
+                await receive_membership(channel, own_name, seed=seed, replace=replace, store=store)
             )
-        if as_json:
-            write_json(asdict(joined))
-            return 0
-        if joined.former:
-            write_notice(f"the previous membership was moved to {printable(joined.former)}")
-        write_line(f"this machine is a member of {printable(joined.mesh)}")
-        write_notice(printable(f"try: covey peers{mesh_argument(joined.mesh)}"))
         return 0
 
-    return run_interruptible(join)
+    status = run_interruptible(join)
+    if joined:
+        _report_joined(joined[0], store, as_json=as_json)
+    return status
+
+
+def _report_joined(joined: NewMember, store: Store, *, as_json: bool) -> None:
+    if as_json:
+        write_json(asdict(joined))
+    else:
+        if joined.former:
+            write_notice(f"the previous membership was moved to {printable(joined.former)}")
+        write_line(printable(f"{store.holder} is a member of the mesh {joined.mesh!r}"))
+    report_access(store, joined.mesh)
+    if not as_json:
+        write_notice(printable(f"try: covey peers{mesh_argument(joined.mesh)}"))
 
 
 def _folder_options(command: Any) -> Any:
@@ -115,6 +140,7 @@ def _folder_options(command: Any) -> Any:
 
 @command.command()
 @_folder_options
+@store_options
 @click.option("--name", help="Name of this machine in the request. Default: its host name.")
 @click.option("--new-keys", is_flag=True, help="Replace existing keys; the old ones are deleted.")
 @click.option("--passphrase", "locked", is_flag=True, help="Lock the new keys with a passphrase.")
@@ -124,6 +150,7 @@ def _folder_options(command: Any) -> Any:
 def request(
     folder: str | None,
     mesh: str,
+    store: Store,
     name: str | None,
     passphrases: Passphrases,
     *,
@@ -137,11 +164,13 @@ def request(
     The request contains no secrets: send it by any channel, and compare the words with those of `covey join approve`.
     Existing keys are reused.
     """
-    directory = folder or member_folder(mesh)
+    if store.scope == "machine" and (folder or keyring):
+        raise click.UsageError(f"give either --system or {'--dir' if folder else '--keyring'}")
     machine_name = name or socket.gethostname()
     if keyring and (locked or passphrases.is_typed):
         raise click.UsageError("give either --keyring or --passphrase")
     locked = locked or (passphrases.is_given and not keyring)
+    directory = folder or make_folder(mesh, store)
     keys = member_keys(directory, machine_name, passphrases, new=new_keys, locked=locked, keyring=keyring)
     join_request = JoinRequest.make(machine_name, keys)
     path = os.path.join(directory, REQUEST_FILE)
@@ -214,12 +243,18 @@ def approve(
 @command.command()
 @click.argument("file", metavar="MEMBERSHIP", type=click.Path())
 @click.option(
-    "--dir", "folder", metavar="DIR", help="Where the request was made. Default: ~/.config/covey/MESH."
+    "--dir",
+    "folder",
+    metavar="DIR",
+    help="Where the request was made. Default: the mesh's folder with its keys.",
 )
+@click.option("--system", is_flag=True, help="Look for the request only in the machine's folder.")
 @json_option
-def accept(file: str, folder: str | None, *, as_json: bool) -> None:
-    """Save MEMBERSHIP (a file, or `-`), which the authority's owner returned, in this machine's folder."""
-    membership, directory = save_membership(read_text(file), file, folder)
+def accept(file: str, folder: str | None, *, system: bool, as_json: bool) -> None:
+    """Save MEMBERSHIP (a file, or `-`), which the authority's owner returned, beside the request."""
+    if system and folder:
+        raise click.UsageError("give either --system or --dir")
+    membership, directory = save_membership(read_text(file), file, folder, system=system)
     certificate, target = membership.certificate, os.path.join(directory, MEMBERSHIP_FILE)
     authority_fingerprint = Fingerprint.of(membership.authority)
     fields = {

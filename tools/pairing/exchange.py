@@ -20,12 +20,12 @@ from covey.security.member_files import (
     MEMBER_FILES,
     SECRET_FILE,
     SEEDS_FILE,
+    Store,
     is_folder_name,
     make_folder,
-    member_folder,
+    modes_in,
     save_seeds,
-    secret_path,
-    stored_modes,
+    user_store,
 )
 from covey.security.secret import Secret
 from covey.security.trust.authority import MEMBERSHIP_FILE, REQUEST_FILE, REVOCATIONS_FILE
@@ -89,13 +89,13 @@ class NewMember(Value):
 
 
 class AlreadyMember(CoveyError):
-    """This machine belongs to a different mesh of the same name."""
+    """The store has a membership of a different mesh with the same name."""
 
-    def __init__(self, mesh: str) -> None:
+    def __init__(self, mesh: str, store: Store) -> None:
         super().__init__(
-            f"this machine already has a different membership of a mesh named {mesh!r}, in {member_folder(mesh)}; "
+            f"{store.holder} already has a different membership of a mesh named {mesh!r}, in {store.folder(mesh)}; "
             "it was not changed. To leave that mesh for this one, ask for a new code and run: "
-            "covey join --replace CODE"
+            f"covey join {'--system ' if store.scope == 'machine' else ''}--replace CODE"
         )
 
 
@@ -121,7 +121,7 @@ async def send_membership(
 
 
 async def receive_membership(
-    channel: PairingChannel, name: str, *, seed: str = "", replace: bool = False
+    channel: PairingChannel, name: str, *, seed: str = "", replace: bool = False, store: Store | None = None
 ) -> NewMember:
     """Receive and store a membership.
 
@@ -129,6 +129,7 @@ async def receive_membership(
         name: the name of this machine.
         seed: the seed through which `channel` was connected; it is stored with those of the offer.
         replace: whether to replace the membership of a different mesh with the same name.
+        store: where to put it; by default among this user's.
 
     Raises:
         WrongCode: the other machine has a different code.
@@ -146,20 +147,22 @@ async def receive_membership(
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise ProtocolError(f"the invitation cannot be read: {error}") from error
     offer.check()
+    store = store or await asyncio.to_thread(user_store)
     if seed:
         # The inviting machine may know this seed by a name that does not resolve here.
         others = [other for other in offer.seeds if seed_endpoint(other) != seed_endpoint(seed)]
         offer = with_fields(offer, seeds=(seed, *others))
     try:
         if offer.secret:
-            joined = await asyncio.to_thread(_store_secret, offer, replace=replace)
+            joined = await asyncio.to_thread(_store_secret, offer, store, replace=replace)
         else:
-            if not replace and "secret" in stored_modes(offer.mesh):
-                raise AlreadyMember(offer.mesh)
-            request, folder = await asyncio.to_thread(_request, offer.mesh, name)
+            if not replace and "secret" in await asyncio.to_thread(modes_in, store.folder(offer.mesh)):
+                raise AlreadyMember(offer.mesh, store)
+            folder = await asyncio.to_thread(make_folder, offer.mesh, store)
+            request = await asyncio.to_thread(_request, folder, name)
             await channel.send(request)
             text = (await channel.receive()).decode(errors="replace")
-            joined = await asyncio.to_thread(_store_membership, offer, text, folder, replace=replace)
+            joined = await asyncio.to_thread(_store_membership, offer, text, store, replace=replace)
         await channel.send(_STORED)
     except (EOFError, ConnectionError) as error:
         raise ProtocolError("the inviting machine closed the connection; see its output") from error
@@ -170,17 +173,17 @@ take = receive_membership
 """The function's former name, which existing scripts still use."""
 
 
-def _store_secret(offer: SecretOffer, *, replace: bool) -> NewMember:
-    secret, path = Secret.read(offer.secret, _SOURCE), secret_path(offer.mesh)
-    folder = make_folder(offer.mesh)
+def _store_secret(offer: SecretOffer, store: Store, *, replace: bool) -> NewMember:
+    secret, folder = Secret.read(offer.secret, _SOURCE), make_folder(offer.mesh, store)
+    path = os.path.join(folder, SECRET_FILE)
     with locked(folder):
         merged = _merged_with_stored(secret, path)
-        is_different = merged is None and bool(stored_modes(offer.mesh))
+        is_different = merged is None and bool(modes_in(folder))
         if is_different and not replace:
-            raise AlreadyMember(offer.mesh)
+            raise AlreadyMember(offer.mesh, store)
         with _backed_up(folder, _MEMBERSHIP_FILES if is_different else ()) as former:
             (merged or secret).save(path, overwrite=True)
-    save_seeds(offer.mesh, offer.seeds)
+    save_seeds(offer.mesh, offer.seeds, store)
     return NewMember(offer.mesh, "secret", path, offer.seeds, former)
 
 
@@ -201,16 +204,16 @@ def _merged_with_stored(offered: Secret, path: str) -> Secret | None:
     return stored
 
 
-def _request(mesh: str, name: str) -> tuple[bytes, str]:
-    """Return this machine's join request, and the folder of its keys."""
-    folder = make_folder(mesh)
+def _request(folder: str, name: str) -> bytes:
+    """Return a join request for the keys in a folder, which are created if necessary."""
     keys = member_keys(folder, name, Passphrases(), new=False, locked=False, keyring=False)
     request = JoinRequest.make(name, keys).encode()
     write_document(REQUEST_TITLE, request, os.path.join(folder, REQUEST_FILE))
-    return request, folder
+    return request
 
 
-def _store_membership(offer: SecretOffer, text: str, folder: str, *, replace: bool) -> NewMember:
+def _store_membership(offer: SecretOffer, text: str, store: Store, *, replace: bool) -> NewMember:
+    folder = store.folder(offer.mesh)
     certified = Membership.decode(document_in(MEMBERSHIP_TITLE, text, _SOURCE)[0]).certificate.mesh
     if certified != offer.mesh:
         raise ProtocolError(f"the invitation is to {offer.mesh!r}, but its certificate is for {certified!r}")
@@ -218,8 +221,8 @@ def _store_membership(offer: SecretOffer, text: str, folder: str, *, replace: bo
         try:
             save_membership(text, _SOURCE, folder)
         except OtherAuthority:
-            raise AlreadyMember(offer.mesh) from None
-    save_seeds(offer.mesh, offer.seeds)
+            raise AlreadyMember(offer.mesh, store) from None
+    save_seeds(offer.mesh, offer.seeds, store)
     return NewMember(offer.mesh, "authority", os.path.join(folder, MEMBERSHIP_FILE), offer.seeds, former)
 
 

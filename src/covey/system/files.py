@@ -12,14 +12,16 @@ from typing import Any
 
 from covey.errors import KeyFileError
 
+from .entries import resolved
+
 LOCK_FILE = ".lock"
 _NOT_WRITABLE = (errno.EACCES, errno.EPERM, errno.EROFS)
 _REPLACE_TIMEOUT = 2.0
 """Seconds to keep retrying on Windows while another program has the target file open."""
 
 
-def replace_file(source: str, target: str) -> None:
-    """Atomically replace one file with another.
+def replace_file(source: str, target: str, folder: int | None = None) -> None:
+    """Atomically replace one file with another; their paths are relative to `folder` if that descriptor is given.
 
     Raises:
         OSError: the rename failed. On Windows, another program may have the file open.
@@ -27,7 +29,10 @@ def replace_file(source: str, target: str) -> None:
     deadline = time.monotonic() + _REPLACE_TIMEOUT
     while True:
         try:
-            os.replace(source, target)
+            if folder is None:
+                os.replace(source, target)
+            else:
+                os.replace(source, target, src_dir_fd=folder, dst_dir_fd=folder)
             return
         except PermissionError:
             if sys.platform != "win32" or time.monotonic() > deadline:
@@ -68,9 +73,8 @@ def locked(folder: str) -> Iterator[None]:
     Raises:
         KeyFileError: the folder does not exist, or the disk is full.
     """
-    path = os.path.join(folder, LOCK_FILE)
     try:
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        descriptor = _open_lock(os.path.join(folder, LOCK_FILE))
     except OSError as error:
         if error.errno not in _NOT_WRITABLE:
             raise KeyFileError(folder, (error.strerror or str(error)).lower()) from error
@@ -81,6 +85,16 @@ def locked(folder: str) -> Iterator[None]:
         yield
     finally:
         os.close(descriptor)
+
+
+def _open_lock(path: str) -> int:
+    with resolved(path, follow=False) as entry:
+        try:
+            descriptor = entry.open(os.O_RDWR | os.O_CREAT | os.O_EXCL)
+        except FileExistsError:
+            return entry.open(os.O_RDWR)
+        entry.give_to_invoking_user(descriptor)
+        return descriptor
 
 
 def _lock(descriptor: int) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import os
 import stat
@@ -10,11 +9,21 @@ import sys
 
 from covey.errors import KeyFileError
 
+from .accounts import invoking_uid, user_name
 from .shell import shell_command
 
 _log = logging.getLogger(__name__)
 _GROUP_AND_OTHERS = 0o077
 _EXECUTABLE = 0o111
+GROUP_SECRET_MODE = 0o440
+"""The mode of a secret that root shares with one group."""
+SHARED_FOLDER_MODE = 0o2750
+"""The mode of a folder whose files root shares with one group. New files inherit that group."""
+
+
+def is_shared_folder(status: os.stat_result) -> bool:
+    """Whether root has set up a folder so that one group can read its secrets, but not change them."""
+    return status.st_uid == 0 and stat.S_IMODE(status.st_mode) == SHARED_FOLDER_MODE
 
 
 def warn_if_unprotected(path: str) -> None:
@@ -54,7 +63,7 @@ def check_secret(name: str, status: os.stat_result, descriptor: int, *, is_known
     if sys.platform == "win32":
         return
     is_read_only = bool(os.fstatvfs(descriptor).f_flag & os.ST_RDONLY)
-    if not (_is_trusted(status.st_uid) or is_read_only):
+    if not (is_trusted(status.st_uid) or is_read_only):
         raise KeyFileError(
             name,
             f"belongs to {_user(status.st_uid)}, who can read and change this secret; {_copy_advice(name)}",
@@ -85,7 +94,7 @@ def _is_mounted(status: os.stat_result, *, is_read_only: bool) -> bool:
     """
     if status.st_uid != 0 or status.st_mode & 0o033:
         return False
-    return is_read_only or stat.S_IMODE(status.st_mode) == 0o440
+    return is_read_only or stat.S_IMODE(status.st_mode) == GROUP_SECRET_MODE
 
 
 def _copy_advice(name: str) -> str:
@@ -104,7 +113,7 @@ def why_writable_by_others(path: str, *, folders: bool = True) -> str:
     if sys.platform == "win32" or _is_read_only(path):
         return ""
     status = os.stat(path)
-    if not _is_trusted(status.st_uid):
+    if not is_trusted(status.st_uid):
         return (
             f"it belongs to {_user(status.st_uid)}, who can change it; "
             f"fix it with: {shell_command('chown', str(os.geteuid()), path)}"
@@ -128,7 +137,7 @@ def _writable_parents(name: str) -> list[tuple[str, str]]:
             and not _is_read_only(folder)
         ):
             path, status = folder, os.stat(folder)
-            if not _is_trusted(status.st_uid):
+            if not is_trusted(status.st_uid):
                 found[path] = f"belongs to {_user(status.st_uid)}"
             elif _is_writable_by_others(status) and not status.st_mode & stat.S_ISVTX:
                 found[path] = (
@@ -141,21 +150,16 @@ def _is_read_only(path: str) -> bool:
     return sys.platform != "win32" and bool(os.statvfs(path).f_flag & os.ST_RDONLY)
 
 
-def _is_trusted(user: int) -> bool:
+def is_trusted(user: int) -> bool:
     """Whether a user's files are trusted: this user's, root's, and those of the user who ran sudo."""
     if sys.platform == "win32":
         return True
     own = os.geteuid()
-    return user in (0, own) or (own == 0 and os.environ.get("SUDO_UID") == str(user))
+    return user in (0, own) or (own == 0 and invoking_uid() == user)
 
 
 def _user(number: int) -> str:
-    if sys.platform != "win32":
-        import pwd
-
-        with contextlib.suppress(KeyError):
-            return f"user {pwd.getpwuid(number).pw_name}"
-    return f"user {number}"
+    return f"user {user_name(number)}"
 
 
 def _is_writable_by_others(status: os.stat_result) -> bool:

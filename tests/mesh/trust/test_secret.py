@@ -171,3 +171,28 @@ async def test_a_member_cannot_postpone_a_rotation(tmp_path: Path, loopback: str
         await until(lambda: all_begin_at(now + 3600))
         await change(tmp_path / "other", begins=60, ends=120)
         await until(lambda: all_begin_at(Secret.load(tmp_path / "other").successor.begins))
+
+
+@pytest.mark.parametrize("leaves_at_once", [False, True])
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_a_next_secret_is_saved_when_it_arrives_unless_the_file_was_replaced(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, *, leaves_at_once: bool, is_replaced: bool
+) -> None:
+    sender, path, now = Secret(bytes(32)), tmp_path / "s", int(time.time())
+    sender.save(path)
+    trust = SecretTrust(Secret.load(path), "lab")
+    task = asyncio.create_task(trust.follow(lambda: None, Timings(secret_check=3600)))
+    await asyncio.sleep(0)
+    if is_replaced:
+        Secret(b"R" * 32).save(path, overwrite=True)
+    sender.succeed(Successor(b"N" * 32, now + 5000, now + 6000), now)
+    assert trust.apply_list(sender.tell_successor(now))
+    if not leaves_at_once:
+        await until(lambda: Secret.load(path).successor is not None or "restart" in caplog.text)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    stored = Secret.load(path)
+    assert (stored, stored.successor) == (
+        (Secret(b"R" * 32), None) if is_replaced else (sender, sender.successor)
+    )

@@ -52,7 +52,7 @@ def test_a_new_machine_gets_the_secret_by_a_code(machine, tmp_path):
         status, output, errors = outcome(
             machine("cellar", "join", *f"\xa0{code}".split("-"), "--name", "cellar")
         )
-        assert (status, output) == (0, "this machine is a member of lab\n"), errors
+        assert (status, output) == (0, "this account is a member of the mesh 'lab'\n"), errors
         status, output, errors = outcome(inviting)
         assert (status, output) == (0, '{"joined": "cellar"}\n')
         assert "sending the secret to cellar at 127.0.0.1" in errors

@@ -100,12 +100,12 @@ async def test_the_owner_learns_who_has_the_secret_without_a_confirmation(pair, 
 async def test_the_certified_name_and_its_namesakes_are_reported(pair, tmp_path, monkeypatch, capsys):
     approval = await asyncio.to_thread(authority, tmp_path / "authority")
     request = exchange._request
-    monkeypatch.setattr(exchange, "_request", lambda mesh, name: request(mesh, "boss"))
+    monkeypatch.setattr(exchange, "_request", lambda folder, name: request(folder, "boss"))
     for machine in ("first", "second"):
         monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / machine))
         assert (await pair(SecretOffer("lab"), joiner(), approval))[0] == 0
         output = capsys.readouterr()
-        assert "boss is a member of lab" in output.out
+        assert "boss is a member of the mesh 'lab'" in output.out
     assert "there is another boss" in output.err
 
 

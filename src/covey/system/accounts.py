@@ -1,0 +1,109 @@
+"""User accounts and groups, and the user behind sudo. Windows has none of these."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+
+from covey.values import Value
+
+
+class Account(Value):
+    """An entry of the system's user database."""
+
+    uid: int
+    gid: int
+    name: str
+    home: str
+
+
+def account(user: int | str) -> Account | None:
+    """Return the account with this id or name; None if the user database has none."""
+    if sys.platform != "win32":
+        import pwd
+
+        with suppress(KeyError, OverflowError, ValueError):
+            entry = pwd.getpwuid(user) if isinstance(user, int) else pwd.getpwnam(user)
+            return Account(entry.pw_uid, entry.pw_gid, entry.pw_name, entry.pw_dir)
+    return None
+
+
+def own_uid() -> int:
+    """Return the effective user id of this process; -1 on Windows."""
+    if sys.platform == "win32":
+        return -1
+    return os.geteuid()
+
+
+def home_folder() -> str:
+    """Return this user's home folder.
+
+    Programs that drop root's privileges, such as supervisord, often leave root's HOME in place. That one is ignored.
+    """
+    home = os.path.expanduser("~")
+    return user.home if is_foreign(home) and (user := account(own_uid())) else home
+
+
+def is_foreign(path: str) -> bool:
+    """Whether a path is in another user's private folder."""
+    while not os.path.lexists(path) and os.path.dirname(path) != path:
+        path = os.path.dirname(path)
+    try:
+        os.lstat(os.path.join(path, os.curdir))
+    except OSError as error:
+        return (
+            isinstance(error, PermissionError)
+            and os.path.lexists(path)
+            and os.lstat(path).st_uid != own_uid()
+        )
+    return False
+
+
+def invoking_uid() -> int | None:
+    """Return the id of the user who started this process as another user, with sudo, run0, pkexec or doas."""
+    numbers = (os.environ.get(name, "") for name in ("SUDO_UID", "PKEXEC_UID"))
+    uid = next((int(text) for text in numbers if text.isdecimal()), None)
+    if uid is None and (name := os.environ.get("DOAS_USER") or os.environ.get("SUDO_USER")):
+        uid = None if (user := account(name)) is None else user.uid
+    return None if sys.platform == "win32" or uid == own_uid() else uid
+
+
+def invoking_account() -> Account | None:
+    """Return the account of `invoking_uid`."""
+    return None if (uid := invoking_uid()) is None else account(uid)
+
+
+def user_name(uid: int) -> str:
+    """Return a user's name, or the id if it has none."""
+    return str(uid) if (user := account(uid)) is None else user.name
+
+
+def group_id(group: str) -> int | None:
+    """Return the id of a group that is given by name or number; None if there is no such group."""
+    if sys.platform != "win32":
+        import grp
+
+        with suppress(KeyError, ValueError):
+            return grp.getgrnam(group).gr_gid
+        if group.isdecimal() and int(group) < 2**32 - 1:
+            return int(group)
+    return None
+
+
+def group_name(gid: int) -> str:
+    """Return a group's name, or the id if it has none."""
+    if sys.platform != "win32":
+        import grp
+
+        with suppress(KeyError):
+            return grp.getgrgid(gid).gr_name
+    return str(gid)
+
+
+def is_in_group(uid: int, gid: int) -> bool:
+    """Whether the user database lists a user in a group."""
+    if sys.platform == "win32":
+        return False
+    user = account(uid)
+    return user is not None and gid in os.getgrouplist(user.name, user.gid)

@@ -1,0 +1,135 @@
+"""Which membership applies to which user, and that one which cannot be read is an error."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import shutil
+
+import pytest
+
+from covey.errors import KeyFileError
+from covey.mesh.environment import read_trust
+from covey.security.member_files import (
+    config_folder,
+    make_folder,
+    member_folder,
+    seeds_of,
+    stored_modes,
+    stores,
+    system_store,
+)
+from covey.security.secret import Secret
+from tests.accounts import ADA, GROUP, SERVICE, STRANGER, access, machine, root  # noqa: F401
+
+# ruff: noqa: F811
+
+SECRETS = {name: Secret(name.encode().ljust(32)) for name in ("root", "ada", "machine")}
+
+
+def join(machine, holder):
+    if holder == "machine":
+        folder = make_folder("lab", system_store())
+        os.chown(folder, 0, GROUP)
+        os.chmod(folder, 0o2750)
+        SECRETS[holder].save(f"{folder}/secret")
+    else:
+        with machine.user(ADA if holder == "ada" else 0):
+            SECRETS[holder].save(f"{make_folder('lab')}/secret")
+
+
+def used(**given):
+    return read_trust("lab", given).choice("lab")
+
+
+def test_the_tests_never_use_the_real_stores():
+    assert all("covey-home-" in store.path for store in stores() if store.scope != "sudo")
+
+
+@pytest.mark.parametrize(
+    "variables", [{"SUDO_UID": str(ADA)}, {"PKEXEC_UID": str(ADA)}, {"DOAS_USER": "ada"}]
+)
+@pytest.mark.parametrize("holders", [h for n in range(4) for h in itertools.combinations(SECRETS, n)])
+def test_root_uses_its_own_membership_then_that_behind_sudo_then_the_machines(machine, holders, variables):
+    for holder in holders:
+        join(machine, holder)
+    with machine.user(0, **variables):
+        assert used() == (SECRETS[holders[0]] if holders else None)
+
+
+def test_only_the_group_uses_the_machines_membership(machine):
+    join(machine, "machine")
+    assert access(machine.system / "lab" / "secret") == (0, GROUP, 0o440)
+    for context in (machine.user(SERVICE), machine.user(SERVICE, HOME="/dev/null"), machine.sudo(SERVICE)):
+        with context:
+            assert used() == SECRETS["machine"]
+    with machine.user(STRANGER):
+        with pytest.raises(KeyFileError, match="usermod -aG covey stranger"):
+            used()
+        assert used(mode="open") is None
+        assert stored_modes("other") == ()
+        SECRETS["root"].save(file := machine.folder / "stranger" / "file")
+        options = read_trust("lab", {"secret_file": str(file)})
+        assert (options.choice("lab"), options.stored_seeds("lab")) == (SECRETS["root"], ())
+
+
+@pytest.mark.parametrize(("home_mode", "message"), [(0o700, "cannot look"), (0o755, "belongs to user ada")])
+def test_sudo_to_a_user_who_cannot_read_the_membership_is_an_error(machine, home_mode, message):
+    join(machine, "ada")
+    (machine.folder / "ada").chmod(home_mode)
+    with machine.sudo(SERVICE), pytest.raises(KeyFileError, match=message):
+        used()
+
+
+def test_roots_home_that_was_left_in_place_is_ignored(machine):
+    join(machine, "ada")
+    home = str(machine.folder / "root")
+    with machine.user(ADA, HOME=home):
+        assert used() == SECRETS["ada"]
+    for uid in (SERVICE, 4242):
+        with machine.user(uid, HOME=home):
+            assert used() is None
+
+
+@pytest.mark.parametrize("hidden", ["ada", "ada/.config", "ada/.config/covey", "ada/.config/covey/lab"])
+def test_a_folder_that_its_user_cannot_enter_is_an_error(machine, hidden):
+    join(machine, "ada")
+    os.chown(machine.folder / hidden, 0, 0)
+    (machine.folder / hidden).chmod(0o700)
+    with machine.user(ADA), pytest.raises(KeyFileError, match="permission denied"):
+        used()
+
+
+@pytest.mark.parametrize("is_system", [False, True])
+@pytest.mark.parametrize("levels", [0, 1, 2])
+@pytest.mark.parametrize("damage", ["file", "dangling link", "loop"])
+def test_damage_at_any_level_is_an_error(tmp_path, monkeypatch, is_system, levels, damage):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "user"))
+    monkeypatch.setenv("COVEY_SYSTEM_DIR", str(tmp_path / "etc" / "covey"))
+    path = make_folder("lab", system_store() if is_system else None)
+    for _ in range(levels):
+        path = os.path.dirname(path)
+    shutil.rmtree(path)
+    if damage == "file":
+        open(path, "w").close()
+    else:
+        os.symlink(path if damage == "loop" else "unmounted", path)
+    with pytest.raises(KeyFileError):
+        used()
+
+
+def test_what_root_creates_in_the_home_behind_sudo_belongs_to_that_user(machine):
+    with machine.sudo(HOME=str(machine.folder / "ada")):
+        SECRETS["ada"].save(f"{make_folder('lab')}/secret")
+        assert access(config_folder())[0] == ADA
+    with machine.user(ADA):
+        assert used() == SECRETS["ada"]
+
+
+def test_a_users_link_does_not_make_root_read_its_private_files(machine):
+    join(machine, "ada")
+    (private := machine.folder / "root" / "private").write_text("hidden")
+    with machine.user(ADA):
+        os.symlink(private, f"{member_folder('lab')}/seeds")
+    with machine.sudo(), pytest.raises(KeyFileError, match="a link of user ada"):
+        seeds_of("lab")
