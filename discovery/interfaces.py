@@ -18,6 +18,8 @@ from covey.values import Value
 
 INNER = "belongs to containers or virtual machines"
 """The reason given for skipping a container or VM interface."""
+TUNNEL = "is a tunnel"
+"""The reason given for skipping a tunnel."""
 _LOOPBACK = "127.0.0.1"
 _DOWN, _NO_ADDRESS = _TEMPORARY = "is down", "has no IPv4 address"
 """Reasons that may be temporary."""
@@ -83,7 +85,8 @@ def usable_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) -> 
     candidates = choose(list_interfaces(), pins, ipv6=ipv6)
     used = [candidate.interface for candidate in candidates if candidate.is_used]
     if not used:
-        raise InterfaceUnavailable("", _nothing_usable(candidates))
+        advice = "connect one, or use --interface lo for this host alone"
+        raise InterfaceUnavailable("", f"no usable network interface: {_why_unused(candidates)}; {advice}")
     return used
 
 
@@ -105,6 +108,12 @@ def current_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) ->
         )
 
 
+def explain_loopback_only() -> str:
+    """Return why a node without pins has fallen back to the loopback."""
+    why = _why_unused(choose(list_interfaces()))
+    return f"no network interface leads to a LAN ({why}), so beacons reach only this machine's nodes"
+
+
 def routable_addresses(pins: Sequence[str] = ()) -> tuple[list[str], list[str]]:
     """Return the addresses at which other hosts can reach this one, and the addresses that they probably cannot reach.
 
@@ -117,10 +126,10 @@ def routable_addresses(pins: Sequence[str] = ()) -> tuple[list[str], list[str]]:
     preferred: list[str] = []
     others: list[str] = []
     for row in sorted(list_interfaces(), key=lambda row: row.family):
-        if not _is_pinned(row, pins) or not row.address or not row.has(Flag.UP) or row.is_link_local:
+        if not is_pinned(row, pins) or not row.address or not row.has(Flag.UP) or row.is_link_local:
             continue
         if pins or not row.has(Flag.LOOPBACK):
-            (others if not pins and _why_skipped(row) else preferred).append(row.address)
+            (others if not pins and why_skipped(row) else preferred).append(row.address)
     return preferred, others
 
 
@@ -198,11 +207,11 @@ def _with_ipv6(candidates: Iterable[Candidate], *, ipv6: bool | None) -> list[Ca
 
 def _classify(interface: Interface, pins: Sequence[str]) -> Candidate:
     """Decide whether to use one row, and give the reason."""
-    if not _is_pinned(interface, pins):
+    if not is_pinned(interface, pins):
         return Candidate(interface, is_used=False, reason="was not selected")
     problem = _why_unusable(interface)
     if not problem and not pins:
-        problem = _has_no_broadcast(interface) or _why_skipped(interface)
+        problem = _has_no_broadcast(interface) or why_skipped(interface)
     if problem:
         return Candidate(interface, is_used=False, reason=problem)
     reason = "is up and can broadcast" if interface.family == 4 else "is up and can multicast"
@@ -237,16 +246,16 @@ def _has_no_broadcast(interface: Interface) -> str:
     return "" if interface.broadcast else f"cannot broadcast (its network is a /{interface.prefix_length})"
 
 
-def _why_skipped(interface: Interface) -> str:
+def why_skipped(interface: Interface) -> str:
     """Return why an interface is used only if selected, or an empty string."""
     if interface.has(Flag.LOOPBACK):
         return "is the loopback, used only when selected"
     if interface.has(Flag.SLAVE):
         return "is part of a bond"
     if interface.hardware in _TUNNEL_KINDS or _TUNNEL_LINK.fullmatch(interface.kind):
-        return "is a tunnel"
+        return TUNNEL
     if _TUNNEL_NAME.match(interface.name):
-        return "is a tunnel"
+        return TUNNEL
     if interface.kind == "dummy":
         return "is a dummy interface"
     if interface.name.startswith(_REAL_BRIDGE) or not all(map(_VIRTUAL_NAME.match, interface.ports)):
@@ -258,7 +267,7 @@ def _why_skipped(interface: Interface) -> str:
     return "is a bridge without ports" if interface.kind == "bridge" else ""
 
 
-def _is_pinned(interface: Interface, pins: Sequence[str]) -> bool:
+def is_pinned(interface: Interface, pins: Sequence[str]) -> bool:
     """Whether a pin selects this interface."""
     return not pins or any(_is_named(interface, pin) for pin in pins)
 
@@ -290,9 +299,6 @@ def _reasons(candidates: Iterable[Candidate]) -> str:
     return ", ".join(f"{name} {reason}" for name, reason in reasons.items())
 
 
-def _nothing_usable(candidates: Iterable[Candidate]) -> str:
-    why = (
-        _reasons(candidate for candidate in candidates if not candidate.interface.has(Flag.LOOPBACK))
-        or "this host has none"
-    )
-    return f"no usable network interface: {why}; connect one, or use --interface lo for this host alone"
+def _why_unused(candidates: Iterable[Candidate]) -> str:
+    others = (candidate for candidate in candidates if not candidate.interface.has(Flag.LOOPBACK))
+    return _reasons(others) or "this host has none"

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from covey.discovery.interfaces import usable_interfaces
+from covey.discovery.interfaces import explain_loopback_only, usable_interfaces
 from covey.errors import InterfaceError
 from covey.system.interface import Flag
 from covey.unexpected import contained
@@ -146,7 +146,7 @@ class Diagnosis:
         try:
             used = usable_interfaces(self._interfaces)
         except InterfaceError as error:
-            return str(error)
+            return str(error) if self._interfaces else explain_loopback_only()
         except OSError as error:  # the process has no free descriptors
             return f"the network interfaces cannot be read: {error.strerror}"
         names = dict.fromkeys(interface.name for interface in used)

@@ -29,7 +29,14 @@ from covey.timers import due_at
 from covey.unexpected import contained
 
 from ..announce.wire import PREFIX
-from ..interfaces import INNER, InterfaceUnavailable, choose, current_interfaces, usable_interfaces
+from ..interfaces import (
+    INNER,
+    InterfaceUnavailable,
+    choose,
+    current_interfaces,
+    explain_loopback_only,
+    usable_interfaces,
+)
 from ..medium import Announcement, SightingSink
 from ..sighting import Place
 from .codec import PORT, BeaconCodec, OpenBeacons
@@ -294,8 +301,10 @@ class BeaconService:
         reason = ""
         try:
             routes = self._plan()
-            if not routes or (not self._pins and routes[0].interface.has(Flag.LOOPBACK)):
+            if not routes:
                 usable_interfaces(self._pins)  # raises an error with the reason
+            elif not self._pins and routes[0].interface.has(Flag.LOOPBACK):
+                reason = explain_loopback_only()
         except InterfaceError as error:
             if may_raise and not isinstance(error, InterfaceUnavailable):
                 raise
@@ -303,9 +312,7 @@ class BeaconService:
         if reason and not self._has_no_network:
             # At startup, the node itself explains this if it finds no peers.
             level = logging.INFO if may_raise else logging.WARNING
-            _logger.log(
-                level, "%s: %s", "only this machine's nodes are found" if routes else "waiting", reason
-            )
+            _logger.log(level, "%s", reason if routes else f"waiting: {reason}")
         self._has_no_network = bool(reason)
         return routes
 

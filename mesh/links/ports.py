@@ -7,16 +7,17 @@ import errno
 import logging
 import socket
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from covey.errors import InterfaceError, ResourceError
 from covey.forked import close_in_children
 from covey.system.descriptors import ACCEPT_PAUSE, OUT_OF_RESOURCES, accept_socket
 from covey.system.readers import socket_watcher
-from covey.system.sockets import bind_port, open_socket, reserve_address
+from covey.system.sockets import bind_listener, bind_port, open_socket
+
+from ..port_range import ANY_PORT, PortRange, read_ports
 
 _log = logging.getLogger(__name__)
-_BIND_ATTEMPTS = 16
-"""Attempts to find a port that is free on every address."""
 BACKLOG = 4096
 """Connections that the kernel queues until they are accepted. Every member may probe a stopped process."""
 _HANDOVER_DELAY = 1.0
@@ -31,19 +32,21 @@ class Ports:
 
     Attributes:
         addresses: the current addresses; empty for all.
+        range: where the node takes its ports from.
         port: the mailbox's port.
         topics_port: the topics' port.
         mailbox: the mailbox's sockets.
         topics: the topics' sockets.
     """
 
-    def __init__(self, addresses: Sequence[str]) -> None:
-        """Listen on free ports of these addresses, or of all if the list is empty.
+    def __init__(self, addresses: Sequence[str], ports: PortRange | None = None) -> None:
+        """Listen on two free ports of these addresses, or of all if the list is empty.
 
         Raises:
             ResourceError: no permission, or no free port.
         """
         self.addresses = list(addresses)
+        self.range = read_ports(ports)
         self._bound_addresses = set(addresses)
         """Addresses that have sockets, including lost addresses, which may come back."""
         self.mailbox: list[socket.socket] = []
@@ -52,8 +55,9 @@ class Ports:
         """Accepted connections that have sent nothing yet, each with its timer."""
         self._resume: asyncio.TimerHandle | None = None
         try:
-            self.mailbox = listen(addresses)
-            self.topics = listen(addresses)
+            self.mailbox = self.range.bind(partial(_listen_for_mailbox, addresses), parity=0)
+            is_full = self.mailbox[0].getsockname()[1] not in self.range
+            self.topics = listen(addresses, ANY_PORT if is_full else self.range)
         except OSError as error:
             self.close()
             where = ", ".join(addresses) or "every address"
@@ -189,27 +193,28 @@ def initial_addresses(interfaces: Sequence[str]) -> list[str]:
         return ["127.0.0.1"]
 
 
-def listen(addresses: Sequence[str]) -> list[socket.socket]:
+def listen(addresses: Sequence[str], ports: PortRange | None = None) -> list[socket.socket]:
     """Return sockets that listen on one free port of these addresses, or of all if the list is empty.
 
     Raises:
         OSError: no permission, or no free port.
     """
-    for _ in range(_BIND_ATTEMPTS - 1):
-        try:
-            return _listen_together(addresses)
-        except OSError:
-            if len(addresses) == 1:
-                raise
-    return _listen_together(addresses)
+    return read_ports(ports).bind(partial(_listen_together, addresses))
 
 
-def _listen_together(addresses: Sequence[str]) -> list[socket.socket]:
+def _listen_for_mailbox(addresses: Sequence[str], port: int, may_reuse: bool) -> list[socket.socket]:  # noqa: FBT001
+    """Listen on a port whose number is also free for UDP, because other nodes send their queries there."""
+    if port:
+        with open_socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
+            bind_port(udp, ("", port))
+    return _listen_together(addresses, port, may_reuse)
+
+
+def _listen_together(addresses: Sequence[str], port: int, may_reuse: bool) -> list[socket.socket]:  # noqa: FBT001
     bound: list[socket.socket] = []
-    port = 0
     try:
         for address in addresses or [""]:
-            bound.append(sock := _listen_at(address, port))
+            bound.append(sock := _listen_at(address, port, may_reuse=may_reuse))
             port = sock.getsockname()[1]
         if not addresses:
             bound += _listen_on_ipv6(port)
@@ -220,21 +225,17 @@ def _listen_together(addresses: Sequence[str]) -> list[socket.socket]:
     return bound
 
 
-def _listen_at(address: str, port: int) -> socket.socket:
-    sock = _socket(socket.AF_INET)
+def _listen_at(address: str, port: int, *, may_reuse: bool = True) -> socket.socket:
+    sock = open_socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM)
     try:
-        bind_port(sock, (address, port))
+        close_in_children(sock)
+        if sock.family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        bind_listener(sock, (address, port), may_reuse=may_reuse)
         sock.listen(BACKLOG)
     except OSError:
         sock.close()
         raise
-    return sock
-
-
-def _socket(family: int) -> socket.socket:
-    sock = open_socket(family, socket.SOCK_STREAM)
-    reserve_address(sock)
-    close_in_children(sock)
     return sock
 
 
@@ -245,19 +246,11 @@ def _listen_on_ipv6(port: int) -> list[socket.socket]:
         OSError: the port is in use there.
     """
     try:
-        sock = _socket(socket.AF_INET6)
-    except OSError:
-        return []
-    try:
-        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        bind_port(sock, ("::", port))
-        sock.listen(BACKLOG)
+        return [_listen_at("::", port)]
     except OSError as error:
-        sock.close()
         if error.errno == errno.EADDRINUSE:
             raise
         return []
-    return [sock]
 
 
 def _describe_error(error: OSError) -> str:

@@ -444,12 +444,15 @@ async def test_working_and_missing_seeds(lan: LanFactory) -> None:
 async def test_ports_of_nodes_that_a_firewall_drops(lan: LanFactory) -> None:
     first, second = lan(2).hosts
     await answering(second)
-    second.drop(100, match="tcp dport 32768-60999 tcp flags syn", direction="received")
+    second.drop(100, match="tcp dport 26700-26799 tcp flags syn", direction="received")
     found = await doctor(first, second.name)
     assert found.faults() == {"tcp"}
     found.says("tcp", "ok", f"TCP to {second.name} connects")
     found.says(
-        "tcp", "fault", f"TCP to {second.name} is dropped on ephemeral ports", f"firewall of {second.name}"
+        "tcp",
+        "fault",
+        f"TCP to {second.name} is dropped on the ports where nodes",
+        f"firewall of {second.name}",
     )
 
 
@@ -504,6 +507,6 @@ async def test_a_host_with_a_node_and_no_doctor(lan: LanFactory) -> None:
     assert found.status == 0, found
     found.says("tcp", "note", "covey doctor --answer")
     found.says("tcp", "ok", f"node on {second.address} connects")
-    second.drop(100, match="tcp dport 32768-60999 tcp flags syn", direction="received")
+    second.drop(100, match="tcp dport 26700-26799 tcp flags syn", direction="received")
     found = await doctor(first, second.address, wait=1.5)
     found.says("tcp", "fault", f"a node's beacons arrive from {second.address}", "is dropped")

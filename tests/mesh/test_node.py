@@ -374,7 +374,7 @@ async def test_nodes_discover_each_other_on_a_machine_without_a_network(
     async with Node("a") as one, Node("b"):
         await one.wait_for_peers(1, timeout=60)
         assert [peer.name for peer in one.peers()] == ["b"]
-    assert "no usable network interface" in caplog.text
+    assert "reach only this machine's nodes" in caplog.text
 
 
 async def test_application_errors_propagate_unchanged(loopback: str) -> None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from covey.mesh.port_range import read_ports
 from covey.tools.catalog.domain import DNS_PORT, domain_of
 from covey.tools.listening import where_to_serve
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
@@ -85,12 +86,21 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
     """Run all checks that the options select."""
     from msgspec.structs import replace
 
+    from covey.discovery.seeds import SEED_PORT
     from covey.tools.doctor.diagnose_host import diagnose_host
-    from covey.tools.doctor.facts import Verdict, portable, worst
+    from covey.tools.doctor.facts import PortNeeds, Verdict, portable, worst
     from covey.tools.doctor.network import examine_network
     from covey.tools.doctor.probe_host import inspect_host, look_up
 
-    host = await asyncio.to_thread(inspect_host, options.interfaces)
+    hub_port = (
+        options.gossip_bind.rpartition(":")[2]
+        if options.gossip_bind
+        else str(SEED_PORT * bool(options.seeds))
+    )
+    needs = PortNeeds(
+        read_ports(), options.multicast is not False, int(hub_port) if hub_port.isdecimal() else 0
+    )
+    host = await asyncio.to_thread(inspect_host, options.interfaces, needs)
     names = (host.host_name, "localhost")
     own, localhost = await asyncio.gather(*map(look_up, names))
     host = replace(host, host_addresses=own, localhost_addresses=localhost)
@@ -160,7 +170,9 @@ async def _answer(options: MeshOptions, ours: OwnMesh) -> int:
     from covey.tools.doctor.responder import answer
 
     async with BeaconListener(usable_interfaces(options.interfaces), ours.codec) as listener:
-        await answer(listener, ours.key, lambda: write_line(f"answering on port {PORT}, TCP and UDP"))
+        await answer(
+            listener, ours.key, lambda: write_line(f"answering on port {PORT}, TCP and UDP"), read_ports()
+        )
     return 0
 
 

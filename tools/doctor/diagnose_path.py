@@ -32,7 +32,7 @@ def diagnose_path(facts: PathFacts) -> list[Finding]:
         return [*findings, _no_handshake(facts), *(_udp(facts) if facts.udp.arrived else ())]
     findings += _udp(facts)
     if facts.handshake:
-        findings += [*_secret(facts), *_ephemeral_ports(facts), *_mtu(facts), _clock(facts), *_beacons(facts)]
+        findings += [*_secret(facts), *_node_ports(facts), *_mtu(facts), _clock(facts), *_beacons(facts)]
     if facts.multicast is not None:
         findings += diagnose_multicast(facts.multicast, facts.peer)
     return findings
@@ -182,7 +182,9 @@ def _tcp(facts: PathFacts) -> Iterator[Finding]:
         return  # the loss alone explains that connections time out
     elif facts.udp.arrived:
         text = f"TCP to {peer} is {_OUTCOME_TEXTS.get(facts.tcp, facts.tcp)} in transit, but UDP gets through"
-        remedy = f"a firewall on or between the hosts blocks it: accept TCP from the LAN on {peer}"
+        remedy = (
+            f"a firewall on or between the hosts blocks it: accept TCP port {PORT} from the LAN on {peer}"
+        )
         yield fault("tcp", text, remedy)
     elif facts.tcp == "refused":
         text = f"{peer} is reachable over TCP, but no doctor answers there"
@@ -196,21 +198,26 @@ def _node(facts: PathFacts) -> Iterator[Finding]:
         yield ok("tcp", f"TCP to the node on {peer} connects (port {port})")
     elif port:
         text = f"a node's beacons arrive from {peer}, but TCP to it (port {port}) is {_OUTCOME_TEXTS[facts.node_tcp]}"
-        yield fault("tcp", text, f"accept TCP ports 1024-65535 from the LAN in the firewall of {peer}")
+        yield fault("tcp", text, _open_node_ports(facts, peer))
 
 
-def _ephemeral_ports(facts: PathFacts) -> Iterator[Finding]:
-    """Check connections to ephemeral ports, which nodes use."""
+def _open_node_ports(facts: PathFacts, host: str) -> str:
+    ports = f"ports {facts.ports}" if facts.ports.first else "to the nodes' ports"
+    return f"accept TCP {ports} from the LAN in the firewall of {host}; `covey doctor` there prints the rule"
+
+
+def _node_ports(facts: PathFacts) -> Iterator[Finding]:
+    """Check connections to the ports that nodes use."""
     directions = (
         (facts.ephemeral_out, f"to {facts.peer}", facts.peer),
         (facts.ephemeral_in, f"from {facts.peer}", "this host"),
     )
     for outcome, direction, end in directions:
         if outcome == "connected":
-            yield ok("tcp", f"TCP {direction} connects to an ephemeral port, such as nodes use")
+            yield ok("tcp", f"TCP {direction} connects to one of the ports that nodes use")
         elif outcome in _OUTCOME_TEXTS:
-            text = f"TCP {direction} is {_OUTCOME_TEXTS[outcome]} on ephemeral ports, where nodes accept connections"
-            yield fault("tcp", text, f"accept TCP ports 1024-65535 from the LAN in the firewall of {end}")
+            text = f"TCP {direction} is {_OUTCOME_TEXTS[outcome]} on the ports where nodes accept connections"
+            yield fault("tcp", text, _open_node_ports(facts, end))
 
 
 def _no_handshake(facts: PathFacts) -> Finding:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from covey.discovery.interfaces import Candidate
 from covey.discovery.nearby import NearbyNode
+from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.system.advice import HAS_LINUX_COMMANDS
 from covey.system.interface import Interface
 from covey.values import Value
@@ -78,6 +79,15 @@ def worst(findings: Iterable[Finding]) -> Verdict:
 MDNS_PORT = 5353
 
 
+class PortNeeds(Value):
+    """The ports that the nodes of this host need besides those of discovery."""
+
+    ports: PortRange = DEFAULT_PORTS
+    uses_multicast: bool = True
+    seed_port: int = 0
+    """The TCP port of this host's seed or hub; 0 if it is none."""
+
+
 class FirewallFacts(Value):
     """How this host's firewall affects covey's packets."""
 
@@ -88,6 +98,9 @@ class FirewallFacts(Value):
     """Rules that affect individual neighbours, by address."""
     connections: tuple[int, int] = (0, 0)
     """Size and capacity of the conntrack table; 0 if unknown."""
+    networks: tuple[str, ...] = ()
+    """The subnets of the interfaces in use, such as `10.0.0.0/24`."""
+    needs: PortNeeds = PortNeeds()
 
 
 class Misroute(Value):
@@ -258,10 +271,12 @@ class PathFacts(Value):
     """TCP port of a node at that address; 0 for none."""
     node_tcp: str = "untried"
     """Result of a connection to that port."""
+    ports: PortRange = DEFAULT_PORTS
+    """The ports that the nodes of this host use."""
     ephemeral_out: str = "untried"
-    """Result of a connection to an ephemeral port on the peer, such as nodes use."""
+    """Result of a connection to a port on the peer from the range that its nodes use."""
     ephemeral_in: str = ""
-    """Result of the peer's connection to an ephemeral port on this host; empty for unknown."""
+    """Result of the peer's connection to such a port on this host; empty for unknown."""
     udp: ProbeResults = ProbeResults()
     """Small datagrams that were echoed."""
     udp_at_peer: int | None = None

@@ -12,17 +12,24 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from covey.discovery.beacon.codec import MULTICAST_V4, MULTICAST_V6
+from covey.mesh.port_range import PortRange
+from covey.mesh.topics.multicast.wire import PORT as FEED_PORT
+from covey.mesh.topics.multicast.wire import group_of
 from covey.system.advice import NETWORK_ACCESS
 from covey.system.interface import Hardware, Interface
 
-from .facts import MDNS_PORT, Finding, FirewallFacts, Verdict, fault, note, ok
+from .facts import MDNS_PORT, Finding, FirewallFacts, PortNeeds, Verdict, fault, note, ok
 from .link_layer import resolve_macs
+from .protocol import PORT as DOCTOR_PORT
 from .routes import known_hosts, neighbour
 from .rules import BlockingChain, SamplePacket, blocking_chains
 from .ruleset import LEGACY, read_ruleset
 
 _MDNS = {4: "224.0.0.251", 6: "ff02::fb"}
 """The mDNS multicast groups (RFC 6762, section 3)."""
+_GROUPS = {"ip": "224.0.0.0/4", "ip6": "ff00::/8"}
+"""The multicast addresses. covey sends to them with a hop limit that keeps packets on the link."""
+_DOCTOR = "`covey doctor --answer`"
 _KERNEL = Path("/proc/sys/net")
 _ADDRESS = re.compile(r'"([0-9a-f:.]*[:.][0-9a-f:.]+)"')
 """Matches addresses in nft's JSON, and possibly other strings with dots."""
@@ -31,19 +38,21 @@ _MAX_NEIGHBOURS = 64
 """Maximum number of neighbours named in rules that are checked."""
 
 
-def inspect_firewall(interfaces: Sequence[Interface], port: int) -> FirewallFacts:
+def inspect_firewall(interfaces: Sequence[Interface], port: int, needs: PortNeeds) -> FirewallFacts:
     """Return what the rules do to beacons and to messages between nodes."""
     count, capacity = (_read_sysctl(f"netfilter/nf_conntrack_{name}", 0)[0] for name in ("count", "max"))
     connections = (count, capacity)
     ruleset, is_partial = read_ruleset()
     if ruleset is None:
-        return FirewallFacts(connections=connections)
+        return FirewallFacts(connections=connections, needs=needs)
     named = {*_ADDRESS.findall(ruleset), *(interface.address for interface in interfaces)}
     samples = (
         [
             packet
             for interface in interfaces
-            for packet in _sample_packets(interface, port, neighbour(interface, named, is_last=is_last))
+            for packet in _sample_packets(
+                interface, port, neighbour(interface, named, is_last=is_last), needs
+            )
         ]
         for is_last in (False, True)
     )
@@ -56,11 +65,20 @@ def inspect_firewall(interfaces: Sequence[Interface], port: int) -> FirewallFact
     hosts = known_hosts(interfaces)
     macs = _resolve_all(hosts) if _MAC.search(ruleset) else {}
     for link, host in list(_named_neighbours(interfaces, {*named, *hosts}))[:_MAX_NEIGHBOURS]:
-        packets = [replace(packet, link=macs.get(host, "")) for packet in _sample_packets(link, port, host)]
-        own = [chain for chain in blocking_chains(ruleset, packets) if chain.what not in known]
+        packets = [
+            replace(packet, link=macs.get(host, "")) for packet in _sample_packets(link, port, host, needs)
+        ]
+        own = [
+            chain
+            for chain in blocking_chains(ruleset, packets)
+            if chain.what not in known and chain.packet.purpose != _DOCTOR
+        ]
         if own:
             blocked_hosts[host] = tuple(own)
-    return FirewallFacts(not is_partial, tuple(found), blocked_hosts, connections)
+    networks = dict.fromkeys(
+        str(ip_interface(f"{row.address}/{row.prefix_length}").network) for row in interfaces
+    )
+    return FirewallFacts(not is_partial, tuple(found), blocked_hosts, connections, tuple(networks), needs)
 
 
 def _named_neighbours(
@@ -88,8 +106,8 @@ def _resolve_all(hosts: Mapping[str, Interface]) -> dict[str, str]:
     return {host: macs[0] for host, macs in zip(hosts, answers, strict=True) if macs}
 
 
-def _sample_packets(interface: Interface, port: int, other: str) -> list[SamplePacket]:
-    """Return the packets that nodes exchange with another host: beacons, and those to ephemeral ports."""
+def _sample_packets(interface: Interface, port: int, other: str, needs: PortNeeds) -> list[SamplePacket]:
+    """Return the packets that nodes exchange with another host: beacons, and those to their own ports."""
     packets = []
     group = MULTICAST_V4 if interface.family == 4 else MULTICAST_V6
     for is_incoming in (True, False):
@@ -101,12 +119,28 @@ def _sample_packets(interface: Interface, port: int, other: str) -> list[SampleP
         packets.append(make("udp", MDNS_PORT, target=_MDNS[interface.family], kind="multicast"))
         if interface.family == 4 and interface.hardware == Hardware.ETHERNET:
             packets.append(make("arp", 0, target=ends[1]))
-        # Nodes use ephemeral ports from this range.
-        first, last = _read_sysctl("ipv4/ip_local_port_range", 32768, 60999)
-        ephemeral = (first, (first + last) // 2, last)
-        packets += [make("tcp", number, target=ends[1]) for number in ephemeral]
-        packets.append(make("udp", ephemeral[1], target=ends[1]))
+        first, last = _bounds(needs.ports)
+        for number in (first, (first + last) // 2, last):
+            packets += [make(protocol, number, target=ends[1]) for protocol in ("tcp", "udp")]
+        if needs.uses_multicast:
+            feeds = group_of(0, interface.family)
+            packets.append(
+                make("udp", FEED_PORT, target=feeds, kind="multicast", purpose="multicast of topics")
+            )
+        if is_incoming:
+            packets += [
+                make(protocol, DOCTOR_PORT, target=ends[1], purpose=_DOCTOR) for protocol in ("tcp", "udp")
+            ]
+        if is_incoming and needs.seed_port:
+            packets.append(make("tcp", needs.seed_port, target=ends[1], purpose="this host's seed"))
     return packets
+
+
+def _bounds(ports: PortRange) -> tuple[int, ...]:
+    """Return the first and the last port that nodes may take."""
+    return (
+        (ports.first, ports.last) if ports.first else _read_sysctl("ipv4/ip_local_port_range", 32768, 60999)
+    )
 
 
 def _read_sysctl(name: str, *defaults: int) -> tuple[int, ...]:
@@ -121,7 +155,7 @@ def diagnose_firewall(facts: FirewallFacts, port: int) -> list[Finding]:
     """Return findings about chains that drop covey's packets, and about a full conntrack table."""
     if NETWORK_ACCESS is not None:
         return [note("firewall", *NETWORK_ACCESS)]
-    findings = [*_chain_findings(facts.blocking_chains, port), *_blocked_hosts(facts)]
+    findings = [*_chain_findings(facts, port), *_blocked_hosts(facts)]
     if not facts.is_readable:
         remedy = "to check them, run as root with `nft` installed (and `iptables-legacy-save`, if in use)"
         findings.append(note("firewall", "firewall: not all rules can be read", remedy))
@@ -135,29 +169,36 @@ def diagnose_firewall(facts: FirewallFacts, port: int) -> list[Finding]:
     return findings
 
 
-def _chain_findings(blocking_chains: Sequence[BlockingChain], beacons: int) -> Iterator[Finding]:
+def _chain_findings(facts: FirewallFacts, beacons: int) -> Iterator[Finding]:
     """Report what each chain drops from all hosts."""
     chains: dict[tuple[str, str, int], list[BlockingChain]] = {}
-    for chain in blocking_chains:
-        chains.setdefault(chain.what[:3], []).append(chain)
+    for chain in facts.blocking_chains:
+        where, protocol, port, _ = chain.what
+        is_fixed = chain.packet.purpose or port in (MDNS_PORT, beacons)
+        chains.setdefault((where, protocol, port if is_fixed else 0), []).append(chain)
+    node_ports = "-".join(map(str, dict.fromkeys(_bounds(facts.needs.ports))))
     for (where, protocol, port), found in chains.items():
-        if port == MDNS_PORT:
-            what = "mDNS (UDP port 5353), the fallback for beacons"
+        packet, verdict = found[0].packet, Verdict.WARNING
+        if packet.purpose == _DOCTOR:
+            if not any(key[0] == where and key[2] in (0, beacons) for key in chains):
+                continue  # Nodes work, so the host's owner has opened what they need.
+            what, verdict = f"{protocol.upper()} port {port}, which only {_DOCTOR} needs", Verdict.NOTE
+        elif packet.purpose:
+            what = f"{protocol.upper()} port {port}, which {packet.purpose} needs"
+        elif port == MDNS_PORT:
+            what = "mDNS (UDP port 5353), which `covey join` needs, and which is the fallback for beacons"
         elif port == beacons:
-            what = f"{f'{found[0].packet.kind} to ' if len(found) == 1 else ''}UDP port {port}"
+            what, verdict = f"{f'{packet.kind} to ' if len(found) == 1 else ''}UDP port {port}", Verdict.FAULT
         elif protocol == "arp":
-            what = "ARP"
-        elif port:
-            what = "UDP to ephemeral ports, where nodes exchange announcements"
+            what, verdict = "ARP", Verdict.FAULT
+        elif protocol == "udp":
+            what = f"UDP to ports {node_ports}, where nodes exchange announcements"
         else:
-            what = "TCP to ephemeral ports, where nodes accept connections"
+            what, verdict = f"TCP to ports {node_ports}, where nodes accept connections", Verdict.FAULT
         how = "has a drop policy and no rule that accepts" if found[0].is_policy else "drops"
-        ports = port if port in (MDNS_PORT, beacons) else "1024-65535"
+        commands = _accept_ports_commands(where, packet, str(port or node_ports), facts.networks)
         yield Finding(
-            "firewall",
-            Verdict.FAULT if protocol in ("arp", "tcp") or port == beacons else Verdict.WARNING,
-            f"the firewall's chain {where} {how} {what}",
-            _accept_ports_command(where, protocol, str(ports)),
+            "firewall", verdict, f"the firewall's chain {where} {how} {what}", " && ".join(commands)
         )
 
 
@@ -177,13 +218,26 @@ def _blocked_hosts(facts: FirewallFacts) -> Iterator[Finding]:
             )
 
 
-def _accept_ports_command(where: str, protocol: str, ports: str) -> str:
-    """Return the command that accepts packets to ports in a chain."""
-    if legacy := _legacy_command(where):
-        return f"{legacy} -p {protocol} --dport {ports.replace('-', ':')} -j ACCEPT"
+def _accept_ports_commands(
+    where: str, packet: SamplePacket, ports: str, networks: Sequence[str]
+) -> Iterator[str]:
+    """Yield the commands that accept packets to ports in a chain, between this host and its subnets only."""
+    protocol, chain_family = packet.protocol, where.split()[0]
     if protocol == "arp":
-        return f"nft insert rule {where} {'' if where.startswith('arp') else 'ether type arp '}accept"
-    return f"nft insert rule {where} {protocol} dport {ports} accept"
+        yield f"nft insert rule {where} {'' if chain_family == 'arp' else 'ether type arp '}accept"
+        return
+    for network in networks or (packet.source if packet.is_incoming else packet.target,):
+        family = "ip6" if ":" in network else "ip"
+        if chain_family in ("ip", "ip6") and chain_family != family:
+            continue
+        ends = [("saddr" if packet.is_incoming else "daddr", network)]
+        if not packet.is_incoming and protocol == "udp" and ports.isdecimal():
+            ends.append(("daddr", _GROUPS[family]))
+        for end, addresses in ends:
+            if legacy := _legacy_command(where):
+                yield f"{legacy} -{end[0]} {addresses} -p {protocol} --dport {ports.replace('-', ':')} -j ACCEPT"
+            else:
+                yield f"nft insert rule {where} {family} {end} {addresses} {protocol} dport {ports} accept"
 
 
 def _accept_host_command(where: str, family: str, end: str, host: str) -> str:

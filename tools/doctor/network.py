@@ -76,7 +76,9 @@ async def examine_network(
         findings += diagnose_unwanted(unwanted, suggests_test=peer is None and bool(facts.nodes))
         others = facts.nodes or silent_hosts(used, facts.arp_replies)
         if peer is not None:
-            path = await examine_path(peer, listener, used, ours.key, dict(host.mtus), others)
+            path = await examine_path(
+                peer, listener, used, ours.key, dict(host.mtus), others, ports=host.firewall.needs.ports
+            )
             findings += diagnose_path(path)
             others = tuple(other for other in others if other.address not in (path.addresses or ()))
         return findings + diagnose_neighbour_paths(

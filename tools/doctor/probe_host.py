@@ -22,7 +22,7 @@ from covey.system.limits import file_limit
 from covey.transports.lookup import lookup
 from covey.transports.tipc.availability import probe as probe_tipc
 
-from .facts import HostFacts, Queue
+from .facts import HostFacts, PortNeeds, Queue
 from .firewall import inspect_firewall
 from .routes import egress_interface, misroutes
 from .ruleset import run
@@ -32,7 +32,7 @@ _IPV4 = Path("/proc/sys/net/ipv4/conf")
 _MAX_OWNERS = 8
 
 
-def inspect_host(pins: Sequence[str]) -> HostFacts:
+def inspect_host(pins: Sequence[str], needs: PortNeeds = PortNeeds()) -> HostFacts:  # noqa: B008 - a frozen value
     """Collect all facts that need no network traffic, which excludes name resolution. Blocks briefly."""
     rows = list_interfaces()
     selection_error = ""
@@ -53,7 +53,7 @@ def inspect_host(pins: Sequence[str]) -> HostFacts:
         port=PORT,
         port_error=_port_error(PORT, {row.family for row in used}),
         port_owners=_port_owners(PORT),
-        firewall=inspect_firewall(used, PORT),
+        firewall=inspect_firewall(used, PORT, needs),
         queues=queues(row.name for row in used),
         has_multicast_route=bool(source_towards((socket.AF_INET, (MULTICAST_V4, PORT)))),
         multicast_interface=egress_interface(MULTICAST_V4) or "",

@@ -17,6 +17,7 @@ from covey.discovery.beacon.routes import Mode
 from covey.discovery.nearby import NearbyNode
 from covey.endpoint import TcpAddress
 from covey.errors import CoveyError, ProtocolError
+from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.messaging import Req
 from covey.system.interface import Flag, Hardware, Interface
 from covey.system.interfaces import zone_of
@@ -68,6 +69,8 @@ async def examine_path(
     key: bytes | None,
     mtus: dict[str, int],
     nodes: Sequence[NearbyNode] = (),
+    *,
+    ports: PortRange = DEFAULT_PORTS,
 ) -> PathFacts:
     """Test the path to a host.
 
@@ -95,6 +98,7 @@ async def examine_path(
         gateway="" if route is None else route.gateway,
         is_heard=any(node.address == target.partition("%")[0] for node in nodes),
         tcp=await try_tcp(target, PORT),
+        ports=ports,
     )
     if node_tcp := next(
         (node.port for node in nodes if node.port and node.address == target.partition("%")[0]), 0
@@ -203,11 +207,9 @@ async def _with_multicast(facts: PathFacts, req: Req, interfaces: Sequence[Inter
     return replace(facts, multicast=await examine_multicast(partial(_request, req), link, facts.target))
 
 
-async def _run_paired_tests(
-    facts: PathFacts, req: Req, listener: BeaconListener, ephemeral_port: int
-) -> PathFacts:
+async def _run_paired_tests(facts: PathFacts, req: Req, listener: BeaconListener, door: int) -> PathFacts:
     """Add the results of the tests that need both ends."""
-    out, back = await connect_both_ways(facts.target, ephemeral_port)
+    out, back = await connect_both_ways(facts.target, door, facts.ports)
     facts = replace(
         facts,
         ephemeral_out=out,

@@ -14,7 +14,7 @@
 
 The proof is an HMAC-SHA256 of the role and nonce, under the mesh's key for the purpose `doctor`; it is empty
 without a secret. Echo datagrams begin with `MAGIC` and eight bytes that identify their series. They are
-returned unchanged, so there is no amplification. `door` is an ephemeral TCP port, like those that nodes use.
+returned unchanged, so there is no amplification. `door` is a TCP port of the range that nodes use.
 A client that connects to it and sends a two-byte port number gets a connection back to that port at its
 source address, and is sent the result.
 """
@@ -34,10 +34,11 @@ from contextlib import asynccontextmanager
 from typing import Any, Final
 from uuid import UUID
 
-from covey.errors import ProtocolError
+from covey.errors import ProtocolError, ResourceError
+from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.system import datagrams
 from covey.system.datagrams import forbid_fragments
-from covey.system.sockets import open_socket
+from covey.system.sockets import bind_listener, open_socket
 from covey.transports.udp.sockets import socket_address
 
 from .facts import ProbeResults
@@ -98,7 +99,7 @@ _MAX_RESULT = 32
 _ClientHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
-def bind_any(kind: socket.SocketKind, port: int = 0) -> socket.socket:
+def bind_any(kind: socket.SocketKind, port: int = 0, *, may_reuse: bool = True) -> socket.socket:
     """Return a socket bound to a port on all addresses, IPv4 and IPv6 if the machine has both.
 
     Raises:
@@ -109,7 +110,10 @@ def bind_any(kind: socket.SocketKind, port: int = 0) -> socket.socket:
     try:
         if is_dual_stack:
             bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        bound.bind(("", port))
+        if kind == socket.SOCK_STREAM:
+            bind_listener(bound, ("", port), may_reuse=may_reuse)
+        else:
+            bound.bind(("", port))
     except OSError:
         bound.close()
         raise
@@ -148,20 +152,30 @@ def _negotiated_size(connection: socket.socket) -> int:
 
 
 @asynccontextmanager
-async def listen_on_ephemeral_port(on_client: _ClientHandler | None = None) -> AsyncIterator[int]:
-    """Listen on an ephemeral port and yield it. By default, each client gets a connection back."""
-    server = await asyncio.start_server(on_client or _connect_back, sock=bind_any(socket.SOCK_STREAM))
+async def listen_on_node_port(
+    ports: PortRange = DEFAULT_PORTS, on_client: _ClientHandler | None = None
+) -> AsyncIterator[int]:
+    """Listen on one of the ports that nodes use, and yield it. By default, each client gets a connection back.
+
+    Raises:
+        ResourceError: none is free.
+    """
+    try:
+        sock = ports.bind(lambda port, may_reuse: bind_any(socket.SOCK_STREAM, port, may_reuse=may_reuse))
+    except OSError as error:
+        raise ResourceError("a TCP port", error.strerror or "", error.errno) from error
+    server = await asyncio.start_server(on_client or _connect_back, sock=sock)
     async with server:
         yield server.sockets[0].getsockname()[1]
 
 
-async def connect_both_ways(host: str, port: int) -> tuple[str, str]:
-    """Connect to a responder's ephemeral port and have it connect back; return both results, empty if unknown."""
+async def connect_both_ways(host: str, port: int, ports: PortRange = DEFAULT_PORTS) -> tuple[str, str]:
+    """Connect to a responder's node port and have it connect back; return both results, empty if unknown."""
 
     async def on_client(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.close()
 
-    async with listen_on_ephemeral_port(on_client) as own:
+    async with listen_on_node_port(ports, on_client) as own:
         try:
             async with asyncio.timeout(TIMEOUT):
                 reader, writer = await asyncio.open_connection(host, port)

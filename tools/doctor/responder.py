@@ -12,6 +12,7 @@ from typing import Any
 
 from covey.discovery.beacon.routes import Mode
 from covey.errors import ProtocolError, ResourceError
+from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.messaging import Rep
 
 from .beacon_listener import BeaconListener
@@ -25,13 +26,18 @@ from .protocol import (
     bind_any,
     decode,
     encode,
-    listen_on_ephemeral_port,
+    listen_on_node_port,
     proof,
     uuids_in,
 )
 
 
-async def answer(listener: BeaconListener, key: bytes | None, on_ready: Callable[[], None]) -> None:
+async def answer(
+    listener: BeaconListener,
+    key: bytes | None,
+    on_ready: Callable[[], None],
+    ports: PortRange = DEFAULT_PORTS,
+) -> None:
     """Answer until cancelled.
 
     Args:
@@ -48,13 +54,13 @@ async def answer(listener: BeaconListener, key: bytes | None, on_ready: Callable
         has_ipv6 = udp.family == socket.AF_INET6
         async with (
             Rep(maxmsgsize=MAX_MESSAGE, ipv6=has_ipv6) as rep,
-            listen_on_ephemeral_port() as ephemeral_port,
+            listen_on_node_port(ports) as node_port,
             asyncio.TaskGroup() as tasks,
         ):
             await rep.bind(f"tcp://*:{PORT}")
             echoes = EchoServer(udp)
             tasks.create_task(echoes.answer(), name="echoes")
-            with closing(Responder(listener, key, echoes, ephemeral_port)) as responder:
+            with closing(Responder(listener, key, echoes, node_port)) as responder:
                 on_ready()
                 while True:
                     await rep.send(encode(await responder.reply(await rep.recv_multipart())))
@@ -64,12 +70,12 @@ class Responder:
     """Handles requests from another doctor."""
 
     def __init__(
-        self, listener: BeaconListener, key: bytes | None, echoes: EchoServer, ephemeral_port: int
+        self, listener: BeaconListener, key: bytes | None, echoes: EchoServer, node_port: int
     ) -> None:
         self._listener = listener
         self._key = key
         self._echoes = echoes
-        self._ephemeral_port = ephemeral_port
+        self._node_port = node_port
         self._multicast = MulticastResponder(listener.interfaces)
 
     def close(self) -> None:
@@ -104,7 +110,7 @@ class Responder:
             "nonce": os.urandom(16).hex(),
             "time": time.time(),
             "proof": proof(self._key, b"answer", nonce),
-            "door": self._ephemeral_port,
+            "door": self._node_port,
             "links": sorted(own_macs()),
             "networks": [
                 f"{interface.address}/{interface.prefix_length}" for interface in self._listener.interfaces

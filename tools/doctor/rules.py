@@ -45,6 +45,8 @@ class SamplePacket(Value):
     """host, broadcast or multicast."""
     link: str = ""
     """MAC of the other end; empty for unknown."""
+    purpose: str = ""
+    """What a fixed port other than those of discovery is for."""
 
     @property
     def family(self) -> str:
@@ -227,9 +229,10 @@ class BlockingChain(Value):
 
     @property
     def what(self) -> tuple[str, str, int, str]:
-        """The chain and the kind of packets that it drops; all TCP ports are one kind."""
+        """The chain and the kind of packets that it drops; the TCP ports of nodes are one kind."""
         packet = self.packet
-        return self.where, packet.protocol, packet.port if packet.protocol == "udp" else 0, packet.kind
+        port = packet.port if packet.protocol == "udp" or packet.purpose else 0
+        return self.where, packet.protocol, port, packet.kind
 
 
 class _Table:

@@ -13,6 +13,7 @@ from typing import Self
 from covey.discovery.interfaces import usable_interfaces
 from covey.discovery.mdns.zone import advertise
 from covey.errors import CoveyError, ProtocolError, ResourceError
+from covey.mesh.port_range import PortRange, read_ports
 from covey.system.interface import Interface
 from covey.unexpected import stop_task
 
@@ -47,7 +48,7 @@ class Invitation:
         welcome: called with the channel and its first message; sends the membership and returns the machine's name.
         rendezvous_points: seeds through which machines outside the local network can reach this one.
         timeout: seconds for a connection to present its code, and again to complete the exchange.
-        port: the TCP port to listen on; 0 for any free port.
+        port: the TCP port to listen on, or its range; 0 for one of the ports that nodes use.
 
     Attributes:
         code: valid after entering, like `port` and `refusals`.
@@ -61,11 +62,12 @@ class Invitation:
         welcome: Callable[[PairingChannel, bytes], Awaitable[str]],
         rendezvous_points: Sequence[SeedRendezvous] = (),
         timeout: float = 10.0,
-        port: int = 0,
+        port: int | PortRange = 0,
     ) -> None:
         self.timeout = timeout
         self.code = Code.new()
-        self.port = port
+        self.port = 0
+        self._ports = port if isinstance(port, PortRange) else read_ports((port, port) if port else None)
         self.refusals: dict[str, SeedRefused] = {}
         self._interfaces = interfaces
         self._welcome = welcome
@@ -83,7 +85,7 @@ class Invitation:
             ResourceError: the TCP port is in use, or the mDNS port cannot be shared.
         """
         async with AsyncExitStack() as stack:
-            sockets = await asyncio.to_thread(_listen, self._interfaces, self.port)
+            sockets = await asyncio.to_thread(_listen, self._interfaces, self._ports)
             self.port = sockets[0].getsockname()[1]
             for sock in sockets:
                 await stack.enter_async_context(await asyncio.start_server(self._serve, sock=sock))
@@ -196,9 +198,20 @@ def _peer_address(writer: asyncio.StreamWriter) -> str:
     return str(peer[0]).removeprefix("::ffff:") if peer else "an unknown address"
 
 
-def _listen(interfaces: tuple[str, ...], port: int) -> list[socket.socket]:
-    """Return listening sockets that share a port: on the given interfaces or on all. Port 0 selects a free one."""
+def _listen(interfaces: tuple[str, ...], ports: PortRange) -> list[socket.socket]:
+    """Return listening sockets that share a port: on the given interfaces or on all."""
     hosts = list(dict.fromkeys(map(_host_of, usable_interfaces(interfaces)))) if interfaces else [""]
+    try:
+        return ports.bind(lambda port, _may_reuse: _listen_at(hosts, port))
+    except OSError as error:
+        if ports.first != ports.last:
+            raise ResourceError("a TCP port", error.strerror or "", error.errno) from error
+        raise ResourceError(
+            f"TCP port {ports}", os.strerror(error.errno or 0).lower(), error.errno
+        ) from error
+
+
+def _listen_at(hosts: Sequence[str], port: int) -> list[socket.socket]:
     sockets: list[socket.socket] = []
     try:
         for host in hosts:
@@ -210,11 +223,10 @@ def _listen(interfaces: tuple[str, ...], port: int) -> list[socket.socket]:
                 sock = socket.create_server(address, family=family)
             sockets.append(sock)
             port = sock.getsockname()[1]
-    except OSError as error:
+    except OSError:
         for sock in sockets:
             sock.close()
-        reason = os.strerror(error.errno or 0).lower()
-        raise ResourceError(f"TCP port {port}", reason, error.errno) from error
+        raise
     return sockets
 
 

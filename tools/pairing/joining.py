@@ -84,8 +84,8 @@ async def _find_inviter(
         pass
     if unreached:
         raise InviterUnreachable(
-            f"the inviting machine cannot be reached: {unreached}; if it has a firewall, open a TCP port there "
-            "and run: covey invite --port PORT"
+            f"the inviting machine cannot be reached: {unreached}; if it has a firewall, run `covey doctor` "
+            "there, or open one TCP port and run: covey invite --port PORT"
         )
     raise InviterUnreachable(
         f"this network has no invitation with a code that begins with {number}; run `covey invite` on a member"

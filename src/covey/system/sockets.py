@@ -55,6 +55,22 @@ def reserve_address(sock: socket.socket) -> None:
     sock.setsockopt(socket.SOL_SOCKET, _EXCLUSIVE, 1)
 
 
+def bind_listener(sock: socket.socket, address: tuple[Any, ...], *, may_reuse: bool = True) -> None:
+    """Bind a stream socket that will listen. Unless `may_reuse` is set, a port in TIME_WAIT counts as in use.
+
+    Raises:
+        OSError: as for `bind_port`.
+    """
+    if may_reuse or sys.platform == "win32":
+        reserve_address(sock)
+        bind_port(sock, address)
+    else:
+        bind_port(sock, address)
+        reserve_address(
+            sock
+        )  # Its connections inherit this, without which their TIME_WAIT would block the port.
+
+
 def bind_port(sock: socket.socket, address: tuple[Any, ...]) -> None:
     """Bind a socket to an address and port.
 

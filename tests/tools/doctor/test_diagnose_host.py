@@ -81,12 +81,17 @@ def test_an_address_without_dhcp_is_reported() -> None:
 def test_a_blocking_chain_is_a_fault_with_the_command_that_removes_it() -> None:
     packet = SamplePacket("tcp", 40000, "10.0.0.8", "10.0.0.7", "eth0")
     blocked = replace(
-        HEALTHY, firewall=FirewallFacts(True, (BlockingChain(packet, "ip filter INPUT", is_policy=True),))
+        HEALTHY,
+        firewall=FirewallFacts(
+            True,
+            (BlockingChain(packet, "ip filter INPUT", is_policy=True),),
+            networks=("10.0.0.0/24", "fe80::/64"),
+        ),
     )
     found = of("firewall", diagnose_host(blocked))
     assert (found.verdict, found.remedy) == (
         Verdict.FAULT,
-        "nft insert rule ip filter INPUT tcp dport 1024-65535 accept",
+        "nft insert rule ip filter INPUT ip saddr 10.0.0.0/24 tcp dport 26700-26799 accept",
     )
 
 

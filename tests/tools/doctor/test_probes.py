@@ -10,7 +10,7 @@ import pytest
 
 from covey.discovery.etcd.gateway import EtcdStore
 from covey.tools.doctor.probe_host import look_up
-from covey.tools.doctor.protocol import connect_both_ways, listen_on_ephemeral_port, try_tcp
+from covey.tools.doctor.protocol import connect_both_ways, listen_on_node_port, try_tcp
 from covey.tools.doctor.routes import asymmetric_routes, egress_interface
 from covey.tools.doctor.servers import check_etcd, check_hubs
 
@@ -35,8 +35,8 @@ async def test_names_are_looked_up_in_bounded_time(monkeypatch: pytest.MonkeyPat
     answer.set()
 
 
-async def test_a_client_of_the_ephemeral_port_is_connected_back() -> None:
-    async with listen_on_ephemeral_port() as port:
+async def test_a_client_of_the_node_port_is_connected_back() -> None:
+    async with listen_on_node_port() as port:
         assert await connect_both_ways(HERE, port) == ("connected", "connected")
     assert await connect_both_ways(HERE, port) == ("refused", "")
     assert await try_tcp(HERE, port) == "refused"

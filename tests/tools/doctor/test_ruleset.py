@@ -57,7 +57,10 @@ def test_the_remedy_uses_the_tool_that_made_the_rules() -> None:
     saved = "*filter\n:INPUT DROP [0:0]\nCOMMIT\n"
     rows = as_nft(saved, "ip", LEGACY)
     found = tuple(blocking_chains(json.dumps({"nftables": rows}), (BEACON, SYN)))
-    assert [finding.remedy for finding in diagnose_firewall(FirewallFacts(True, found), 5670)] == [
-        "iptables-legacy -t filter -I INPUT -p udp --dport 5670 -j ACCEPT",
-        "iptables-legacy -t filter -I INPUT -p tcp --dport 1024:65535 -j ACCEPT",
+    assert [
+        finding.remedy
+        for finding in diagnose_firewall(FirewallFacts(True, found, networks=("10.0.0.0/24",)), 5670)
+    ] == [
+        "iptables-legacy -t filter -I INPUT -s 10.0.0.0/24 -p udp --dport 5670 -j ACCEPT",
+        "iptables-legacy -t filter -I INPUT -s 10.0.0.0/24 -p tcp --dport 26700:26799 -j ACCEPT",
     ]

@@ -11,6 +11,7 @@ import time
 import pytest
 
 from covey.errors import CoveyError, ProtocolError, ResourceError
+from covey.mesh.port_range import read_ports
 from covey.security.member_files import config_folder, make_folder, secret_path, seeds_of, stored_modes
 from covey.security.secret import Secret, Successor
 from covey.security.trust.authority import Authority
@@ -168,11 +169,11 @@ async def test_the_seed_that_was_used_is_stored_first(pair):
 
 
 def test_an_invitation_listens_at_the_given_port_and_interface(unused_tcp_port):
-    (sock,) = invitation._listen(("127.0.0.1",), unused_tcp_port)
+    (sock,) = invitation._listen(("127.0.0.1",), read_ports(str(unused_tcp_port)))
     with sock:
         assert (sock.family, sock.getsockname()) == (socket.AF_INET, ("127.0.0.1", unused_tcp_port))
         with pytest.raises(ResourceError, match=f"TCP port {unused_tcp_port}"):
-            invitation._listen(("127.0.0.1",), unused_tcp_port)
+            invitation._listen(("127.0.0.1",), read_ports(str(unused_tcp_port)))
 
 
 @pytest.mark.parametrize(
