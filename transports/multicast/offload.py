@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import socket
 
-from covey.system.datagrams import BUSY, UNSUPPORTED, send_run
+from covey.system.datagrams import BUSY, UNSUPPORTED, can_send_runs, send_run
 
 
 class OffloadedSender:
@@ -17,8 +17,8 @@ class OffloadedSender:
 
     def __init__(self, sock: socket.socket, *, batches: bool) -> None:
         """Send on `sock`; `batches` selects whether to try UDP_SEGMENT."""
-        self._sock = sock
-        self._batches = self._wants_batches = batches
+        self._wants_batches = batches
+        self.use(sock)
         self._data = b""
         self._segment = 0
         self._position = 0
@@ -30,7 +30,8 @@ class OffloadedSender:
 
     def use(self, sock: socket.socket) -> None:
         """Continue on another socket, whose interface may support offload even if the previous one did not."""
-        self._sock, self._batches = sock, self._wants_batches
+        self._sock = sock
+        self._batches = self._wants_batches and can_send_runs(sock)
 
     @property
     def is_blocked(self) -> bool:

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 _IS_LINUX: Final = sys.platform == "linux"
 SENDS_RUNS: Final = _IS_LINUX
-"""Whether the system has `send_run`; the kernel or the network card may still lack support."""
+"""Whether the system may have `send_run`; `can_send_runs` asks the kernel."""
 BUSY: Final = frozenset((errno.EAGAIN, errno.EWOULDBLOCK, errno.ENOBUFS, errno.ENOMEM, errno.EINTR))
 """Errors after which the same datagram can be sent later."""
 BINDS_TO_GROUPS: Final = sys.platform != "win32"
@@ -80,8 +80,19 @@ def receive(sock: socket.socket) -> tuple[bytes, int, Any]:
     return data, 0, where
 
 
+def can_send_runs(sock: socket.socket) -> bool:
+    """Return whether the kernel has GSO.
+
+    Sending cannot tell: macOS, and Linux before 4.18, ignore the request and send a run as one large datagram.
+    """
+    try:
+        return SENDS_RUNS and sock.getsockopt(_SOL_UDP, _UDP_SEGMENT) >= 0
+    except OSError:
+        return False
+
+
 def send_run(sock: socket.socket, data: bytes, size: int) -> None:
-    """Send datagrams of `size` bytes each on a connected socket; the last one may be shorter.
+    """Send datagrams of `size` bytes each on a connected socket that `can_send_runs`; the last one may be shorter.
 
     Raises:
         OSError: if its errno is in `UNSUPPORTED`, send the datagrams one by one.

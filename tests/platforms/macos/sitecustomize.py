@@ -139,7 +139,7 @@ class MacSocket(socket.socket):
     def getsockopt(self, level: int, option: int, *length: int) -> Any:
         """Return an option by macOS' number."""
         where = (level, option)
-        if where == SO_ACCEPTCONN:
+        if where == SO_ACCEPTCONN or where in LINUX_ONLY:
             refuse(errno.ENOPROTOOPT)
         if where == SO_SNDBUF and self.type == socket.SOCK_DGRAM:
             return self._largest
@@ -154,11 +154,11 @@ class MacSocket(socket.socket):
         return super().getsockopt(level, option, *length)
 
     def sendmsg(self, buffers: Any, ancillary: Sequence[Any] = (), *rest: Any) -> int:
-        """Send; ancillary data uses Linux's numbers, and is refused."""
-        if ancillary:
+        """Send; ancillary data uses Linux's numbers. UDP ignores it, as XNU does, and other protocols refuse it."""
+        if ancillary and (self.type != socket.SOCK_DGRAM or self.family == socket.AF_UNIX):
             refuse(errno.EINVAL)
         self._check_size(sum(map(len, buffers)))
-        return super().sendmsg(buffers, ancillary, *rest)
+        return super().sendmsg(buffers, (), *rest)
 
     def send(self, data: Any, *flags: int) -> int:
         """Send, unless it is too large."""

@@ -63,6 +63,9 @@ class FakeSocket:
         self.sent: list[bytes] = []
         self.batches = 0
 
+    def getsockopt(self, level: int, option: int) -> int:
+        return 0
+
     def _fail(self) -> None:
         if self.errors and (error := self.errors.pop(0)):
             raise OSError(error, "told to fail")
@@ -86,6 +89,25 @@ def test_a_kernel_without_segmentation_gets_single_datagrams() -> None:
     assert sock.sent == CUT * 2
     assert sock.batches == 0
     assert sender.refused == 0
+
+
+class IgnoringSocket(FakeSocket):
+    """A socket of macOS, or of Linux before 4.18."""
+
+    def getsockopt(self, level: int, option: int) -> int:
+        raise OSError(errno.ENOPROTOOPT, "Protocol not available")
+
+    def sendmsg(self, parts: list[bytes], ancillary: list[Any]) -> int:
+        return self.send(b"".join(parts))
+
+
+def test_a_kernel_that_would_ignore_segmentation_gets_single_datagrams() -> None:
+    first, second = IgnoringSocket(), IgnoringSocket()
+    sender = OffloadedSender(first, batches=True)  # type: ignore[arg-type]
+    assert sender.send(DATA, 100)
+    sender.use(second)  # type: ignore[arg-type]
+    assert sender.send(DATA, 100)
+    assert first.sent == second.sent == CUT
 
 
 def test_data_refused_by_a_full_socket_is_sent_later() -> None:
