@@ -115,6 +115,11 @@ class FeedReceiver:
         self._report_due: Status | None = Status.OK
 
     @property
+    def heard(self) -> int:
+        """The number after the highest one that has arrived by multicast."""
+        return self._heard
+
+    @property
     def is_in_record(self) -> bool:
         """Whether a record has been partly received."""
         return bool(self._pieces)

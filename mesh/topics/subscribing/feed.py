@@ -18,7 +18,7 @@ from covey.transports.multicast.group import GroupReceiver
 from ..host import TopicHost
 from ..multicast import network
 from ..multicast.receiver import FeedReceiver
-from ..multicast.wire import MAX_WINDOW, Status, kind_of
+from ..multicast.wire import DATAGRAM, MAX_WINDOW, Status, kind_of
 from ..wire import WITH_LONG_NUMBER, Kind
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
@@ -29,6 +29,12 @@ _COALESCE_DELAY, _MIN_COALESCING_WINDOW = 0.003, 512
 holds that many datagrams lets them accumulate for a few milliseconds."""
 _BLOCKED_DELAY = 0.01
 _URGENT = frozenset((Kind.KEY, Kind.REPAIR, Kind.POLL, Kind.MUTE))
+
+
+def _number_in(datagram: bytes, feed: int) -> int:
+    """Return the number of a datagram; 0 if it does not belong to the feed."""
+    found, number, _ = DATAGRAM.unpack_from(datagram) if len(datagram) >= DATAGRAM.size else (feed, 0, 0)
+    return number if found == feed else 0
 
 
 class FeedReader:
@@ -49,9 +55,9 @@ class FeedReader:
     ) -> None:
         self._pipe, self._host, self._deliver, self._is_blocked = pipe, host, deliver, is_blocked
         self._source = network.peer_host(pipe)
-        self._foreign_senders: deque[str] = deque(maxlen=_MAX_READS)
-        """The source of each datagram of the feed that came from another address. That may be the publisher's new one,
-        so they count as forged only when the publisher is heard at its old address again."""
+        self._foreign: deque[tuple[str, int]] = deque(maxlen=_MAX_READS)
+        """The source and number of each datagram of the feed that came from another address. That may be the
+        publisher's new one, so a datagram counts as forged only when a later one comes from the old address."""
         self._receiver: FeedReceiver | None = None
         self._previous: FeedReceiver | None = None
         """The previous feed, if the new offer arrived before its end. It gets all frames that are not urgent."""
@@ -128,6 +134,7 @@ class FeedReader:
             self._previous = self._receiver
             self._previous.stop_listening()
             self.close()
+        self._foreign.clear()
         self._receiver = receiver = FeedReceiver(offer)
         try:
             if (link := network.shared_link(self._pipe, interface_addresses())) is None:
@@ -164,16 +171,21 @@ class FeedReader:
                 data, segment, sender = receive(sock)
                 if sender[0] == self._source or sender[0].partition("%")[0] == self._source:
                     receiver.receive_datagrams(data, segment)
-                    while self._foreign_senders:
-                        self._host.on_forged_datagram(self._foreign_senders.popleft())
-                elif int.from_bytes(data[:4]) == receiver.feed:
-                    self._foreign_senders.append(sender[0])
+                    if self._foreign:
+                        self._report_forgeries(_number_in(data, receiver.feed))
+                elif number := _number_in(data, receiver.feed):
+                    # A publisher cannot get further ahead than the window, but a forger can claim any number.
+                    self._foreign.append((sender[0], min(number, receiver.heard + MAX_WINDOW)))
                 self.received += len(data)
                 if self.received >= limit:
                     break
         except OSError:
             return not segment
         return False
+
+    def _report_forgeries(self, genuine: int) -> None:
+        while self._foreign and self._foreign[0][1] < genuine:
+            self._host.on_forged_datagram(self._foreign.popleft()[0])
 
     def _pause(self, seconds: float) -> None:
         if self._socket is not None:
