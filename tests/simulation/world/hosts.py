@@ -38,6 +38,8 @@ class Interface:
         self.queue_size = 512 * 1024
         self.overflows = 0
         self.groups = Counter()
+        self.forwarded_until = {}
+        """When the switch stops forwarding each group that the host has left."""
         self.sending_until = self.receiving_until = 0.0
 
     def __repr__(self):
@@ -51,6 +53,14 @@ class Interface:
     def plug(self):
         self.is_plugged = True
         self.host.interfaces_changed()
+
+    def leave(self, group):
+        self.groups[group] -= 1
+        if self.link is not None:
+            self.forwarded_until[group] = self.host.loop.now + self.link.leave_latency
+
+    def is_forwarded(self, group):
+        return self.groups.get(group) or self.forwarded_until.get(group, 0.0) > self.host.loop.now
 
     def change_address(self, address=None, link=None):
         """Take another address, by default an unused one, and optionally move to another link."""

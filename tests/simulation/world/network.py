@@ -73,6 +73,7 @@ class Link:
         reordering: the probability that a packet is up to `reordering_delay` seconds late, so that others overtake it.
         duplication: the probability that a datagram arrives twice.
         carries_multicast: False for a switch that drops multicast.
+        leave_latency: seconds for which the switch goes on forwarding a group to a host that has left it.
         carries_broadcast: False for one that drops broadcasts.
         router: the default gateway, if there is one.
     """
@@ -84,7 +85,7 @@ class Link:
         self.loss = loss
         self.reordering = reordering
         self.reordering_delay = 0.01
-        self.duplication = 0.0
+        self.duplication = self.leave_latency = 0.0
         self.bandwidth = bandwidth
         """The bandwidth that new interfaces get."""
         self.carries_multicast = self.carries_broadcast = True
@@ -167,7 +168,7 @@ class Network:
         if link.carries_multicast if packet.is_multicast else link.carries_broadcast:
             group = packet.destination[0] if packet.is_multicast else None
             for other in link.interfaces.values():
-                if other is not interface and (group is None or other.groups.get(group)):
+                if other is not interface and (group is None or other.is_forwarded(group)):
                     self._deliver(packet, other, self._cross(packet, other, left_at))
         return left_at
 

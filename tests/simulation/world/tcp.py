@@ -21,6 +21,8 @@ _MSS = 1448
 _SEGMENT_SIZES = (_MSS, 11 * _MSS, 45 * _MSS, 45 * _MSS)
 """The sizes that large writes are cut into, so that readers see messages in parts."""
 _INITIAL_WINDOW = 10 * _MSS
+_SMALL_QUEUE = 128 << 10
+"""Bytes that a connection may have waiting for its interface, as with Linux's TCP small queues."""
 _SYN_TIMEOUT, _MIN_TIMEOUT, _MAX_TIMEOUT = 1.0, 0.2, 120.0
 _SYN_RETRIES, _ORPHAN_RETRIES = 6, 8
 _GIVE_UP_AFTER = 924.6
@@ -70,6 +72,9 @@ class Connection:
         self._is_orphan = self._has_sent_fin = False
         self._next = self._acknowledged = self._expected = 0
         self._early = {}
+        self._leaving = deque()
+        """The departure time and sequence number of each segment that waits for the interface."""
+        self._is_throttled = False
         self._peer_limit = self._advertised = 0
         self._congestion_window, self._threshold = _INITIAL_WINDOW, inf
         self._recovering_until = 0
@@ -139,7 +144,10 @@ class Connection:
             window = max(0, self.sock.buffer_size(SO_RCVBUF) - len(self.received))
             self._advertised = self._expected + window
             header = Segment(kind, sequence, self._expected, window)
-            self._host.network.send(self._host, Packet(TCP, *self._ends, data, self.sock.process, header))
+            return self._host.network.send(
+                self._host, Packet(TCP, *self._ends, data, self.sock.process, header)
+            )
+        return self._loop.now
 
     def _send_more(self):
         if self.is_over or not self.is_established:
@@ -149,7 +157,7 @@ class Connection:
             size = min(
                 len(unsent), min(self._peer_limit, self._acknowledged + self._congestion_window) - self._next
             )
-            if size <= 0:
+            if size <= 0 or self._throttle():
                 break
             if size > _MSS:
                 size = min(size, self._host.random.choice(_SEGMENT_SIZES))
@@ -165,7 +173,23 @@ class Connection:
     def _send_new(self, kind, data):
         self.in_flight.append(segment := (kind, self._next, data))
         self._next += len(data) or 1
-        self._send(*segment)
+        if (left_at := self._send(*segment)) > self._loop.now:
+            self._leaving.append((left_at, segment[1]))
+
+    def _throttle(self):
+        leaving = self._leaving
+        while leaving and leaving[0][0] <= self._loop.now:
+            leaving.popleft()
+        if not leaving or self._next - leaving[0][1] < _SMALL_QUEUE:
+            return False
+        if not self._is_throttled:
+            self._is_throttled = True
+            self._loop.schedule(leaving[0][0], self._unthrottle)
+        return True
+
+    def _unthrottle(self):
+        self._is_throttled = False
+        self._send_more()
 
     # Receiving
 

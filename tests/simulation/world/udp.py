@@ -21,7 +21,7 @@ _MULTICAST_LOOP = IPPROTO_IP, socket.IP_MULTICAST_LOOP
 _BINDTODEVICE = SOL_SOCKET, 25
 _RXQ_OVFL = SOL_SOCKET, 40
 _SEGMENT = 17, 103
-_SIOCGSTAMPNS = 0x8907
+_SIOCGSTAMPNS, _TIOCOUTQ = 0x8907, 0x5411
 _PKTINFO_FORMAT = struct.Struct("@i4s4s")
 _MAX_SIZE = 65_507
 _OVERHEAD = 768
@@ -72,7 +72,7 @@ class DatagramSocket(Socket):
         super().release()
         while self._memberships:
             group, interface = self._memberships.pop()
-            interface.groups[group] -= 1
+            interface.leave(group)
 
     def connect(self, address):
         remote = self._parse(address)
@@ -98,6 +98,8 @@ class DatagramSocket(Socket):
         return MTU if (level, name) == _MTU else super().getsockopt(level, name, size)
 
     def ioctl(self, request):
+        if request == _TIOCOUTQ:
+            return struct.pack("@i", self._unsent_size())
         if request != _SIOCGSTAMPNS or self._last_arrival is None:
             raise failure(errno.ENOENT)
         return struct.pack(
@@ -118,7 +120,10 @@ class DatagramSocket(Socket):
         if joins == (membership in self._memberships):
             raise failure(errno.EADDRINUSE if joins else errno.EADDRNOTAVAIL)
         (self._memberships.append if joins else self._memberships.remove)(membership)
-        interface.groups[group] += 1 if joins else -1
+        if joins:
+            interface.groups[group] += 1
+        else:
+            interface.leave(group)
 
     # Sending
 
