@@ -322,15 +322,6 @@ class Pipe:
             self._dequeued -= 1
         return position
 
-    def replace_queued(self, messages: list[Message]) -> None:
-        """Replace the messages in the outbox with the same number of new ones."""
-        self.outbox.clear()
-        self.outbox.extend(messages)
-        self._large.clear()
-        self._large_bytes = 0
-        self._count_large(messages)
-        self.flush()
-
     def write_many(self, messages: list[Message], *, has_large: bool = False) -> None:
         """Queue messages and flush, unless a flush is scheduled. There must be room for them.
 

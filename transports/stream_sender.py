@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import wraps
-from itertools import accumulate, islice, repeat
+from itertools import repeat
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from covey.errors import ProtocolError
@@ -102,7 +102,6 @@ class StreamSender:
         "_control",
         "_core",
         "_loop",
-        "_max_unsent",
         "_sock",
         "_unsent",
         "_watcher",
@@ -124,7 +123,6 @@ class StreamSender:
         self._batch_limit = _FIRST_BATCH
         self.max_batch_bytes = sys.maxsize
         self._written = 0  # bytes of that batch that the kernel has accepted
-        self._max_unsent = sys.maxsize
         self._awaits_memory = False
         self.sent = 0
         self.memory: MemoryWriter | None = None
@@ -178,12 +176,7 @@ class StreamSender:
         with suppress(OSError):
             size = max(send_buffer_size(self._sock), largest_send_buffer(_MAX_SEND_BUFFER))
             self.max_batch_bytes = size // 4  # A partially sent batch must be completed first.
-            limit_unsent(self._sock, min(size // 2, self._max_unsent))
-
-    def limit_kernel_backlog(self, size: int) -> None:
-        """Keep all but `size` bytes of a backlog in the outbox, where it can still be overtaken or dropped."""
-        self._max_unsent = size
-        self.reserve_send_buffer()
+            limit_unsent(self._sock, size // 2)
 
     def release_send_buffer(self) -> None:
         """Let the kernel accept as much as the system allows, so that the last frames get out before closing."""
@@ -209,9 +202,6 @@ class StreamSender:
                 if waiting > 1 and self.memory is None:  # The messages may be larger than the last ones.
                     size = max(wire_size(outbox[0]), wire_size(outbox[min(limit, waiting) - 1]))
                     limit = min(limit, self.max_batch_bytes // size or 1)
-                    if self._max_unsent < sys.maxsize:
-                        sizes = accumulate(map(wire_size, islice(outbox, limit)))
-                        limit = sum(total <= self._max_unsent for total in sizes) or 1
                 if waiting <= limit:
                     batch = [*outbox]
                     outbox.clear()

@@ -232,12 +232,12 @@ async def test_a_link_saturated_by_unicast_copies_recovers_when_multicast_begins
     limit_speed(studio.camera_host, "20mbit")
     viewers.drop(100, match=f"udp dport {PORT}")
     await studio.start(viewers, 4)
-    await studio.stream([150_000, 10])
-    await studio.wait(lambda state: state["delay"] > 2)
+    await studio.stream([100_000, 10])
+    await studio.wait(lambda state: state["delay"] > 1.2)
     viewers.heal()
     await studio.wait_multicast(4)
     await studio.wait(lambda state: state["delay"] < 1)
-    assert min(await studio.settle()) > 0
+    assert await studio.settle() == {0}
 
 
 async def test_latest_subscriptions_share_a_feed_that_skips_what_the_link_cannot_carry(studio):

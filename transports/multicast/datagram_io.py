@@ -9,6 +9,7 @@ from typing import Final
 
 from covey.system.datagrams import enable_runs
 from covey.system.readers import socket_watcher
+from covey.system.sockets import COUNTS_UNACKNOWLEDGED, unacknowledged
 
 from .offload import OffloadedSender
 
@@ -37,6 +38,11 @@ class DatagramSender:
     def is_blocked(self) -> bool:
         """Whether datagrams are waiting for room in the kernel."""
         return self._output.is_blocked
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether datagrams are waiting for the link, here or in the kernel."""
+        return self.is_blocked or (COUNTS_UNACKNOWLEDGED and unacknowledged(self._sock) > 0)
 
     @property
     def waiting(self) -> int:

@@ -1,36 +1,73 @@
-"""Decides which subscribers on one link share a feed.
+"""Decides which subscribers on one link share a feed, so that the publisher sends the fewest bytes.
 
 A message enters a feed only if all members get its topic, and a subscriber is in at most one feed. So nobody receives
-what it did not ask for or may not read, and a feed needs only one key. Each group therefore forms around its heaviest
-topic, and is split for another topic only if both parts are large enough to justify a feed.
+what it did not ask for or may not read, and a feed needs only one key. A group of n therefore saves n - 1 copies of the
+topics that all its members get. The best groups are the subscribers that some topics have in common, except for those
+that a better group has taken.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable
+from collections import Counter
+from collections.abc import Callable, Collection, Hashable, Iterable
+from functools import cache
+from heapq import nlargest
 from typing import TypeVar
 
 S = TypeVar("S", bound=Hashable)
-_NEGLIGIBLE = 10
-"""A group is not split for a topic whose load is this many times smaller than the group's."""
+_MAX_CANDIDATES, _BREADTH = 64, 8
+"""These bound the search: the sets of subscribers that it considers, and how many it tries as the first group. Each
+further group gets half as many tries."""
+_HYSTERESIS = 1.1
+"""The savings of a group count this much more if it keeps a present one together."""
 
 
-def group(audiences: Iterable[tuple[set[S], int]], is_worthwhile: Callable[[set[S]], bool]) -> list[set[S]]:
+def group(
+    audiences: Iterable[tuple[Collection[S], int]],
+    is_worthwhile: Callable[[frozenset[S]], bool],
+    present: Iterable[Collection[S]] = (),
+) -> list[frozenset[S]]:
     """Return disjoint groups of subscribers.
 
     Args:
         audiences: the subscribers of each busy topic, and its load.
         is_worthwhile: returns whether a set of subscribers justifies a feed.
+        present: the groups that have a feed now.
     """
-    groups: list[tuple[set[S], int]] = []
-    for audience, load in sorted(audiences, key=lambda item: -len(item[0]) * item[1]):
-        ungrouped, refined = set(audience), []
-        for members, main_load in groups:
-            ungrouped -= members
-            inside, outside = members & audience, members - audience
-            if _NEGLIGIBLE * load >= main_load and is_worthwhile(inside) and is_worthwhile(outside):
-                refined += [(inside, main_load), (outside, main_load)]
-            else:
-                refined.append((members, main_load))
-        groups = [*refined, (ungrouped, load)] if is_worthwhile(ungrouped) else refined
-    return [members for members, _ in groups]
+    loads = Counter[frozenset[S]]()
+    for audience, load in audiences:
+        loads[frozenset(audience)] += load
+    candidates = _intersections(sorted(loads, key=lambda audience: -len(audience) * loads[audience]))
+    everybody = frozenset[S]().union(*loads)
+    intact = [members for group in present if (members := everybody.intersection(group))]
+
+    @cache
+    def savings(members: frozenset[S]) -> float:
+        # Even a single member is worth a little, for an owner that wants a feed for it.
+        saved = max(len(members) - 1, 0.01) * sum(
+            load for audience, load in loads.items() if members <= audience
+        )
+        return saved * _HYSTERESIS if any(group <= members for group in intact) else saved
+
+    @cache
+    def best(remaining: frozenset[S], breadth: int) -> tuple[float, list[frozenset[S]]]:
+        choices = dict.fromkeys(candidate & remaining for candidate in candidates)
+        result: tuple[float, list[frozenset[S]]] = 0, []
+        for members in nlargest(breadth, filter(is_worthwhile, filter(None, choices)), key=savings):
+            saved, others = best(remaining - members, max(1, breadth // 2))
+            if saved + savings(members) > result[0]:
+                result = saved + savings(members), [members, *others]
+        return result
+
+    return best(everybody, _BREADTH)[1]
+
+
+def _intersections(audiences: list[frozenset[S]]) -> list[frozenset[S]]:
+    """Return the audiences and their intersections, with preference for those of the first ones."""
+    found = dict.fromkeys(audiences)
+    earlier: dict[frozenset[S], None] = {}
+    for audience in audiences:
+        earlier |= dict.fromkeys([audience, *(audience & other for other in earlier)])
+        if len(earlier) > _MAX_CANDIDATES:
+            break
+    return list(found | earlier)

@@ -13,7 +13,7 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from .wire import MAX_AHEAD, MAX_WINDOW, MIN_WINDOW, Report, Status
+from .wire import MAX_AHEAD, MAX_PIECES, MAX_WINDOW, MIN_WINDOW, Report, Status
 
 TICK: Final = 0.025
 """The timer interval in seconds."""
@@ -25,8 +25,10 @@ _SLOW_PROBE_INTERVAL, _MAX_UNREACHED = 8, 1200
 open, multicast can start without a frame on the connection, which may be full of unicast copies by then."""
 _MAX_STALLED, _MAX_STALLED_CONGESTED = 40, 400
 """Maximum ticks without progress. Keys and repairs are slow on a connection that still has a backlog."""
-_MAX_HOLDING = 16
+_MAX_HOLDING = 8
 """How long a member may hold up the others: ticks spent waiting for it, minus ticks spent not waiting."""
+MAX_LAG: Final = 10
+"""Ticks by which datagrams may reach a member later than the fastest one."""
 _INITIAL_WINDOW, _MIN_ROUND = 512, 128
 """The initial window and the shortest round, in datagrams. The window is adjusted once per round."""
 _CONGESTION_LOSS, _EXCESSIVE_LOSS, _MAX_LOSSY_ROUNDS = 0.1, 0.25, 3
@@ -39,6 +41,14 @@ class Failure(enum.Enum):
     CUT = "multicast no longer reaches it"
     STUCK = "it has stopped reading"
     SLOW = "it is slower than the other subscribers"
+    FEED_SLOW = (
+        "multicast was slower than TCP, because the subscribers' socket buffers were full; "
+        "set net.core.rmem_max to 4194304 on their machines, and keep their event loops responsive"
+    )
+    LOOP_BLOCKED = (
+        "multicast was slower than TCP, because this program blocks its event loop; move long calls to a thread. "
+        "If net.core.rmem_max is below 4194304 on the subscribers' machines, raising it also helps"
+    )
     LOSSY = "it loses too many datagrams"
     CANNOT_JOIN = "it cannot join the multicast group"
     FORGED = "it received forged datagrams"
@@ -71,7 +81,8 @@ class Member:
         self.id = member_id
         self.has_joined = self.is_reached = self.is_started = self.is_congested = False
         self.first_frame: int | None = None
-        self.received = self.heard = self.after = self.window = self.holding = 0
+        self.received = self.heard = self.after = self.window = 0
+        self.holding = 0.0
         self.failure: Failure | None = None
         self._max_window = self._repaired_until = self._round_start = self._lost = self._lossy_rounds = 0
         self._unheard_ticks = self._stalled_ticks = 0
@@ -82,6 +93,10 @@ class Member:
     def limit(self) -> int:
         """The number of the first datagram that it has no room for."""
         return min(self.heard + self.window, self.received + MAX_AHEAD)
+
+    def has_room(self, number: int) -> bool:
+        """Return whether it can take a record that begins with this datagram."""
+        return number + MAX_PIECES <= self.limit
 
     @property
     def is_overdue(self) -> bool:
@@ -157,7 +172,7 @@ class Member:
             self.window = min(self._max_window, self.window + growth)
         self._round_start, self._lost = self.heard, 0
 
-    def tick(self, asked: int, *, holds_others: int) -> bool:
+    def tick(self, asked: int, *, holds_others: float) -> bool:
         """Advance the timeouts, and return whether to send it POLL.
 
         Args:
@@ -174,23 +189,21 @@ class Member:
         elif self.is_started:
             self._unheard_ticks = self._unheard_ticks + 1 if self.heard < asked else 0
             self._stalled_ticks = self._stalled_ticks + 1 if self.received < asked else 0
-            is_catching_up = self.is_congested and self.heard >= asked
-            self.holding = (
-                self.holding + holds_others
-                if holds_others and not is_catching_up
-                else max(0, self.holding - 1)
-            )
+        self.holding = self.holding + holds_others if holds_others else max(0, self.holding - 1)
         if self._stalled_ticks > (_MAX_STALLED_CONGESTED if self.is_congested else _MAX_STALLED):
-            self.failure = Failure.STUCK
-        elif self.holding > _MAX_HOLDING:
-            self.failure = Failure.SLOW
+            self.fail(Failure.STUCK)
+        elif self.holding >= _MAX_HOLDING:
+            self.fail(Failure.SLOW)
         poll_after = _POLL_AFTER if not self.is_congested else _POLL_LATE
         if self._unheard_ticks < poll_after or self._is_polled:
             return False
         self._is_polled = True
         return True
 
-    @property
-    def is_silent(self) -> bool:
-        """Whether it has reported nothing new for several ticks, although it was asked."""
-        return self._unheard_ticks > _POLL_AFTER // 4
+    def fail(self, failure: Failure) -> None:
+        """End the membership. A member that has answered the offer but heard no probe gets that as the reason."""
+        self.failure = (
+            Failure.UNREACHED
+            if self.has_joined and not self.is_reached and self._unheard_ticks > 1
+            else failure
+        )

@@ -14,7 +14,7 @@ class Entry:
 
     Attributes:
         number: its sequence number in the feed, from 0.
-        messages: the number of published messages that it carries or reports as missed.
+        messages: the number of published messages that it carries.
         queued_at: monotonic seconds.
     """
 
@@ -50,21 +50,16 @@ class SendQueue:
         return iter(self._entries)
 
     def add(self, frame: Message, messages: int, now: float) -> None:
-        """Append a frame that carries or reports `messages` published messages."""
+        """Append a frame that carries `messages` published messages."""
         entry = Entry(self.frames, frame, messages, now)
         self._entries.append(entry)
         self.frames += 1
         self.published += messages
         self.size += entry.size
 
-    def older_than(self, time: float) -> list[Entry]:
-        """Return the entries that were added before a time, and can still be replaced."""
-        return [entry for entry in self._entries if entry.queued_at < time][bool(self._buffers) :]
-
-    def replace(self, entry: Entry, frame: Message) -> None:
-        """Replace an entry's frame."""
-        self.size += message_size(frame) - entry.size
-        entry.frame, entry.size = frame, message_size(frame)
+    def age(self, now: float) -> float:
+        """Return the seconds for which the oldest frame has waited."""
+        return now - self._entries[0].queued_at if self._entries else 0.0
 
     def discard(self, end: int) -> None:
         """Drop the frames before number `end`, because they have no recipients left."""

@@ -20,7 +20,7 @@ from covey.transports.zmtp.frames import Message
 
 from ..wire import WITH_LONG_NUMBER, Kind
 from . import wire
-from .member import Member
+from .member import MAX_LAG, Failure, Member
 from .send_queue import Entry, SendQueue
 from .wire import (
     ASK,
@@ -34,6 +34,7 @@ from .wire import (
     PROBE,
     RECORD,
     Report,
+    Status,
 )
 
 if TYPE_CHECKING:
@@ -47,7 +48,6 @@ needs no heartbeats, or sooner if at least `_BURST` datagrams were sent within a
 _KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
 """Maximum lifetime of a key: two minutes, or 6 GB."""
 _REST_BYTES = 64 << 10
-_LEAVING_HOLD_WEIGHT = 5
 
 
 class Output(NamedTuple):
@@ -56,6 +56,8 @@ class Output(NamedTuple):
     member: Member
     frame: Message
     is_urgent: bool
+    messages: int = 0
+    """The number of published messages in it."""
 
 
 class _Record(NamedTuple):
@@ -64,6 +66,8 @@ class _Record(NamedTuple):
     datagrams: bytes
     entries: list[Entry]
     """The frames that end in it."""
+    tick: int
+    """When it was sent."""
 
 
 _FIRST_OF, _END_OF = attrgetter("first"), attrgetter("end")
@@ -81,7 +85,7 @@ class FeedSender:
         members: all members, including those that have only received an offer.
         queue: the frames that have not been sent yet.
         output: frames for the members' connections, in order.
-        is_leaving: set by the owner when little time is left, so that the feed tolerates slow members for less time.
+        is_held: whether the last tick found some members holding up the others.
     """
 
     def __init__(self, feed: int, size: int, sealer: Sealer | None) -> None:
@@ -95,13 +99,15 @@ class FeedSender:
         self._fenced: dict[Member, None] = {}
         """Members whose connections got frames after the last frame of the feed."""
         self._held: list[_Record] = []
+        self._full: set[Member] = set()
+        """The members whose reports the next record is waiting for."""
         self._epoch = bytes(EPOCH_SIZE)
         self._next = self._asked = self._announced = self._sent_at_tick = self._burst_start = 1
         """Datagram numbers: the next one to send, and its value at the last report request, the last heartbeat, the
         last tick, and the start of the current burst."""
-        self._limit = self._ask_step = self._announced_messages = self._ask_until = 0
+        self._limit = self._ask_step = self._announced_messages = self._ask_until = self._max_heard = 0
         self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
-        self._wants_heartbeat = self._wants_probe = self._has_new_reports = self.is_leaving = False
+        self._wants_heartbeat = self._wants_probe = self._has_new_reports = self.is_held = False
 
     # -- members
 
@@ -120,6 +126,7 @@ class FeedSender:
         """End a membership. All frames that the member has not acknowledged are sent over its connection."""
         self.members.remove(member)
         self._fenced.pop(member, None)
+        self._full.discard(member)
         if member.is_started:
             self._started.remove(member)
             self._key_end = 0
@@ -127,7 +134,7 @@ class FeedSender:
             self._waiting.remove(member)
         if is_connected:
             self._send_urgent(member, bytes((Kind.MUTE,)))
-            self.output.extend(Output(member, rest, is_urgent=False) for rest in self._rest_for(member))
+            self.output.extend(self._rest_for(member))
             self.output.append(Output(member, bytes((Kind.STOP,)), is_urgent=False))
         if not self._started:
             self.queue.discard(self._newcomer_frame)
@@ -139,28 +146,52 @@ class FeedSender:
         first = self._waiting[0].first_frame if self._waiting else None
         return self.queue.frames if first is None else first
 
-    def _rest_for(self, member: Member) -> Iterator[Message]:
-        if (first := member.first_frame) is None:
-            return
-        unreported = (record.entries for record in self._held if record.end > member.received)
-        entries = (entry for entry in chain(*unreported, self.queue) if entry.number >= first)
-        for batch in _batches(entries):
-            yield wire.encode_rest(batch[0].number - first, [entry.frame for entry in batch])
+    def unacknowledged(self, member: Member) -> Iterator[Entry]:
+        """Yield the frames that a member has not reported, whether they were sent or not."""
+        if (first := member.first_frame) is not None:
+            unreported = (record.entries for record in self._held if record.end > member.received)
+            yield from (entry for entry in chain(*unreported, self.queue) if entry.number >= first)
 
-    def handle_report(self, member: Member, report: Report) -> None:
-        """Retransmit what a member is missing. Acknowledged records are released later, once per round of reports."""
+    def _rest_for(self, member: Member) -> Iterator[Output]:
+        for batch in _batches(self.unacknowledged(member)):
+            rest = wire.encode_rest(
+                batch[0].number - (member.first_frame or 0), [entry.frame for entry in batch]
+            )
+            yield Output(member, rest, is_urgent=False, messages=sum(entry.messages for entry in batch))
+
+    def handle_report(self, member: Member, report: Report) -> bool:
+        """Retransmit what a member is missing, and return whether the next record was waiting only for this report.
+
+        Acknowledged records are released later, once per round of reports.
+        """
         had_joined = member.has_joined
         for begin, end in member.handle_report(report, self._next):
             self._repair(member, begin, end)
         self._wants_probe |= not (had_joined or member.is_reached)
         self._has_new_reports = True
+        if member.is_started and member.failure is None:
+            self._max_heard = max(self._max_heard, member.heard)
+            if report.heard and report.status is Status.OK and self._lag_of(member) > MAX_LAG:
+                member.fail(Failure.SLOW)
+        if member not in self._full or not member.has_room(self._next):
+            return False
+        self._full.remove(member)
+        return not self._full
+
+    def _lag_of(self, member: Member) -> int:
+        """Return the ticks by which a member that has just reported hears the feed later than the fastest one."""
+        if member.heard >= self._max_heard:
+            return 0
+        held = self._held
+        missed, newest = (bisect_right(held, at, key=_END_OF) for at in (member.heard, self._max_heard - 1))
+        return held[newest].tick - held[missed].tick if newest < len(held) else 0
 
     def _repair(self, member: Member, begin: int, end: int) -> None:
         held, size = self._held, self.size
         for index in range(
             bisect_right(held, begin, key=_END_OF), bisect_right(held, end - 1, key=_FIRST_OF)
         ):
-            first, _, datagrams, _ = held[index]
+            first, datagrams = held[index].first, held[index].datagrams
             missing = datagrams[max(0, begin - first) * size : (end - first) * size]
             self._send_urgent(member, bytes((Kind.REPAIR,)) + missing)
 
@@ -207,10 +238,9 @@ class FeedSender:
             self._asked, self._wants_heartbeat = self._next, True
 
     @property
-    def frames_at_majority(self) -> int:
-        """The number of frames that at least half of the members have acknowledged."""
-        positions = sorted(member.received for member in self._started)
-        received = positions[len(positions) // 2] if positions else self._next
+    def frames_at_fastest(self) -> int:
+        """The number of frames that at least one member has acknowledged."""
+        received = max([member.received for member in self._started], default=self._next)
         lacking = (entry for record in self._held if record.end > received for entry in record.entries)
         return next((entry.number for entry in lacking), self.queue.taken)
 
@@ -218,6 +248,12 @@ class FeedSender:
     def is_reported(self) -> bool:
         """Whether all members have all frames."""
         return not (self.queue or self._held)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether so little is unacknowledged that members could get it over their connections at no great cost."""
+        held = (entry.size for record in self._held for entry in record.entries)
+        return not self.queue and sum(held) <= _REST_BYTES
 
     # -- datagrams
 
@@ -235,6 +271,7 @@ class FeedSender:
                 self._start_epoch()
             if self._next + MAX_PIECES <= self._limit:
                 return self._next_record()
+            self._full = {member for member in self._started if not member.has_room(self._next)}
             # If this process is killed now, members know how many messages they are missing.
             self._wants_heartbeat |= (
                 self._asked < self._next or self._announced_messages < self.queue.published
@@ -274,7 +311,7 @@ class FeedSender:
             self._asked = self._announced = self._next
             self._ask_at = self._ticks + _REPORT_REQUEST_INTERVAL
         datagrams = _split(self.feed, first, record, piece, flags)
-        self._held.append(_Record(first, self._next, datagrams, entries))
+        self._held.append(_Record(first, self._next, datagrams, entries, self._ticks))
         return datagrams
 
     def _heartbeat(self) -> bytes:
@@ -309,19 +346,24 @@ class FeedSender:
             return 1
         return _BURST_TAIL_TICKS if self._next - self._burst_start >= _BURST else _TAIL_TICKS
 
-    def tick(self, elapsed: int = 1) -> list[Member]:
-        """Advance all timeouts, and return the members that have failed. Members' timers advance by only one tick."""
+    def tick(self, elapsed: int = 1, *, blame: float = 1.0) -> list[Member]:
+        """Advance all timeouts, and return the members that have failed. Members' timers advance by only one tick.
+
+        Args:
+            elapsed: the ticks since the last call.
+            blame: how much this tick counts against members that hold up the others; 0 if the link is busy anyway.
+        """
         if self._has_new_reports:
             self._release()
         self._ticks += elapsed
         if self._ticks >= self._key_ticks:
             self._key_end = 0
-        holding, lagging = self._holding_others(), self.lagging()
+        holding, lagging = self._holding_others() if blame else set(), self.lagging()
+        self.is_held = bool(holding)
         for member in lagging:
-            if member.tick(
-                self._asked,
-                holds_others=(member in holding) * (_LEAVING_HOLD_WEIGHT if self.is_leaving else 1),
-            ):
+            if not self.queue:
+                member.holding = 0
+            if member.tick(self._asked, holds_others=blame * (member in holding)):
                 self._send_urgent(member, bytes((Kind.POLL,)))
             self._wants_probe |= member.needs_probe
             self._wants_heartbeat |= member.is_reached and member.is_overdue and self._ticks % 2 == 0
@@ -348,16 +390,12 @@ class FeedSender:
         elif self._announced < self._next and (is_burst or self._idle_ticks >= _TAIL_TICKS):
             self._wants_heartbeat = True
 
-    def _holding_others(self) -> list[Member]:
-        """Return the members that are holding up the feed. A slow majority sets the pace, and is not blamed."""
-        if not self.queue or self._next + MAX_PIECES <= self._limit:
-            return []
-        full = [member for member in self._started if member.limit < self._next + MAX_PIECES]
-        if len(full) == len(self._started):
-            return []
-        return (
-            full if 2 * len(full) <= len(self._started) else [member for member in full if member.is_silent]
+    def _holding_others(self) -> set[Member]:
+        """Return the members that have no room for the next record, if any other has."""
+        full = (
+            {member for member in self._started if not member.has_room(self._next)} if self.queue else set()
         )
+        return full if len(full) < len(self._started) else set()
 
 
 def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) -> bytes:

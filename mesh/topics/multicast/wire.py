@@ -159,6 +159,13 @@ def rest_as_missed(rest: Message) -> tuple[Message, int]:
     return encode_rest(first, [*map(as_missed, frames)]), sum(published_in(frame)[1] for frame in frames)
 
 
+def messages_in(frame: Message) -> int:
+    """Return the number of published messages in a frame of a connection, which may be a REST frame."""
+    if isinstance(frame, list) and kind_of(frame) == Kind.REST:
+        return sum(published_in(inner)[1] for inner in decode_rest(frame)[1])
+    return published_in(frame)[1]
+
+
 def kind_of(frame: Message) -> int:
     """Return the first byte of a frame."""
     return (frame if isinstance(frame, bytes) else frame[0])[0]

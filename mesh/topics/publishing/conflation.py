@@ -41,7 +41,12 @@ class Connection(Protocol):
 
 
 class Conflator:
-    """The send window and the held messages for one subscriber."""
+    """The send window and the held messages for one subscriber.
+
+    Attributes:
+        replaced: the number of held messages that newer ones have replaced.
+        round_trip: the seconds that the latest acknowledgement took, whoever requested it.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -53,12 +58,14 @@ class Conflator:
         self._syncs: deque[tuple[int, int]] = deque()
         """The unanswered tokens, each with the bytes sent before it."""
         self._min_round_trip = inf
+        self.replaced, self.round_trip = 0, 0.0
 
     def offer(self, topic: bytes, frame: Message, skipped: int) -> None:
         """Send a message, or hold it back. `skipped` counts the skipped messages immediately before it."""
         held = self._held.get(topic)
         if held is not None:
             self._held[topic] = frame, held[1] + 1 + skipped
+            self.replaced += 1
             return
         if self._held or not self._has_room():
             self._held[topic] = frame, skipped
@@ -71,12 +78,12 @@ class Conflator:
 
     def handle_ack(self, token: int) -> None:
         """Adapt the window to an acknowledgement, and send held messages while there is room."""
-        before = self._acknowledged
+        before, round_trip = self._acknowledged, monotonic_ns() - token
+        self.round_trip = round_trip / 1e9
         while self._syncs and self._syncs[0][0] <= token:
             _, self._acknowledged = self._syncs.popleft()
         if self._acknowledged == before:
             return
-        round_trip = monotonic_ns() - token
         self._min_round_trip = min(self._min_round_trip, round_trip)
         if round_trip > self._min_round_trip + _HIGH_DELAY:
             self._window = max(_MIN_WINDOW, self._window // 2)

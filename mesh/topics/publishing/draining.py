@@ -12,8 +12,9 @@ from covey.messaging.socket import Socket
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
 
-from ..multicast.wire import rest_as_missed
+from ..multicast.wire import messages_in, rest_as_missed
 from ..wire import WITH_NUMBER, Kind, published_in
+from .lag import delivered_by
 from .subscriber import TopicSubscriber
 from .table import TopicTable
 from .zmq_subscribers import ZmqSubscribers
@@ -103,12 +104,12 @@ async def wait_while_progressing(
     """
     clock = asyncio.get_running_loop().time
     last_progress, other = clock(), other_progress()
-    delivered = {pipe: _delivered_bytes(pipe) for pipe in pending()}
+    delivered = {pipe: delivered_by(pipe) for pipe in pending()}
     stable_at = dict.fromkeys(delivered, last_progress)
     while (pipes := pending()) or is_reconnecting():
         now = clock()
         stable_at = {pipe: stable_at.get(pipe, now + _STABLE_AFTER) for pipe in pipes}
-        before, delivered = delivered, {pipe: _delivered_bytes(pipe) for pipe in pipes}
+        before, delivered = delivered, {pipe: delivered_by(pipe) for pipe in pipes}
         if any(
             now >= stable_at[pipe] and delivered[pipe] != before[pipe] and _has_unsent(pipe) for pipe in pipes
         ):
@@ -231,18 +232,14 @@ def count_in_transit(pipe: Pipe, subscriber: TopicSubscriber) -> int:
         return 0
     accepted = subscriber.count_written(pipe) - count_unsent(pipe) - subscriber.backlog.messages
     subscriber.send_log.record(pipe.link.sent, accepted)
-    return subscriber.send_log.count_after(_delivered_bytes(pipe))
+    return subscriber.send_log.count_after(delivered_by(pipe))
 
 
 def count_unsent(pipe: Pipe) -> int:
     """Return how many published messages are in the frames that the kernel has not accepted."""
     in_flight: Iterable[Message] = pipe.link.messages_in_flight if isinstance(pipe.link, StreamLink) else ()
-    return sum(published_in(frame)[1] for frame in (*in_flight, *pipe.outbox))
+    return sum(map(messages_in, (*in_flight, *pipe.outbox)))
 
 
 def _has_unsent(pipe: Pipe) -> bool:
     return pipe.unsent > 0 or (isinstance(pipe.link, StreamLink) and pipe.link.unacknowledged > 0)
-
-
-def _delivered_bytes(pipe: Pipe) -> int:
-    return pipe.link.sent - pipe.link.unacknowledged if isinstance(pipe.link, StreamLink) else 0

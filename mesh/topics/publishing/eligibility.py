@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from math import inf
 
@@ -13,6 +13,8 @@ from covey.system.interfaces import interface_addresses, is_wireless
 
 from ..host import TopicHost
 from ..multicast import network
+from ..multicast.member import Failure
+from .lag import ConnectionLag, keeps_up
 from .subscriber import TopicSubscriber
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
@@ -28,13 +30,16 @@ class _Candidate:
 
     def __init__(self) -> None:
         self.link: Interface | None = None
+        self.lag: ConnectionLag | None = None
+        """None until its connection is measured."""
+        self.failure: Failure | str = ""
         self.failed_at = self.retry_at = -inf
         self.retry_delay = 0.0
         self.logged = ""
 
 
 class Eligibility:
-    """Applies the node's multicast setting and the Wi-Fi policy, and backs off after failures."""
+    """Applies the node's multicast setting and the Wi-Fi policy, backs off after failures, and tests who keeps up."""
 
     def __init__(self, host: TopicHost) -> None:
         self._host = host
@@ -43,14 +48,56 @@ class Eligibility:
         self._is_wifi: dict[Interface, bool | None] = {}
         self._listed_at = -inf
 
-    def links(self, subscribers: Iterable[TopicSubscriber], now: float) -> dict[TopicSubscriber, Interface]:
-        """Return the given subscribers that are eligible for multicast, each with its link."""
+    def links(
+        self, subscribers: Iterable[TopicSubscriber], feed_lags: Mapping[Interface, float], now: float
+    ) -> dict[TopicSubscriber, Interface]:
+        """Return the given subscribers that are eligible for multicast, each with its link.
+
+        Args:
+            subscribers: those of busy topics.
+            feed_lags: for each link with a feed, the seconds by which its most current one is behind.
+            now: monotonic seconds.
+        """
+        links, best, lags = self._permitted(subscribers, now), dict(feed_lags), dict[TopicSubscriber, float]()
+        for subscriber, link in links.items():
+            if subscriber.membership is None:
+                lags[subscriber] = self._lag_of(subscriber).seconds()
+                best[link] = min(best.get(link, inf), lags[subscriber])
+        for subscriber, lag in lags.items():
+            if now < self._candidates[subscriber].retry_at:
+                del links[subscriber]
+            elif not keeps_up(lag, best[links[subscriber]]):
+                del links[subscriber]
+                if not self.has_failed(subscriber):
+                    self.explain(subscriber, Failure.SLOW.value)
+        return links
+
+    def _lag_of(self, subscriber: TopicSubscriber) -> ConnectionLag:
+        candidate = self._candidates[subscriber]
+        candidate.lag = candidate.lag or ConnectionLag(subscriber)
+        return candidate.lag
+
+    def measure(self) -> None:
+        """Measure the connections that are outside feeds. This is most telling just after a write."""
+        for subscriber, candidate in list(self._candidates.items()):
+            if candidate.lag is not None and subscriber.membership is None:
+                candidate.lag.measure(is_suspect=self.has_failed(subscriber))
+
+    def note_blocked_loop(self, now: float) -> None:
+        """Postpone new offers to those whose feed gave up because of the event loop, which is still being blocked."""
+        for candidate in self._candidates.values():
+            if candidate.failure is Failure.LOOP_BLOCKED and candidate.lag is not None:
+                candidate.failed_at, candidate.retry_at = now, now + candidate.retry_delay
+
+    def _permitted(
+        self, subscribers: Iterable[TopicSubscriber], now: float
+    ) -> dict[TopicSubscriber, Interface]:
         if now > self._listed_at + _INTERFACES_MAX_AGE:
             with suppress(OSError):  # The process is out of file descriptors.
                 self._interfaces, self._is_wifi, self._listed_at = interface_addresses(), {}, now
         links, objections = {}, dict[Interface, str]()
         for subscriber in subscribers:
-            if (link := self._link_to(subscriber, now)) is None:
+            if (link := self._link_to(subscriber)) is None:
                 continue
             if link not in objections:
                 objections[link] = "" if self._host.multicast else self._wifi_risk(link)
@@ -62,12 +109,12 @@ class Eligibility:
                 links[subscriber] = link
         return links
 
-    def _link_to(self, subscriber: TopicSubscriber, now: float) -> Interface | None:
+    def _link_to(self, subscriber: TopicSubscriber) -> Interface | None:
         candidate = self._candidates[subscriber]
         if not subscriber.takes_multicast:
             self.explain(subscriber, "it has multicast turned off, or is an older version")
             return None
-        if now < candidate.retry_at or subscriber.pipe is None:
+        if subscriber.pipe is None:
             return None
         if candidate.link not in self._interfaces:
             candidate.link = network.shared_link(subscriber.pipe, self._interfaces)
@@ -92,22 +139,21 @@ class Eligibility:
         """Return whether multicast has ever failed for a subscriber's connection."""
         return self._candidates[subscriber].retry_delay > 0
 
-    def record_failure(
-        self, subscriber: TopicSubscriber, reason: str, now: float, *, backs_off: bool = True
-    ) -> None:
-        """Log why multicast failed for a subscriber. With `backs_off`, it is not eligible for a while."""
+    def record_failure(self, subscriber: TopicSubscriber, failure: Failure | str, now: float) -> None:
+        """Log why multicast failed for a subscriber, and make it ineligible for a while."""
         candidate = self._candidates[subscriber]
         is_first = now > candidate.failed_at + candidate.retry_delay + _RESET_RETRY_AFTER
-        candidate.failed_at = now
-        candidate.retry_delay = (
-            _FIRST_RETRY if is_first or not backs_off else min(2 * candidate.retry_delay, _MAX_RETRY)
-        )
-        candidate.retry_at = now + candidate.retry_delay if backs_off else now
-        self.explain(subscriber, reason)
+        # An offer that multicast does not reach delays no message, so it can be repeated soon.
+        backs_off = not is_first and failure is not Failure.UNREACHED
+        candidate.retry_delay = min(2 * candidate.retry_delay, _MAX_RETRY) if backs_off else _FIRST_RETRY
+        candidate.failure, candidate.failed_at, candidate.retry_at = failure, now, now + candidate.retry_delay
+        candidate.lag = ConnectionLag(subscriber)
+        self.explain(subscriber, failure if isinstance(failure, str) else failure.value)
 
     def record_admission(self, subscriber: TopicSubscriber, link: Interface) -> None:
         """Log that a subscriber has entered a feed."""
-        self._candidates[subscriber].logged = ""
+        candidate = self._candidates[subscriber]
+        candidate.logged, candidate.lag = "", None
         _log.debug("subscriber %s enters a feed on %s", self._describe(subscriber), link.name)
 
     def explain(self, subscriber: TopicSubscriber, reason: str) -> None:

@@ -17,20 +17,29 @@ from covey.transports.stream import StreamLink
 
 from ..multicast import network
 from ..multicast.member import TICK, Failure, Member
+from ..multicast.pace import Pace
 from ..multicast.sender import FeedSender
 from ..multicast.wire import MIN_DATAGRAM_SIZE, Report
 from ..wire import Kind
 from .conflation import Conflator
-from .shedding import Shedder
+from .lag import LagMeter, backlog_of, delivered_by
 from .subscriber import TopicSubscriber
 
 _MAX_FRAMES, _MAX_BYTES = 10_000, 256 << 20
-"""Queue limits of a feed, the same as a connection's. Beyond them, its members miss messages."""
+_KERNEL_BYTES = 16 << 20
+"""Queue limits of a feed: those of a connection, plus what the kernels at both ends would hold for one. Beyond them,
+its members miss messages."""
 _MAX_RELIABLE_FRAMES, _MAX_RELIABLE_BYTES = 256, 4 << 20
 """Queue length and size at which `wait=True` blocks."""
 _MAX_URGENT_BYTES = 16 << 20
 """Maximum bytes of repairs and keys that may pile up on a member's connection."""
 _CONGESTED_BYTES = 16 << 10
+_MAX_NEWCOMER_WAIT = 0.1
+"""Seconds for which a new member may have to wait for the frames of the others."""
+_AHEAD_BLAME, _LEAVING_BLAME = 0.5, 2.5
+"""How much holding up the feed counts if connections would be far behind anyway, and if the node is leaving."""
+_LEAVE_LATENCY = 3.0
+"""Seconds for which a switch may go on forwarding a group to a host that has left it."""
 _FULL_FOR, _CONTENDED_FOR = 0.2, 30.0
 """Seconds for which the link counts as full after the socket has blocked, and as contended after a loss during that
 time. Such a loss may have happened in the interface's own queue, which reports it only for single datagrams."""
@@ -52,7 +61,15 @@ class Membership:
         self.is_connected = True
         self.published_before = 0
         """The number of messages that the feed had carried when the subscriber was admitted."""
+        self.drained_at = 0
+        """The position of the last byte that was written to its connection before it was admitted."""
         self._urgent_bytes = 0
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether its connection has delivered what precedes its first frame of the feed."""
+        remaining = self.drained_at - delivered_by(self.pipe)
+        return remaining <= _CONGESTED_BYTES or not _is_congested(self.pipe)
 
     @property
     def is_admitted(self) -> bool:
@@ -74,8 +91,8 @@ class Membership:
         if report.member == self.member.id:
             self.feed.handle_report(self, report)
 
-    def write(self, frame: Message, *, is_urgent: bool) -> None:
-        """Write a frame that controls the feed."""
+    def write(self, frame: Message, messages: int, *, is_urgent: bool) -> None:
+        """Write a frame that controls the feed, or a REST frame with this many messages."""
         pipe, subscriber = self.pipe, self.subscriber
         # A flush could call back, and write other frames ahead of the caller's.
         pipe.flushes_immediately = False
@@ -84,6 +101,12 @@ class Membership:
             subscriber.extra += 1
             subscriber.urgent_until = pipe.write_ahead(frame, behind=subscriber.urgent_until)
             pipe.full |= subscriber.backlog.is_behind
+            return
+        # From here on, these messages count as the connection's and not as the feed's.
+        subscriber.written -= messages
+        subscriber.extra -= messages
+        if subscriber.backlog.is_behind:
+            subscriber.backlog.add(frame, messages)
         else:
             subscriber.queue_control(frame)
 
@@ -101,10 +124,13 @@ class Feed:
 
     Args:
         link: the interface.
-        shedder: drops backlogs that keep the link full.
         is_protected: whether records are encrypted.
         on_change: called with a membership that was admitted or has ended.
         on_room: called when the queue has become shorter.
+        on_stale: called when the members should move to a new group, because this one still floods a former member.
+
+    Attributes:
+        is_leaving: set by the owner when little time is left, so that the feed tolerates slow members for less time.
 
     Raises:
         ResourceError: the socket cannot be opened.
@@ -113,13 +139,13 @@ class Feed:
     def __init__(
         self,
         link: Interface,
-        shedder: Shedder,
         *,
         is_protected: bool,
         on_change: Callable[[Membership], None],
         on_room: Callable[[Feed], None],
+        on_stale: Callable[[Feed], None],
     ) -> None:
-        self.link, self._shedder, self._on_change, self._on_room = link, shedder, on_change, on_room
+        self.link, self._on_change, self._on_room, self._on_stale = link, on_change, on_room, on_stale
         sealer = None
         if is_protected:
             from ..multicast.sealing import Sealer
@@ -137,10 +163,15 @@ class Feed:
         self._syncs: deque[tuple[int, int]] = deque()
         """The conflator's unanswered tokens, each with the number of frames before it."""
         self._loop = asyncio.get_running_loop()
+        self.opened_at = self._loop.time()
+        self.pace = Pace(self.opened_at)
+        self.meter = LagMeter(self.conflator)
         self._timer: asyncio.TimerHandle | None = None
+        self._yields = True
+        """Whether all members still have earlier messages on their connections. The feed leaves the link to those."""
         self._is_scheduled = self._is_closed = self._is_waited_for = False
-        self._is_full = self._is_contended = False
-        self._blocked_at = self._contended_at = -inf
+        self._is_full = self._is_contended = self._is_loaded = self.is_leaving = False
+        self._blocked_at = self._contended_at = self._stale_until = -inf
         self._overdraft = self._overdraft_since = 0
         """The weight of the `wait=True` messages admitted to a long queue, and the frame at which that count began."""
 
@@ -151,21 +182,30 @@ class Feed:
 
     # -- members
 
-    def offer(self, subscriber: TopicSubscriber, member_id: int, *, admit: bool) -> None:
-        """Invite a subscriber. With `admit`, messages wait for its answer instead of going over its connection."""
+    def can_serve(self, subscriber: TopicSubscriber) -> bool:
+        """Return whether a new member's messages would wait no longer in the queue than on its connection."""
+        queue = self.sender.queue
+        return (
+            queue.age(self._loop.time()) <= _MAX_NEWCOMER_WAIT
+            or 2 * backlog_of(subscriber.pipe) >= queue.size
+        )
+
+    def offer(self, subscriber: TopicSubscriber, member_id: int) -> Membership:
+        """Invite a subscriber. It is admitted when it has reported a probe."""
         assert subscriber.pipe is not None
         subscriber.membership = membership = Membership(self, subscriber, subscriber.pipe, member_id)
         self.memberships[membership.member] = membership
         self.sender.offer(membership.member)
         self.write_output()
-        if admit:
-            self._admit(membership)
+        return membership
 
-    def _admit(self, membership: Membership) -> None:
+    def admit(self, membership: Membership) -> None:
+        """Send a subscriber's messages through the feed from now on. If it has not answered yet, they wait for that."""
         membership.subscriber.release_held()
         membership.published_before = self.sender.queue.published
+        membership.drained_at = delivered_by(membership.pipe) + backlog_of(membership.pipe)
         self.sender.admit(membership.member)
-        self._shedder.watch(membership.subscriber, membership.member)
+        self._yields = self._yields and not membership.is_drained
         self._on_change(membership)
 
     def dismiss(self, membership: Membership) -> None:
@@ -173,13 +213,18 @@ class Feed:
         self.conflator.release_all()
         if membership.member not in self.sender.members:  # Its connection broke while frames were written.
             return
+        member, subscriber = membership.member, membership.subscriber
+        if subscriber.was_cut_off and not membership.is_connected:
+            subscriber.in_transit += sum(entry.messages for entry in self.sender.unacknowledged(member))
+        if member.is_reached and member.failure in (Failure.SLOW, Failure.LOSSY):
+            self._stale_until = self._loop.time() + _LEAVE_LATENCY
         self.sender.dismiss(membership.member, is_connected=membership.is_connected)
         self.write_output()
         del self.memberships[membership.member]
         membership.subscriber.membership = None
         if membership.is_admitted:
             membership.subscriber.written += self.sender.queue.published - membership.published_before
-        self._shedder.forget(membership.subscriber)
+        self._yields = not any(other.is_drained for other in self.admitted)
         self._on_change(membership)
         self._send_soon()
 
@@ -187,21 +232,24 @@ class Feed:
         """Handle a member's report."""
         if report.gaps and (now := self._loop.time()) < self._blocked_at + _FULL_FOR:
             self._is_contended, self._contended_at = True, now
-        self.sender.handle_report(membership.member, report)
+        is_unblocked = self.sender.handle_report(membership.member, report)
         if membership.member.failure is not None:
             self.dismiss(membership)
         elif membership.member.is_reached and not membership.is_admitted:
-            self._admit(membership)
-        self._acknowledge()
-        self.write_output()
-        self._send_soon()
+            self.admit(membership)
+        self._acknowledge(is_held=False)
+        if is_unblocked:
+            self.send()  # The program may block the event loop before its next iteration.
+        else:
+            self.write_output()
+            self._send_soon()
 
     def write_output(self) -> None:
         """Write the sender's frames to the members' connections."""
         output = self.sender.output
         while output:
-            member, frame, is_urgent = output.popleft()
-            self.memberships[member].write(frame, is_urgent=is_urgent)
+            member, frame, is_urgent, messages = output.popleft()
+            self.memberships[member].write(frame, messages, is_urgent=is_urgent)
 
     # -- frames
 
@@ -223,15 +271,16 @@ class Feed:
         self.write((frame,), 0, at_once=False)
 
     def request_ack(self) -> int:
-        """Return a token that the conflator gets back once most members have the frames so far."""
+        """Return a token that the conflator gets back once the fastest member has the frames so far."""
         self._syncs.append((monotonic_ns(), self.sender.queue.frames))
         self.sender.request_reports()
         self._send_soon()
         return self._syncs[-1][0]
 
-    def _acknowledge(self) -> None:
+    def _acknowledge(self, *, is_held: bool) -> None:
+        """Answer the conflator. Members that hold up the feed must not make it skip messages for the others."""
         if self._syncs:
-            frames, token = self.sender.frames_at_majority, 0
+            frames, token = self.sender.queue.frames if is_held else self.sender.frames_at_fastest, 0
             while self._syncs and self._syncs[0][1] <= frames:
                 token = self._syncs.popleft()[0]
             if token:
@@ -241,7 +290,9 @@ class Feed:
     def is_full(self) -> bool:
         """Whether further messages must be dropped. A full queue has room again when half of it is free."""
         queue, share = self.sender.queue, 2 if self._is_full else 1
-        self._is_full = share * queue.size >= _MAX_BYTES or share * len(queue) >= _MAX_FRAMES
+        frames, size = share * len(queue), share * queue.size
+        has_too_many = (frames - _MAX_FRAMES) * size > _KERNEL_BYTES * frames
+        self._is_full = has_too_many or size >= _MAX_BYTES + _KERNEL_BYTES
         self._is_waited_for |= self._is_full
         return self._is_full
 
@@ -273,32 +324,56 @@ class Feed:
         self._is_scheduled = False
         if self._is_closed:
             return
-        sender, socket, taken = self.sender, self._socket, self.sender.queue.taken
-        shedder = self._shedder
-        while not socket.is_blocked and (
-            datagrams := sender.next_datagrams(has_room=not shedder.has_priority)
-        ):
-            if not socket.send(datagrams, sender.size, singly=self._is_contended or shedder.has_backlogs):
-                shedder.is_link_full, self._blocked_at = True, self._loop.time()
+        sender, socket, taken, sent = self.sender, self._socket, self.sender.queue.taken, 0
+        self.pace.resume(
+            self._loop.time(), len(self.memberships), is_link_busy=self._is_loaded and socket.is_busy
+        )
+        while not socket.is_blocked and (datagrams := sender.next_datagrams(has_room=not self._yields)):
+            sent += len(datagrams)
+            if not socket.send(datagrams, sender.size, singly=self._is_contended):
+                self._blocked_at = self._loop.time()
         self.write_output()
+        # Asking the kernel about the link is not worth a system call for each small message.
+        self._is_loaded = sent > _CONGESTED_BYTES or (
+            (self._is_loaded or bool(sender.queue)) and socket.is_busy
+        )
+        if self.pace.is_too_slow and sender.queue:
+            self._give_up()
+        self.pace.suspend(
+            self._loop.time(), has_sent=sent > 0, is_waiting=bool(sender.queue) and not self._yields
+        )
         if self._timer is None and sender.needs_ticks:
-            ticks = 1 if shedder.has_backlogs else sender.ticks_to_sleep
+            ticks = sender.ticks_to_sleep
             self._timer = self._loop.call_later(ticks * TICK, self._tick, ticks)
         if self._is_waited_for and sender.queue.taken > taken:
             self._is_waited_for = False
             self._on_room(self)
 
+    def _give_up(self) -> None:
+        failure = Failure.LOOP_BLOCKED if self.pace.blames_event_loop else Failure.FEED_SLOW
+        for membership in self.admitted:
+            membership.member.fail(failure)
+            self.dismiss(membership)
+
     def _tick(self, ticks: int) -> None:
-        self._timer, now = None, self._loop.time()
+        self._timer, now, sender = None, self._loop.time(), self.sender
         self._is_contended &= now < self._contended_at + _CONTENDED_FOR
-        is_link_full = self._socket.is_blocked or now < self._blocked_at + _FULL_FOR
-        for member in self.sender.lagging():
+        self._yields = self._yields and not any(membership.is_drained for membership in self.admitted)
+        is_link_busy = self._is_loaded and self._socket.is_busy
+        is_link_full = is_link_busy or now < self._blocked_at + _FULL_FOR
+        for member in sender.lagging():
             member.is_congested = is_link_full or _is_congested(self.memberships[member].pipe)
-        for member in self.sender.tick(ticks):
-            self.dismiss(self.memberships[member])
-        self._shedder.check(self.sender.queue, now)
-        self._acknowledge()
+        blame = _LEAVING_BLAME if self.is_leaving else _AHEAD_BLAME if self.pace.is_ahead else 1.0
+        for member in sender.tick(ticks, blame=0.0 if is_link_busy or self._yields else blame):
+            if member in self.memberships:
+                self.dismiss(self.memberships[member])
+        self._acknowledge(is_held=sender.is_held)
+        if is_stale := now < self._stale_until:
+            sender.request_reports()
         self.send()
+        if is_stale and sender.is_settled:
+            self._stale_until = -inf
+            self._on_stale(self)
 
     def close(self) -> None:
         """Move all members back to their connections, and close the socket."""

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from heapq import nlargest
 from itertools import count
+from math import inf
 from typing import NamedTuple
 
 from covey.errors import ResourceError
 from covey.messaging.pipe import Pipe
 from covey.system.interface import Interface
 from covey.transports.link import Message, message_size
-from covey.transports.stream import StreamLink
 
 from ..host import TopicHost
 from ..multicast.grouping import group
@@ -20,24 +22,26 @@ from ..multicast.member import Failure
 from ..properties import WAITED
 from .eligibility import Eligibility
 from .feed import Feed, Membership, can_be_offered
-from .shedding import Shedder
+from .lag import SMALL_BACKLOG, backlog_of
 from .subscriber import TopicSubscriber
 from .table import TopicTable
 from .topic import Topic
 
-_REVIEW_INTERVAL = 0.5
+_log = logging.getLogger("covey.mesh.topics.multicast")
+_REVIEW_INTERVAL, _MAX_REVIEW_DELAY = 0.5, 0.05
+"""Seconds between reviews, and the delay of one that shows that the program blocks its event loop."""
+_LOAD_DECAY = 0.8
+"""The weight of earlier intervals in a topic's load."""
 _COST_OF_WRITE, _BUSY_LOAD = 2000, 20_000
 """The fixed cost of a write in bytes, and the bytes per review interval that make a topic busy."""
 _BUSY_FOR = 10.0
 """Seconds for which a topic stays marked as busy."""
-_HEAVY_WRITE = 128 << 10
-"""Copies of a message this large could fill the link, so it waits for a new feed instead."""
+_HEAVY_WRITE, _NEW_FOR = 128 << 10, 0.1
+"""If this many bytes are published within so many seconds after a feed was opened, their copies could fill the link. So
+they wait for the subscribers' answers instead."""
 _MIN_REMAINING = 2
 """Minimum number of members for a feed to continue."""
 _MAX_FEEDS, _MAX_AUDIENCES = 16, 64
-_KERNEL_BACKLOG = 256 << 10
-"""Maximum unsent bytes in the kernel for a subscriber that multicast cannot reach, because they cannot be shed
-later."""
 _LEAVING_GRACE = 0.1
 """Seconds for which a leaving node waits for the last reports, before it sends the rest over the connections."""
 
@@ -111,7 +115,9 @@ class Feeds:
         self._member_ids = count(1)
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        self._is_leaving = False
+        self._is_leaving = self._wants_measurement = False
+        self._explained: set[str] = set()
+        """The busy topics for which the log has said why they bypass the feeds."""
         self._sent_all_at: dict[Feed, float] = {}
 
     # -- messages
@@ -191,33 +197,71 @@ class Feeds:
         self._loads[audience] = load = before + size + _COST_OF_WRITE
         if load >= _BUSY_LOAD and not self._is_leaving:
             is_new = audience not in self._busy
-            if is_new or before < _BUSY_LOAD:
+            if is_new:
                 self._busy[audience] = _Load(topic, load, self._loop.time() + _BUSY_FOR)
-            if is_new and len(self._busy) <= _MAX_AUDIENCES:
-                self._regroup(is_urgent=size >= _HEAVY_WRITE)
+                if len(self._busy) <= _MAX_AUDIENCES:
+                    self._regroup()
+            if before <= _HEAVY_WRITE < load:
+                self._admit_early()
+            if self._wants_measurement:
+                self._wants_measurement = False
+                self._loop.call_soon(self._eligibility.measure)
         if self._timer is None:
             self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review)
 
+    def _admit_early(self) -> None:
+        for feed in self._feeds:
+            if self._loop.time() < feed.opened_at + _NEW_FOR:
+                for membership in list(feed.memberships.values()):
+                    if not (membership.is_admitted or self._eligibility.has_failed(membership.subscriber)):  # noqa: SIM102
+                        if backlog_of(membership.pipe) <= SMALL_BACKLOG:
+                            feed.admit(membership)
+
     def _review(self) -> None:
         now, busy = self._loop.time(), dict[_Audience, _Load]()
+        if self._timer is not None and now > self._timer.when() + _MAX_REVIEW_DELAY:
+            self._eligibility.note_blocked_loop(now)
         for audience, (topic, size, until) in self._busy.items():
-            if until > now:
+            load = self._loads.get(audience, 0)
+            is_sending = any(feed.sender.queue for feed, _, _ in self._feeds_of(topic))
+            if is_sending or load > _BUSY_LOAD or until > now:
                 # The subscribers may have changed, so that several former audiences are now one.
-                key, load = (topic.pipes, topic.conflated), max(self._loads.get(audience, 0), size // 2)
+                key = topic.pipes, topic.conflated
                 other = busy.get(key, _Load(topic, 0, 0.0))
-                busy[key] = _Load(topic, max(load, other.size), max(until, other.until))
-        self._busy = busy
+                busy[key] = _Load(
+                    topic,
+                    other.size + max(load + int(size * _LOAD_DECAY), size if is_sending else 1),
+                    max(other.until, now + _BUSY_FOR if is_sending or load > _BUSY_LOAD else until),
+                )
+        self._busy, self._wants_measurement = busy, True
         self._loads.clear()
         self._routes.clear()
         for feed in self._feeds:
+            feed.meter.record(feed.sender.queue.age(now))
             for membership in feed.memberships.values():
                 if membership.member.seems_unreached:
                     self._eligibility.explain(membership.subscriber, Failure.UNREACHED.value)
         self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review) if busy else None
         if not self._is_leaving:
-            self._regroup(is_urgent=False)
+            self._regroup()
+            self._explain_topics()
 
-    def _regroup(self, *, is_urgent: bool) -> None:
+    def _explain_topics(self) -> None:
+        """Log the busy topics that several members get over their connections."""
+        bypassing = {
+            load.topic.name: len(_Route(load.topic, self._feeds).fenced) for load in self._heaviest()
+        }
+        bypassing = {name: members for name, members in bypassing.items() if members >= _MIN_REMAINING}
+        for name in bypassing.keys() - self._explained:
+            _log.info(
+                "topic %r goes by TCP to %d subscribers: others in their feed do not get it, "
+                "and no other grouping would send fewer bytes",
+                name,
+                bypassing[name],
+            )
+        self._explained = set(bypassing)
+
+    def _regroup(self) -> None:
         """Give each group of subscribers a feed: the one that most of them are in already, if any."""
         unused, plans = self._feeds.copy(), []
         for link, subscribers in self._groups():
@@ -243,16 +287,22 @@ class Feeds:
             newcomers = [subscriber for subscriber in subscribers if can_be_offered(subscriber)]
             if newcomers and (feed := existing or self._open(link, newcomers)) is not None:
                 for subscriber in newcomers:
-                    admit = is_urgent and existing is None and not self._eligibility.has_failed(subscriber)
-                    feed.offer(subscriber, next(self._member_ids), admit=admit)
+                    if feed.can_serve(subscriber):
+                        feed.offer(subscriber, next(self._member_ids))
 
-    def _groups(self) -> list[tuple[Interface, set[TopicSubscriber]]]:
-        loads = sorted(self._busy.values(), key=lambda load: -load.size * len(load.topic.pipes))[
-            :_MAX_AUDIENCES
-        ]
+    def _heaviest(self) -> list[_Load]:
+        return nlargest(
+            _MAX_AUDIENCES, self._busy.values(), key=lambda load: load.size * len(load.topic.pipes)
+        )
+
+    def _groups(self) -> list[tuple[Interface, frozenset[TopicSubscriber]]]:
+        loads, feed_lags = self._heaviest(), dict[Interface, float]()
+        for feed in self._feeds:
+            if feed.admitted:
+                feed_lags[feed.link] = min(feed_lags.get(feed.link, inf), feed.meter.seconds)
         subscribers = self._table.subscribers
         interested = {subscribers[pipe] for load in loads for pipe in load.topic.pipes if pipe in subscribers}
-        links = self._eligibility.links(interested, self._loop.time())
+        links = self._eligibility.links(interested, feed_lags, self._loop.time())
         audiences: defaultdict[Interface, list[tuple[set[TopicSubscriber], int]]] = defaultdict(list)
         for topic, size, _ in loads:
             parts: defaultdict[tuple[Interface, bool], set[TopicSubscriber]] = defaultdict(set)
@@ -261,10 +311,11 @@ class Feeds:
                     parts[links[subscriber], pipe in topic.conflated].add(subscriber)
             for (link, _), part in parts.items():
                 audiences[link].append((part, size))
+        present = [[member.subscriber for member in feed.memberships.values()] for feed in self._feeds]
         groups = [
             (link, group_members)
             for link, link_audiences in audiences.items()
-            for group_members in group(link_audiences, self._is_worthwhile)
+            for group_members in group(link_audiences, self._is_worthwhile, present)
         ]
         groups = sorted(groups, key=lambda group: -len(group[1]))[:_MAX_FEEDS]
         for left_out in set(links).difference(*(members for _, members in groups)):
@@ -273,7 +324,7 @@ class Feeds:
             )
         return groups
 
-    def _is_worthwhile(self, subscribers: set[TopicSubscriber]) -> bool:
+    def _is_worthwhile(self, subscribers: frozenset[TopicSubscriber]) -> bool:
         members = sum(subscriber.membership is not None for subscriber in subscribers)
         return len(subscribers) >= self._min_members or members >= _MIN_REMAINING
 
@@ -281,10 +332,10 @@ class Feeds:
         try:
             feed = Feed(
                 link,
-                Shedder(self._table, self._count_dropped),
                 is_protected=self._host.is_protected,
                 on_change=self._on_change,
                 on_room=self._on_feed_room,
+                on_stale=self._renew,
             )
         except ResourceError as error:
             for subscriber in subscribers:
@@ -300,6 +351,17 @@ class Feeds:
         self._feeds.remove(feed)
         self._routes.clear()
 
+    def _renew(self, old: Feed) -> None:
+        """Move the members of a feed to a new group."""
+        subscribers = [membership.subscriber for membership in old.admitted]
+        if self._is_leaving or len(subscribers) < _MIN_REMAINING:
+            return
+        self._close(old)
+        if (feed := self._open(old.link, subscribers)) is not None:
+            feed.pace = old.pace
+            for subscriber in filter(can_be_offered, subscribers):
+                feed.admit(feed.offer(subscriber, next(self._member_ids)))
+
     def _on_change(self, membership: Membership) -> None:
         self._routes.clear()
         subscriber = membership.subscriber
@@ -308,20 +370,9 @@ class Feeds:
             return
         if membership.is_connected:
             if membership.member.failure is not None:
-                self._handle_failure(membership, membership.member.failure)
+                self._eligibility.record_failure(subscriber, membership.member.failure, self._loop.time())
             self._report_losses(membership)
         self._on_room()
-
-    def _handle_failure(self, membership: Membership, failure: Failure) -> None:
-        """Back off, or else renew the offer before copies fill the connection. A standing offer delays no message."""
-        subscriber, link = membership.subscriber, membership.pipe.link
-        is_first_cut = failure is Failure.CUT and not self._eligibility.has_failed(subscriber)
-        renews = is_first_cut or failure is Failure.UNREACHED
-        self._eligibility.record_failure(subscriber, failure.value, self._loop.time(), backs_off=not renews)
-        if failure in (Failure.CUT, Failure.UNREACHED) and isinstance(link, StreamLink):
-            link.limit_kernel_backlog(_KERNEL_BACKLOG)
-        if renews and not self._is_leaving and can_be_offered(subscriber):
-            membership.feed.offer(subscriber, next(self._member_ids), admit=False)
 
     def remove(self, subscriber: TopicSubscriber) -> None:
         """Forget a subscriber whose connection is gone."""
@@ -341,7 +392,7 @@ class Feeds:
         """Start no more feeds, and close those that have sent everything. Return whether any is left."""
         self._is_leaving, now = True, self._loop.time()
         for feed in self._feeds.copy():
-            feed.sender.is_leaving = True
+            feed.is_leaving = True
             feed.conflator.release_all()
             feed.sender.request_reports()
             feed.send()

@@ -145,7 +145,7 @@ class Simulation:
     def _write_output(self):
         by_member = {subscriber.member: subscriber for subscriber in self.subscribers}
         while self.sender.output:
-            member, frame, is_urgent = self.sender.output.popleft()
+            member, frame, is_urgent, _ = self.sender.output.popleft()
             self._write(by_member[member], frame, is_urgent=is_urgent)
 
     def send(self):

@@ -11,9 +11,8 @@ import pytest
 from covey.mesh.peer import Peer
 from covey.mesh.topics.host import AccessPolicy, TopicHost
 from covey.mesh.topics.multicast.sender import FeedSender
-from covey.mesh.topics.multicast.wire import Report, Status, as_missed, decode_rest, encode_rest
+from covey.mesh.topics.multicast.wire import Report, Status
 from covey.mesh.topics.publishing.publisher import TopicPublisher
-from covey.mesh.topics.publishing.shedding import Shedder
 from covey.mesh.topics.subscribing.reader import TopicReader
 from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.wire import NODE_PROPERTY, published_in
@@ -124,6 +123,7 @@ async def test_a_topic_enters_a_feed_only_while_all_members_may_read_it(link):
 
 async def test_drops_from_a_full_feed_are_counted_at_both_ends(link, monkeypatch):
     monkeypatch.setattr("covey.mesh.topics.publishing.feed._MAX_BYTES", 1 << 20)
+    monkeypatch.setattr("covey.mesh.topics.publishing.feed._KERNEL_BYTES", 0)
     _, subscription = await link.subscribe("t")
     published = 100 + await link.publish_until("t", 1)
     for _ in range(100):
@@ -147,16 +147,6 @@ async def test_repairs_that_a_member_does_not_read_end_its_membership(link, monk
         membership.handle_report(Report(membership.member.id, Status.OK, gaps=[(1, 1000)]).encode())
     assert "by TCP: it loses too many datagrams" in caplog.text
     assert await read(subscription, 1) == [("t", bytes(200_000))]
-
-
-async def test_a_kept_value_is_not_shed_from_the_rest_of_a_feed(link):
-    await link.subscribe("t")
-    link.publisher.publish("t", b"kept", keep=1)
-    table = link.publisher.table
-    ((pipe, subscriber),), topic = table.subscribers.items(), table.topic("t")
-    frames = [topic.kept[0][1], topic.frame(1, 0, b"live")]
-    rest = Shedder(table, lambda *_: None)._shed(encode_rest(0, frames), subscriber, pipe)
-    assert decode_rest(rest) == (0, [frames[0], as_missed(frames[1])])
 
 
 async def test_the_log_says_once_that_there_are_too_few_subscribers(link, monkeypatch, caplog):

@@ -1,0 +1,73 @@
+"""Compares a feed with the connections that it replaces, so that it gives up before it delivers later than they would.
+
+Connections would go on sending while a feed waits for a report, or for the publisher's event loop. So the feed falls
+behind whenever it has frames queued and its link is idle. While it keeps the link busy it gains, because connections
+would have to share the link among their copies.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+MAX_DELAY: Final = 0.35
+"""Seconds by which a feed may fall behind. The rest of the promised half second is for the change of transport."""
+_MAX_LEAD: Final = 2.0
+"""Seconds of lead that a feed may spend later. The estimate is too rough to be trusted for longer."""
+_MAX_CPU_GAIN: Final = 4.0
+"""Copies cost the publisher's processor less than they cost the link."""
+_PAUSE: Final = 0.06
+"""A feed that is waiting gets a turn more often than this, unless the event loop is blocked."""
+
+
+class Pace:
+    """An estimate of how much later than the members' connections a feed delivers.
+
+    The owner brackets each attempt to send with `resume` and `suspend`.
+
+    Attributes:
+        delay: the estimate in seconds; negative if the feed is ahead.
+        is_too_slow: whether the feed must give up.
+    """
+
+    def __init__(self, now: float) -> None:
+        self.delay = self._paused = 0.0
+        self.is_too_slow = self._is_waiting = False
+        self._at, self._gain = now, 1.0
+
+    @property
+    def is_ahead(self) -> bool:
+        """Whether connections would be well behind by now."""
+        return self.delay < -MAX_DELAY
+
+    @property
+    def blames_event_loop(self) -> bool:
+        """Whether the publisher itself caused most of the delay."""
+        return 2 * self._paused > self.delay
+
+    def resume(self, now: float, members: int, *, is_link_busy: bool) -> None:
+        """Account for the time since `suspend`.
+
+        Args:
+            now: monotonic seconds.
+            members: the number of connections that the feed replaces.
+            is_link_busy: whether datagrams from before `suspend` are still waiting for the link.
+        """
+        elapsed, self._at = now - self._at, now
+        # Slow members would leave part of their share to the others, so only about half of the copies count.
+        self._gain = (members + 1) / 2
+        self._advance(elapsed, self._gain if is_link_busy else 0.0)
+        is_losing = self._is_waiting and not is_link_busy
+        if is_losing and elapsed > _PAUSE:
+            self._paused += elapsed
+        # The next chance to give up may be as far away as the last one was.
+        self.is_too_slow = is_losing and self.delay + min(elapsed, MAX_DELAY / 2) > MAX_DELAY
+
+    def suspend(self, now: float, *, has_sent: bool, is_waiting: bool) -> None:
+        """Account for the time since `resume`. The feed `is_waiting` if it holds frames that a member could use."""
+        elapsed, self._at, self._is_waiting = now - self._at, now, is_waiting
+        self._advance(elapsed, min(self._gain, _MAX_CPU_GAIN) if has_sent else 0.0)
+
+    def _advance(self, elapsed: float, gain: float) -> None:
+        self.delay = max(self.delay + elapsed * (1 - gain), -_MAX_LEAD)
+        if not self._is_waiting:
+            self.delay, self._paused = min(self.delay, 0.0), 0.0

@@ -1,0 +1,91 @@
+"""Measures how far connections and feeds are behind, to find the subscribers that could keep up with a feed."""
+
+from __future__ import annotations
+
+from collections import deque
+from time import monotonic_ns
+
+from covey.messaging.pipe import Pipe
+from covey.transports.link import message_size
+from covey.transports.stream import StreamLink
+
+from .conflation import Conflator
+from .subscriber import TopicSubscriber
+
+SMALL_BACKLOG = 256 << 10
+"""Undelivered bytes that say nothing about a connection's speed."""
+_TOLERANCE = 0.1
+"""Seconds by which a subscriber may be further behind than the best one."""
+_BEHIND, _UNFAIRNESS = 0.25, 3
+"""If even the best is this many seconds behind, the publisher's link is the bottleneck. Connections share it so
+unevenly that their lags may differ by this factor."""
+_SAMPLES = 3
+
+
+def keeps_up(lag: float, best: float) -> bool:
+    """Return whether a subscriber keeps up with the best connection or feed on its link. Both lags are in seconds."""
+    return lag <= (best + _TOLERANCE if best < _BEHIND else best * _UNFAIRNESS)
+
+
+def delivered_by(pipe: Pipe) -> int:
+    """Return the bytes of a connection that the subscriber's machine has acknowledged."""
+    return pipe.link.sent - pipe.link.unacknowledged if isinstance(pipe.link, StreamLink) else 0
+
+
+def backlog_of(pipe: Pipe | None) -> int:
+    """Return about how many bytes were written to a connection but not acknowledged."""
+    if pipe is None or not isinstance(link := pipe.link, StreamLink):
+        return 0
+    return link.unacknowledged + sum(map(message_size, (*link.messages_in_flight, *pipe.outbox)))
+
+
+class LagMeter:
+    """The recent lags of a connection or a feed. One that skips messages for `latest` counts as behind."""
+
+    def __init__(self, conflator: Conflator) -> None:
+        self._conflator, self._replaced = conflator, conflator.replaced
+        self._samples: deque[float] = deque(maxlen=_SAMPLES)
+
+    def __len__(self) -> int:
+        return len(self._samples)
+
+    def record(self, lag: float) -> None:
+        """Add a sample, in seconds."""
+        self._samples.append(max(lag, self._skipping_lag()))
+        self._replaced = self._conflator.replaced
+
+    def _skipping_lag(self) -> float:
+        return _BEHIND if self._conflator.replaced > self._replaced else 0.0
+
+    @property
+    def seconds(self) -> float:
+        """The longest recent lag."""
+        return max([*self._samples, self._skipping_lag()])
+
+
+class ConnectionLag:
+    """Times SYNC frames, which pass through every queue between the publisher and a subscriber's event loop."""
+
+    def __init__(self, subscriber: TopicSubscriber) -> None:
+        self._subscriber = subscriber
+        self._meter = LagMeter(subscriber.conflator)
+        self._token = 0
+
+    def measure(self, *, is_suspect: bool) -> None:
+        """Send a SYNC frame if there is a reason to doubt the connection, unless one is still unanswered."""
+        subscriber = self._subscriber
+        self._collect()
+        if not self._token and subscriber.has_acks and (is_suspect or self.seconds() > _TOLERANCE):
+            self._token = subscriber.request_ack()
+
+    def _collect(self) -> None:
+        if 0 < self._token <= self._subscriber.acknowledged:
+            self._token = 0
+            self._meter.record(self._subscriber.conflator.round_trip)
+
+    def seconds(self) -> float:
+        """Return the longest recent lag. A backlog that has not been timed yet counts as behind."""
+        self._collect()
+        waited = (monotonic_ns() - self._token) / 1e9 if self._token else 0.0
+        is_untimed = not self._meter and backlog_of(self._subscriber.pipe) > SMALL_BACKLOG
+        return max(self._meter.seconds, waited, _BEHIND if is_untimed else 0.0)

@@ -1,0 +1,321 @@
+"""Generates a publisher with subscribers, runs it with and without multicast, and compares every subscriber.
+
+python -m tests.simulation.fan_out 100 200     seeds 100 to 199
+python -m tests.simulation.fan_out 137 -v      one seed, with its scenario and the publisher's log
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+import random
+import struct
+import sys
+import time
+from bisect import bisect_left
+from dataclasses import dataclass, field
+from math import inf
+
+import covey
+from tests.simulation import World
+
+MBIT = 125_000
+"""Bytes per second."""
+MAX_DELAY, MAX_DELAY_AFTER_CUT = 0.5, 2.0
+_START = 3.0
+"""Seconds in which the nodes connect, before anything is published."""
+_NUMBER = struct.Struct("!I")
+
+
+@dataclass(frozen=True)
+class Stream:
+    """Bursts of `burst` messages, `interval` seconds apart. With `computes`, the pauses block the event loop."""
+
+    topic: str = "t/a"
+    size: int = 20_000
+    interval: float = 0.05
+    count: int = 60
+    burst: int = 1
+    start: float = 0.0
+    computes: bool = False
+    wait: bool = False
+
+
+@dataclass(frozen=True)
+class Subscriber:
+    """A subscriber on a host of its own. Times are seconds since publishing began.
+
+    Attributes:
+        port, port_buffer: the speed of its switch port in Mbit/s, and the bytes that the switch queues for it.
+        work: the seconds for which each message blocks its event loop.
+        stall, cut: when its process is stopped, and when multicast does not reach it.
+    """
+
+    pattern: str = "t/"
+    port: float = 1000
+    port_buffer: int = 512 << 10
+    is_root: bool = False
+    latest: bool = False
+    work: float = 0.0
+    joins_at: float = -_START
+    stall: tuple[float, float] | None = None
+    cut: tuple[float, float] | None = None
+    loss: float = 0.0
+    multicast: bool | None = None
+
+    def running_time(self, now):
+        """Return a clock that stands still during the stall, which would otherwise magnify any small delay."""
+        begin, end = self.stall or (inf, inf)
+        return now - max(0.0, min(now, end) - begin)
+
+
+@dataclass(frozen=True)
+class Scenario:
+    """`uplink` is the speed of the publisher's link in Mbit/s."""
+
+    streams: tuple[Stream, ...]
+    subscribers: tuple[Subscriber, ...]
+    uplink: float = 100
+    seed: int = 0
+
+
+@dataclass
+class Outcome:
+    """What one subscriber got: for each topic the numbers of the messages, and their times of arrival."""
+
+    numbers: dict[str, list[int]] = field(default_factory=dict)
+    times: dict[str, list[float]] = field(default_factory=dict)
+    missed: int = 0
+
+    @property
+    def received(self):
+        return sum(map(len, self.numbers.values()))
+
+
+@dataclass
+class Run:
+    outcomes: list[Outcome]
+    payload_bytes: int = 0
+    sent_bytes: int = 0
+    members: int = 0
+    """The subscribers that were in a feed when the last message was published."""
+
+    @property
+    def copies(self):
+        return self.sent_bytes / self.payload_bytes
+
+
+def generate(seed, max_bytes=8_000_000):
+    """Return a scenario whose streams have about `max_bytes` at most."""
+    chance = random.Random(f"fan-out {seed}")
+    choose, happens = chance.choice, lambda probability: chance.random() < probability
+    seconds, topics = choose((3, 6, 10)), ["t/a", "t/b"][: choose((1, 1, 2))]
+    budget, streams = max_bytes // len(topics), []
+    for topic in topics:
+        size = choose((200, 1024, 8000, 65_536, 150_000, 500_000))
+        most = max(2, min(budget // size, 1200))
+        kind = choose(("steady", "steady", "bursts", "computes"))
+        if kind == "bursts":
+            count = choose((1, 2, 4))
+            shape = {"count": count, "burst": max(1, most // count), "interval": seconds / count}
+        elif kind == "computes" and topic == "t/a":
+            interval = choose((0.02, 0.1, 0.25))
+            shape = {"count": min(most, int(seconds / interval)), "interval": interval, "computes": True}
+        else:
+            interval = max(choose((0.01, 0.03, 0.1)), seconds / most / choose((1, 3)))
+            shape = {"count": min(most, int(seconds / interval)), "interval": interval}
+        streams.append(Stream(topic, size, start=choose((0, 0, 1.3)), wait=happens(0.1), **shape))
+
+    def period():
+        begin = chance.uniform(-0.5, seconds / 2)
+        return begin, begin + choose((0.15, 0.4, 1.5, 5))
+
+    latest, oddity = choose((0, 0, 0, 0.5, 1)), choose((0.1, 0.25, 0.6))
+    is_root, subscribers = choose((0, 0, 0.5, 1)), []
+    for _ in range(choose((4, 5, 6, 8))):
+        traits = {"latest": happens(latest), "is_root": happens(is_root)}
+        while happens(oddity):
+            traits |= choose(
+                (
+                    {"port": choose((5, 10, 30, 100)), "port_buffer": choose((128 << 10, 512 << 10))},
+                    {"port": choose((5, 10))},
+                    {"work": choose((0.02, 0.1, 0.25))} if traits["latest"] else {"work": 0.005},
+                    {"stall": period()},
+                    {"stall": period()},
+                    {"cut": period()},
+                    {"loss": choose((0.01, 0.05))},
+                    {"pattern": "t/a"},
+                    {"joins_at": chance.uniform(0, seconds / 2)},
+                    {"multicast": False},
+                )
+            )
+        subscribers.append(Subscriber(**traits))
+    return Scenario(tuple(streams), tuple(subscribers), choose((20, 100, 100, 1000)), seed)
+
+
+def run(scenario, *, multicast):
+    """Run a scenario until everything is delivered."""
+    world = World(scenario.seed)
+    result = world.run(_Play(scenario, multicast).run, time_limit=600)
+    assert not world.errors, world.errors
+    return result
+
+
+class _Play:
+    def __init__(self, scenario, multicast):
+        self.scenario, self.multicast = scenario, multicast
+        self.result = Run([Outcome() for _ in scenario.subscribers])
+
+    async def run(self, world):
+        self.world, self.secret = world, covey.Secret.generate()
+        self.link = world.link()
+        self.link.leave_latency = 2.0
+        host = world.host("publisher", self.link)
+        host.interface.bandwidth = self.scenario.uplink * MBIT
+        publisher = await host.start_node(secret=self.secret, multicast=None if self.multicast else False)
+        starting = asyncio.gather(*map(self._start, range(len(self.result.outcomes))))
+        await self._sleep_until(0)
+        world.network.taps.append(lambda packet: self._count(packet, host))
+        await asyncio.gather(
+            *[publisher.run(self._publish(publisher.node, one)) for one in self.scenario.streams]
+        )
+        self.result.members = publisher.node.statistics().multicast_subscribers
+        subscriptions = await starting
+        await publisher.run(publisher.node.flush())
+        received = None
+        while received != (received := [outcome.received for outcome in self.result.outcomes]):  # noqa: ASYNC110
+            await asyncio.sleep(1)
+        for outcome, subscription in zip(self.result.outcomes, subscriptions, strict=True):
+            outcome.missed = subscription.missed
+        return self.result
+
+    def _count(self, packet, publisher):
+        self.result.sent_bytes += len(packet.data) * (packet.sender is publisher)
+
+    @property
+    def _now(self):
+        return self.world.now - _START
+
+    async def _sleep_until(self, moment):
+        await asyncio.sleep(moment - self._now)
+
+    async def _start(self, index):
+        traits, outcome = self.scenario.subscribers[index], self.result.outcomes[index]
+        host = self.world.host(f"s{index}", self.link)
+        host.is_root = traits.is_root
+        host.interface.bandwidth, host.interface.queue_size = traits.port * MBIT, traits.port_buffer
+        process = await host.start_node(secret=self.secret, multicast=traits.multicast)
+
+        def is_lost(packet, receiver):
+            # Only multicast is lost, because TCP's own luck would decide the comparison.
+            if receiver is not host or not packet.is_multicast:
+                return False
+            is_cut = traits.cut is not None and traits.cut[0] <= self._now < traits.cut[1]
+            return is_cut or self.world.random.random() < traits.loss
+
+        async def stall():
+            await self._sleep_until(traits.stall[0])
+            process.stop()
+            await self._sleep_until(traits.stall[1])
+            process.resume()
+
+        if traits.cut or traits.loss:
+            self.world.drop(is_lost)
+        stalling = asyncio.gather(*[stall()] if traits.stall else [])
+        await self._sleep_until(traits.joins_at)
+        subscription = await process.enter(
+            process.call(process.node.subscribe, traits.pattern, latest=traits.latest)
+        )
+        process.run(self._read(subscription, traits, outcome))
+        await stalling
+        return subscription
+
+    async def _read(self, subscription, traits, outcome):
+        async for message in subscription:
+            outcome.numbers.setdefault(message.topic, []).append(_NUMBER.unpack_from(message.data)[0])
+            outcome.times.setdefault(message.topic, []).append(traits.running_time(self._now))
+            if traits.work:
+                await _compute(traits.work)
+
+    async def _publish(self, node, stream):
+        for step in range(stream.count):
+            if stream.computes and step:
+                await _compute(stream.interval)
+            else:
+                await self._sleep_until(stream.start + step * stream.interval)
+            for number in range(step * stream.burst, (step + 1) * stream.burst):
+                await node.publish(stream.topic, _NUMBER.pack(number).ljust(stream.size), wait=stream.wait)
+                self.result.payload_bytes += stream.size
+
+
+async def _compute(seconds):
+    """Yield once, and block the event loop. In the world, blocking begins at the end of the callback."""
+    await asyncio.sleep(0)
+    time.sleep(seconds)  # noqa: ASYNC251 - that is the point
+    await asyncio.sleep(0)
+
+
+def lateness(plain, tested):
+    """Return the most seconds by which a message, or a newer one of its topic, arrived later than in `plain`."""
+    worst = 0.0
+    for topic, numbers in plain.numbers.items():
+        others, times = tested.numbers.get(topic, []), [*tested.times.get(topic, []), inf]
+        for number, arrival in zip(numbers, plain.times[topic], strict=True):
+            worst = max(worst, times[bisect_left(others, number)] - arrival)
+    return worst
+
+
+def compare(scenario):
+    """Run a scenario both ways. Return the run with multicast, and how its subscribers did worse."""
+    plain, tested = (run(scenario, multicast=multicast) for multicast in (False, True))
+    faults = []
+    for index, traits in enumerate(scenario.subscribers):
+        before, after = plain.outcomes[index], tested.outcomes[index]
+        if any(numbers != sorted(set(numbers)) for numbers in after.numbers.values()):
+            faults.append(f"s{index} got messages twice or out of order")
+        if after.missed > before.missed:
+            faults.append(f"s{index} missed {after.missed} messages instead of {before.missed}")
+        # Which messages `latest` skips, and where a late subscription begins, is partly chance.
+        is_exact = not traits.latest and traits.joins_at < 0
+        if after.received < (before.received if is_exact else 0.85 * before.received - 2):
+            faults.append(f"s{index} received {after.received} messages instead of {before.received}")
+        if (late := lateness(before, after)) > (MAX_DELAY_AFTER_CUT if traits.cut else MAX_DELAY):
+            faults.append(f"s{index} got a message {late:.2f} s later")
+    return tested, faults
+
+
+def _log_virtual_time():
+    handler = logging.StreamHandler(sys.stdout)
+    handler.addFilter(lambda record: setattr(record, "now", time.monotonic() % 1000 - _START) or True)
+    handler.setFormatter(logging.Formatter("%(now)7.3f %(message).150s"))
+    logger = logging.getLogger("covey.mesh.topics.multicast")
+    logger.addHandler(handler)
+    logger.setLevel(logging.DEBUG)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("first", type=int, help="the first seed")
+    parser.add_argument(
+        "end", type=int, nargs="?", help="the seed after the last; by default only the first runs"
+    )
+    parser.add_argument(
+        "-v", "--verbose", action="store_true", help="print the scenario and the publisher's log"
+    )
+    arguments, failed = parser.parse_args(), []
+    if arguments.verbose:
+        _log_virtual_time()
+    for seed in range(arguments.first, arguments.end or arguments.first + 1):
+        scenario = generate(seed)
+        if arguments.verbose:
+            print(f"uplink: {scenario.uplink} Mbit/s", *scenario.streams, *scenario.subscribers, sep="\n")
+        tested, faults = compare(scenario)
+        summary = f"{tested.copies:.2f} copies for {len(scenario.subscribers)} subscribers"
+        print(f"{seed}: {summary}; {'; '.join(faults) or 'ok'}", flush=True)
+        failed += [seed] if faults else []
+    sys.exit(f"failed: {failed}" if failed else 0)
+
+
+if __name__ == "__main__":
+    main()
