@@ -46,6 +46,7 @@ class DiscoverySource(Protocol):
       already, or has failed to. The node waits for that, for at most three seconds.
     - `unanswered`: a phrase that names its server, for as long as that has never answered; then an empty string.
       Until then, the node's discovery is not complete.
+    - `rekey()`: called when the mesh starts to seal with another secret, so that stored records are sealed again.
     """
 
     async def __aenter__(self) -> Self:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 from uuid import UUID
 
@@ -22,10 +22,16 @@ if TYPE_CHECKING:
     from covey.discovery.tipc.core import ServiceNames
 
     from .events import ClusterEvent
+    from .peer import Peer
 
 
 class MediaCodecs(Protocol):
     """A codec factory. Each backend has its own codecs, whose sequence numbers start at Unix time in microseconds."""
+
+    @property
+    def key_version(self) -> bytes:
+        """Changes when the mesh starts to seal with another secret. Stored records must then be renewed."""
+        return b""
 
     def beacons(self) -> BeaconCodec:
         """Return a codec for datagrams, mDNS, gossip and introductions."""
@@ -61,6 +67,10 @@ class ListeningMedium(ABC):
     def __call__(self, announcement: Announcement, sink: SightingSink, /) -> DiscoverySource:
         """Create a source of sightings."""
 
+    def renewed(self) -> ListeningMedium | None:
+        """Return a further medium to use after the mesh's secret has changed; None if this one is enough."""
+        return None
+
     @abstractmethod
     def listen_endpoints(self, uuid: UUID) -> ClusterEndpoints:
         """Return the endpoints that a node binds."""
@@ -83,6 +93,10 @@ class DiscoveryContext(Value):
     """Called with the source of a replayed announcement."""
     peer_count: Callable[[], int] = lambda: 0
     """Returns the current number of peers."""
+    peer: Callable[[UUID], Peer | None] = lambda _: None
+    """Returns the current description of a peer."""
+    listen: Callable[[Sequence[Medium]], Awaitable[None]] | None = None
+    """Makes the node listen at the endpoints of a further `ListeningMedium`."""
     overheard: Callable[[Datagram, Place], None] | None = None
     """Called with every datagram that reaches the beacon's port."""
     relays: Callable[[], RelayClient | None] = lambda: None

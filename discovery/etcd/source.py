@@ -94,6 +94,9 @@ class EtcdSource:
         self.core.stale = self._report_replay
         self.replayed: Callable[[str], None] | None = None
         """Called with the store's URL when a record was replaced by an older one."""
+        self.new_codec: Callable[[], RecordCodec] | None = None
+        """Returns the codec for the mesh's current secret."""
+        self._rekeyed = asyncio.Event()
         self._interfaces = interfaces
         self._host = host
         self._stack = AsyncExitStack()
@@ -144,6 +147,11 @@ class EtcdSource:
         """The current timeout for the goodbye, in seconds."""
         return self._farewell if self.registered.is_set() else 0.0
 
+    def rekey(self) -> None:
+        """Register and watch under the prefix of the mesh's current secret. The old record expires with the lease."""
+        if self.new_codec is not None:
+            self._rekeyed.set()
+
     @property
     def unanswered(self) -> str:
         """Names the store for as long as its records have never been read."""
@@ -178,10 +186,14 @@ class EtcdSource:
         """Use one server until it fails."""
         try:
             self._gateway = await self._stack.enter_async_context(Gateway(self._store, url))
-            self._announced = ""
-            await run_until_one_ends(
-                self._stay_registered(self._gateway), self._read_and_watch(self._gateway)
-            )
+            while True:
+                self._announced = ""
+                self._renew_codec()
+                await run_until_one_ends(
+                    self._stay_registered(self._gateway),
+                    self._read_and_watch(self._gateway),
+                    self._wait_for_rekey(),
+                )
         except Exception as failure:
             if isinstance(failure, CoveyError):
                 self._log_failure(url, failure)
@@ -192,6 +204,16 @@ class EtcdSource:
             await self._stack.aclose()
         finally:
             self.following.clear()
+
+    async def _wait_for_rekey(self) -> None:
+        await self._rekeyed.wait()
+
+    def _renew_codec(self) -> None:
+        if self._rekeyed.is_set() and self.new_codec is not None:
+            self._rekeyed.clear()
+            self._codec = self.new_codec()
+            self.core = EtcdCore(self._announcement, self._codec)
+            self.core.stale = self._report_replay
 
     def _log_failure(self, url: str, failure: BaseException, consequence: str = "") -> None:
         """Log each kind of failure once per server, until the store works again."""

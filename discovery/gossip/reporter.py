@@ -53,10 +53,6 @@ class Reporter:
         self._left: BoundedTable[UUID, None] = BoundedTable(limit)
         """Nodes that have said goodbye since they were last reported."""
 
-    def has_seen(self, uuid: UUID) -> bool:
-        """Whether this node was reported."""
-        return uuid in self._keys
-
     def key_of(self, uuid: UUID) -> str | None:
         """Return the key of a reported node's latest tuple."""
         return self._keys.get(uuid)
@@ -99,14 +95,15 @@ class Reporter:
         if uuid in self._keys:
             self._watched[uuid] = now + self._watch_time
 
-    def watched_keys(self, now: float) -> list[str]:
-        """Return the keys whose refreshes are needed."""
+    def watched_keys(self, now: float, also: Container[UUID] = ()) -> list[str]:
+        """Return the keys whose refreshes are needed: those of missing nodes, and of the nodes in `also`."""
         for uuid, deadline in list(self._watched.items()):
             if deadline <= now or not self.is_missing(uuid):
                 del self._watched[uuid]
-        if not self._watched:
+        if not self._watched and not also:
             return []
-        return [key for key, (_, sighting) in self._reports.items() if sighting.uuid in self._watched]
+        nodes = ((key, sighting.uuid) for key, (_, sighting) in self._reports.items())
+        return [key for key, uuid in nodes if uuid in self._watched or uuid in also]
 
     def _check(self, key: str, value: str, record: Record) -> str | None:
         """Return why a tuple is refused, or None."""

@@ -47,6 +47,8 @@ if TYPE_CHECKING:
 
 _TTL = 60.0
 """Seconds that covey's hubs keep our tuple after we are gone; czmq's keep it forever."""
+_TAKE_OVER_AT = 25.0
+"""Seconds of life left at which a tuple has missed its refresh, which is due at 40."""
 _BACKLOG = 4096
 """Connections that the kernel queues for a busy hub. All of its clients reconnect at once after a partition."""
 _MAX_TUPLES = 20_000
@@ -74,6 +76,14 @@ class GossipNetwork(Value):
     """The address at which others reach this node; empty to determine it."""
     interfaces: tuple[str, ...] = ()
     """Names or addresses of the interfaces from which the announced address is chosen; empty for all."""
+
+
+class _Shared(Value):
+    """Another node that this one publishes."""
+
+    key: str
+    endpoint: str
+    public_key: bytes | None
 
 
 class GossipSource:
@@ -138,7 +148,9 @@ class GossipSource:
         self._timer = EarliestTimer(self._handle_timeout)
         self._contained = contained("gossip")
         self._is_full = False
-        self._shared: dict[UUID, str] = {}
+        self._shared: dict[UUID, _Shared] = {}
+        self._guarded: dict[UUID, float] = {}
+        """The peers whose tuples another node may stop refreshing, and since when they are watched."""
         self._announced = ""
         self.endpoint = ""
         """The endpoints that our hub has bound."""
@@ -185,20 +197,58 @@ class GossipSource:
         Raises:
             EndpointError: the endpoint is invalid.
         """
-        if uuid not in self._shared and len(self._shared) >= _MAX_SHARED:
+        shared = self._shared.get(uuid)
+        if shared.endpoint == endpoint if shared is not None else len(self._shared) >= _MAX_SHARED:
             return
+        self._publish_other(uuid, endpoint, public_key)
+        self._transmit()
+
+    def _publish_other(self, uuid: UUID, endpoint: str, public_key: bytes | None) -> None:
         address = parse_tcp(endpoint, for_bind=False)
         key, value = self._codec.encode(Announcement(uuid, address.port, public_key), address.host)
-        self._shared[uuid] = key
+        self._shared[uuid] = _Shared(key, endpoint, public_key)
         self._core.publish(key, value, self._now(), _TTL)
+
+    def keep_published(
+        self, uuid: UUID, endpoint: str, public_key: bytes | None, *, may_register: bool
+    ) -> None:
+        """Make sure that a peer has a live tuple. Call this every few seconds. Raises like `share`.
+
+        Args:
+            may_register: whether the peer can be trusted to refresh a tuple that it has. Otherwise the tuple may be
+                another node's work, so it is watched, and taken over when its refreshes stop.
+        """
+        key, now = self.reporter.key_of(uuid), self._now()
+        if key is not None and self._codec.is_self_published(key):
+            self._stop_sharing(uuid)
+            return
+        if key is not None and uuid not in self._shared:
+            if may_register:
+                return
+            since, left = self._guarded.setdefault(uuid, now), self._core.store.time_left(key, now)
+            # A tuple that nobody here has watched expires in our store, although its publisher refreshes it.
+            if left > _TAKE_OVER_AT or (not left and now < since + _TTL / 2):
+                return
+        self._guarded.pop(uuid, None)
+        self.share(uuid, endpoint, public_key)
+
+    def rekey(self) -> None:
+        """Seal all tuples of this node again, because newcomers may lack the secret that sealed them."""
+        if self._announced:
+            self._core.publish(*self._codec.encode(self._announcement, self._announced), self._now(), _TTL)
+        for uuid, shared in list(self._shared.items()):
+            self._publish_other(uuid, shared.endpoint, shared.public_key)
         self._transmit()
 
     def unshare(self, uuid: UUID) -> None:
         """Stop publishing a node that has exited, and watch for its return."""
         self.reporter.watch(uuid, self._now())
-        key = self._shared.pop(uuid, None)
-        if key is not None:
-            self._core.withdraw(key)
+        self._stop_sharing(uuid)
+
+    def _stop_sharing(self, uuid: UUID) -> None:
+        self._guarded.pop(uuid, None)
+        if (shared := self._shared.pop(uuid, None)) is not None:
+            self._core.withdraw(shared.key)
             self._codec.forget(uuid)
 
     def withhold(self, uuid: UUID) -> None:
@@ -383,7 +433,7 @@ class GossipSource:
     def _handle_timeout(self) -> None:
         with self._contained:
             self._advertise_upstream()
-            self._core.watch(self.reporter.watched_keys(self._now()))
+            self._core.watch(self.reporter.watched_keys(self._now(), self._guarded))
             self._core.handle_timeout(self._now())
         if self._core.store.displaced and not self._is_full:
             self._is_full = True

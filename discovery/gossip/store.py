@@ -84,6 +84,10 @@ class TupleStore:
             self.displaced += 1
         return TupleChange.NEW
 
+    def time_left(self, key: str, now: float) -> float:
+        """Return the seconds until a tuple expires; 0 if it is unknown."""
+        return max(0.0, self._entries[key].expires - now) if key in self._entries else 0.0
+
     def withhold(self, key: str) -> None:
         """Omit a tuple from `frames` until it is refreshed or released, unless it is permanent."""
         if (entry := self._entries.get(key)) is not None and entry.expires < inf:

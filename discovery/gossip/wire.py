@@ -173,6 +173,10 @@ class OpenTuples:
     def forget(self, uuid: UUID) -> None:
         """Do nothing, because keys are derived from UUIDs."""
 
+    def is_self_published(self, key: str) -> bool:
+        """Return False, because a key does not show who publishes it."""
+        return False
+
 
 class SealedTuples:
     """Tuples of a secret mesh.
@@ -215,6 +219,10 @@ class SealedTuples:
     def forget(self, uuid: UUID) -> None:
         """Forget the key of a node that is gone."""
         self._keys.pop(uuid, None)
+
+    def is_self_published(self, key: str) -> bool:
+        """Whether a key belongs to the tuple that a node publishes about itself, which is always its first."""
+        return key.endswith("-0")
 
     def _key_of(self, uuid: UUID) -> str:
         """Return the key of a node, which does not reveal its uuid."""

@@ -175,6 +175,11 @@ class MdnsSource:
         await self._started.wait()
         return self.is_running
 
+    async def reseal(self) -> None:
+        """Announce a newly sealed record, because the mesh's secret has changed."""
+        if self.is_running:
+            await self._zone.announce_properties(self._codec.encode(self._announcement)[1])
+
     async def _run(self) -> None:
         """Register and browse until cancelled."""
         try:

@@ -238,6 +238,12 @@ class Zone:
         if self.on_interfaces_changed is not None:
             await self.on_interfaces_changed()
 
+    async def announce_properties(self, properties: Mapping[str, bytes]) -> None:
+        """Replace the properties of the registered service."""
+        if self._service is not None:
+            self._service = replace(self._service, properties=properties)
+            await (await self.responder.async_update_service(_info(self._service)))
+
     def _addresses(self) -> tuple[str, ...]:
         """Return the addresses of our services: those of the interfaces in use."""
         with_ipv6 = {interface.name for interface in self.interfaces if interface.family == 6}

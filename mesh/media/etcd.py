@@ -40,6 +40,7 @@ def etcd(
         codec = OpenRecords(mesh) if sealing is None else sealing.records()
         source = EtcdSource(announcement, sink, store, codec=codec, interfaces=tuple(interfaces), host=host)
         source.replayed = replayed
+        source.new_codec = None if sealing is None else sealing.records
         return source
 
     return make

@@ -15,6 +15,8 @@ from covey.discovery.gossip.wire import OpenTuples, SealedTuples
 from covey.discovery.medium import Announcement, DiscoverySource, SightingSink
 from covey.discovery.seeds import SEED_PORT, seed_endpoint
 from covey.errors import CoveyError, EndpointError
+from covey.timers import EarliestTimer
+from covey.unexpected import contained
 
 from ..headers import HEADER_HUB
 from ..medium import DiscoveryContext, Medium
@@ -25,6 +27,10 @@ _TAG_SIZE = 8
 """Number of random bytes that replace the UUID in sealed tuples."""
 _REGISTRATION_GRACE = 1.0
 """Seconds that a peer has to register with a hub itself, before this node does so for it."""
+_RECONCILE_INTERVAL = 5.0
+"""Seconds between checks that each peer has a live tuple with its current address."""
+_FOUND_LOCALLY = frozenset({"beacon", "mdns", "etcd"})
+"""The backends that find peers which may not use gossip themselves."""
 _MAX_PEER_HUBS = 2
 """Number of peers used as hubs at a time; two, because one may leave."""
 
@@ -59,7 +65,8 @@ class PeerExchange:
     """Publishes the peers of this node through gossip, and asks peers that are hubs for other nodes.
 
     A single node with a seed thus joins two LANs. Peers that register with a hub themselves are not
-    published, because every tuple is sent to all nodes.
+    published, because every tuple is sent to all nodes. Which peers need publishing is checked every few seconds,
+    because they move, and so do the other nodes that publish them.
     """
 
     def __init__(
@@ -70,8 +77,11 @@ class PeerExchange:
         self._sighted = sighted
         self._asks_hubs = asks_hubs
         self._sources: list[GossipSource] = []
-        self._peers: set[UUID] = set()
-        self._share_timers: dict[UUID, asyncio.TimerHandle] = {}
+        self._on_link_sources: set[GossipSource] = set()
+        """The sources whose hub finds its neighbours itself, so that none is published to it."""
+        self._peers: dict[UUID, tuple[Peer, float]] = {}
+        """Each peer as it entered, and the loop time until which it may register itself."""
+        self._timer = EarliestTimer(self._reconcile)
         self._on_link_hubs: dict[UUID, str] = {}
         """Hubs on the same link; if there are any, others are asked only once they relay for this node."""
         self._off_link_hubs: dict[UUID, str] = {}
@@ -82,26 +92,29 @@ class PeerExchange:
         """Publish peers through a source from now on, and let it report the other nodes again."""
         self._sources.append(source)
         source.reporter.is_missing = lambda uuid: uuid not in self._peers
+        self._timer.set(asyncio.get_running_loop().time() + _REGISTRATION_GRACE)
+
+    def rekey(self) -> None:
+        """Seal all published tuples with the mesh's current secret."""
+        for source in self._sources:
+            source.rekey()
 
     def entered(self, peer: Peer) -> None:
         """Publish a peer unless it soon registers itself; ask it for others if it is a hub."""
-        self._peers.add(peer.uuid)
+        due = asyncio.get_running_loop().time() + _REGISTRATION_GRACE
+        self._peers[peer.uuid] = peer, due
         for source in self._sources:
             source.release(peer.uuid)
         if self._asks_hubs and HEADER_HUB in peer.headers:
             hubs = self._on_link_hubs if peer.via == "beacon" else self._off_link_hubs
             hubs[peer.uuid] = f"{peer.endpoint.rpartition(':')[0]}:{peer.headers[HEADER_HUB]}"
             self._query_hubs()
-        if self._sources and _is_routable(peer.endpoint):
-            self._cancel_share(peer.uuid)
-            self._share_timers[peer.uuid] = asyncio.get_running_loop().call_later(
-                _REGISTRATION_GRACE, self._share, peer
-            )
+        if self._sources:
+            self._timer.set(due)
 
     def exited(self, uuid: UUID, *, said_goodbye: bool = False) -> None:
         """Stop publishing a peer and passing on its tuple, and ask another hub in its place."""
-        self._peers.discard(uuid)
-        self._cancel_share(uuid)
+        self._peers.pop(uuid, None)
         for source in self._sources:
             source.unshare(uuid)
             source.withhold(uuid)
@@ -120,25 +133,33 @@ class PeerExchange:
 
     async def close(self) -> None:
         """Stop publishing peers and querying hubs."""
-        for handle in self._share_timers.values():
-            handle.cancel()
-        self._share_timers.clear()
+        self._timer.cancel()
         self._sources.clear()
         for task in self._tasks:
             task.cancel()
         if self._tasks:
             await asyncio.wait(self._tasks)
 
-    def _cancel_share(self, uuid: UUID) -> None:
-        if (handle := self._share_timers.pop(uuid, None)) is not None:
-            handle.cancel()
+    def _reconcile(self) -> None:
+        """Publish each peer that has no live tuple, at its current address."""
+        now = asyncio.get_running_loop().time()
+        sources = [source for source in self._sources if source not in self._on_link_sources]
+        if not sources:
+            return
+        next_at = now + _RECONCILE_INTERVAL
+        for uuid, (entered, due) in self._peers.items():
+            if now < due:
+                next_at = min(next_at, max(due, now + _REGISTRATION_GRACE / 4))
+                continue
+            with contained("publishing a peer"):
+                self._keep_published(self._context.peer(uuid) or entered, sources)
+        self._timer.set(next_at)
 
-    def _share(self, peer: Peer) -> None:
-        del self._share_timers[peer.uuid]
-        for source in self._sources:
+    def _keep_published(self, peer: Peer, sources: Sequence[GossipSource]) -> None:
+        may_register = HEADER_HUB in peer.headers or peer.via not in _FOUND_LOCALLY
+        for source in sources if _is_routable(peer.endpoint) else ():
             try:
-                if not source.reporter.has_seen(peer.uuid):
-                    source.share(peer.uuid, peer.endpoint, peer.public_key)
+                source.keep_published(peer.uuid, peer.endpoint, peer.public_key, may_register=may_register)
             except EndpointError as error:
                 _log.debug("%s is not published: %s", peer.name, error)
 
@@ -160,13 +181,14 @@ class PeerExchange:
         """Query a hub until cancelled. An on-link hub finds its neighbours itself, so we publish none to it."""
         try:
             async with single_seed(self._context, address)(self._announcement, self._sighted) as source:
-                if is_on_link or not isinstance(source, GossipSource):
-                    await asyncio.Event().wait()
-                    return
+                assert isinstance(source, GossipSource)
+                if is_on_link:
+                    self._on_link_sources.add(source)
                 self.use(source)
                 try:
                     await asyncio.Event().wait()
                 finally:
+                    self._on_link_sources.discard(source)
                     self._sources = [other for other in self._sources if other is not source]
         except CoveyError as error:
             _log.info("cannot query the hub at %s: %s", address, error)

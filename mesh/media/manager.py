@@ -15,19 +15,23 @@ from uuid import UUID
 from covey.discovery.beacon.service import BeaconService
 from covey.discovery.medium import Announcement, DiscoverySource, SightingSink
 from covey.errors import InterfaceError, ResourceError
-from covey.unexpected import stop_task
+from covey.unexpected import contained, stop_task
 
 from .. import preload
 from ..headers import HEADER_HUB
-from ..medium import DiscoveryContext, Medium
+from ..medium import DiscoveryContext, ListeningMedium, MediaCodecs, Medium
 
 if TYPE_CHECKING:
+    from covey.discovery.mdns import MdnsSource
+
     from ..config import Discover, NodeConfig
     from ..peer import Peer
     from .gossip import PeerExchange
 
 _log = logging.getLogger(__name__)
 _PROTOCOLS = "/proc/net/protocols"
+_SECRET_CHECK_INTERVAL, _SLOW_SECRET_CHECK_INTERVAL = 1.0, 10.0
+"""Seconds between checks of whether the mesh seals with another secret: with servers, and with only mDNS to renew."""
 _MDNS_DELAY = 5.0
 """Seconds after startup before mDNS is imported and started; the other backends go first."""
 _MDNS_ROUND = 1.4
@@ -66,6 +70,7 @@ class Sources:
         """Start all backends, which stop when `stack` exits. Raises InterfaceError if none of them works."""
         self._announcement = announcement
         failure: InterfaceError | None = None
+        renewed = await stack.enter_async_context(AsyncExitStack())
         working = 0
         for medium in media:
             try:
@@ -78,6 +83,37 @@ class Sources:
             if not working:
                 raise failure
             _log.warning("%s; using only the other discovery backends", failure)
+        if (sealing := self._context.sealing) is not None:
+            following = self._renew_on_change(sealing, sealing.key_version, media, renewed)
+            stack.push_async_callback(stop_task, asyncio.create_task(following, name="sealed records"))
+
+    async def _renew_on_change(
+        self, sealing: MediaCodecs, version: bytes, media: Sequence[Medium], stack: AsyncExitStack
+    ) -> None:
+        """Renew the node's records whenever the mesh's secret changes, so that newcomers can read them."""
+        while True:
+            is_registered = any(hasattr(source, "synced") for source in self._running) or self._exchange
+            await asyncio.sleep(_SECRET_CHECK_INTERVAL if is_registered else _SLOW_SECRET_CHECK_INTERVAL)
+            if sealing.key_version != version:
+                version = sealing.key_version
+                with contained("renewing the node's records"):
+                    await self._renew(media, stack)
+
+    async def _renew(self, media: Sequence[Medium], stack: AsyncExitStack) -> None:
+        if self._exchange is not None:
+            self._exchange.rekey()
+        for source in self._running:
+            if hasattr(source, "rekey") and not hasattr(source, "unshare"):
+                source.rekey()
+        for medium in media:
+            if isinstance(medium, ListeningMedium) and (further := medium.renewed()) is not None:
+                assert self._announcement is not None, "media are entered first"
+                if self._context.listen is not None:
+                    await self._context.listen([further])
+                self._use(await stack.enter_async_context(further(self._announcement, self._sighted)))
+        for source in self._running:
+            if isinstance(source, DelayedMdns) and source.source is not None:
+                await source.source.reseal()
 
     async def ask(self, stack: AsyncExitStack, announcement: Announcement, address: str) -> None:
         """Start querying a hub or seed for other nodes. Calling this again for the same one does nothing.
@@ -235,6 +271,7 @@ class DelayedMdns:
         self._urgent = asyncio.Event()
         self.has_started = False
         self.round_end = inf
+        self.source: MdnsSource | None = None
 
     @property
     def is_urgent(self) -> bool:
@@ -271,7 +308,9 @@ class DelayedMdns:
         codec = SealedText(context.sealing.beacons()) if context.sealing else OpenText(context.mesh)
         ours, names = self._announcement, context.interfaces
         self.has_started = True
-        async with MdnsSource(ours, self._sink, codec=codec, name=context.name, interfaces=names):
+        async with MdnsSource(
+            ours, self._sink, codec=codec, name=context.name, interfaces=names
+        ) as self.source:
             self.round_end = asyncio.get_running_loop().time() + _MDNS_ROUND
             await asyncio.Event().wait()
 

@@ -28,12 +28,17 @@ class TipcCluster(ListeningMedium):
     ) -> None:
         self._names = ServiceNames.of(mesh) if sealing is None else sealing.tipc_names()
         self._sealing = sealing
+        self._mesh = mesh
         self._report = report
 
     def __call__(self, announcement: Announcement, sink: SightingSink, /) -> DiscoverySource:
         """Return the source; its introductions are open or sealed, like the beacons of the mesh."""
         codec = self._sealing.beacons() if self._sealing is not None else None
         return TipcSource(announcement, sink, names=self._names, codec=codec, watch=self._on_event)
+
+    def renewed(self) -> TipcCluster:
+        """Return a backend with the names of the current secret. This one stays, as a withdrawal is a goodbye."""
+        return TipcCluster(self._sealing, self._mesh, lambda _event: None)
 
     def listen_endpoints(self, uuid: UUID) -> ClusterEndpoints:
         """Return the TIPC services that a node binds."""

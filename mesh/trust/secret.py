@@ -80,6 +80,10 @@ class SecretTrust(MeshTrust, Trust):
         """Return the announcer; it never calls `refused`, as all holders of the secret are accepted."""
         return Announcer(uuid, self.announcements(), listener, sequence, os.urandom, is_open=False)
 
+    @property
+    def key_version(self) -> bytes:
+        return self._secret.in_use[0].derive("etcd tag", self._mesh)[:_TAG_SIZE]
+
     def beacons(self) -> BeaconCodec:
         return SealedBeacons(BeaconSealer(self._secret, self._mesh), time.time_ns() // 1000)
 
