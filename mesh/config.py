@@ -17,6 +17,7 @@ from covey.values import Value
 
 from .headers import HEADER_HUB, MAX_FRAME_SIZE, MAX_HEADERS, MAX_HELLO, MAX_STRING
 from .peer import Peer, Timings
+from .port_range import DEFAULT_PORTS, PortRange, PortsOption
 from .topics.pattern import without_mqtt
 
 if TYPE_CHECKING:
@@ -72,6 +73,7 @@ class NodeOptions(TypedDict, total=False):
     media: Sequence[Medium] | None
     relay: bool | None
     multicast: bool | None
+    ports: PortsOption | None
 
 
 class Discover(Value):
@@ -135,6 +137,7 @@ class NodeConfig(Value):
     """Whether connections may go through hubs, and whether this node relays for others if it is a hub."""
     multicast: bool | None = None
     """Whether busy topics may be sent by multicast; None means only on links without Wi-Fi."""
+    ports: PortRange = DEFAULT_PORTS
     test_port: int = 0
     """The UDP port of beacons in a network of `covey.testing`; 0 elsewhere."""
 

@@ -36,6 +36,7 @@ from .config import (
     checked_mesh,
     checked_name,
 )
+from .port_range import DEFAULT_PORTS, PortRange, read_ports
 from .trust.choice import MODES, TrustOptions, check_arguments, chosen_mode
 
 if TYPE_CHECKING:
@@ -62,6 +63,7 @@ VARIABLES: Final = {
     "relay": "COVEY_RELAY",
     "etcd": "COVEY_ETCD",
     "multicast": "COVEY_MULTICAST",
+    "ports": "COVEY_PORTS",
 }
 """The environment variable for each setting."""
 ETCD_VARIABLES: Final = {
@@ -102,6 +104,7 @@ class MeshOptions(Value):
     """If false, the name in the node's certificate takes precedence."""
     mesh_is_given: bool = True
     """If false, the mesh in the node's certificate takes precedence."""
+    ports: PortRange = DEFAULT_PORTS
 
     def node_arguments(self) -> dict[str, Any]:
         """Load the credentials and return the arguments for `Node`. Raises like `TrustOptions.choice`."""
@@ -118,6 +121,7 @@ class MeshOptions(Value):
             "etcd": self.etcd,
             "relay": self.relay,
             "multicast": self.multicast,
+            "ports": str(self.ports) if self.ports.is_explicit else None,
         }
 
 
@@ -148,6 +152,7 @@ def read_options(given: Mapping[str, Any], passphrase: Callable[[str], bytes] | 
         etcd=_read_etcd(given),
         relay=_switch_setting(given, "relay") is not False,
         multicast=read_multicast(given.get("multicast")),
+        ports=read_ports(given.get("ports")),
         name_is_given=bool(given.get("name")),
         mesh_is_given=named_mesh is not None,
     )
@@ -283,6 +288,7 @@ def arguments_from_environment(name: str | None, arguments: Mapping[str, Any]) -
         "mode": "open" if has_credentials else mode,
         "relay": given.get("relay"),
         "multicast": given.get("multicast"),
+        "ports": given.get("ports"),
     }
     found = read_options(settings).node_arguments()
     if has_credentials:

@@ -26,7 +26,6 @@ from covey.transports.transport import ListeningSocket
 from covey.unexpected import keep_running
 
 from .events import AnyEvent, Entered, Exited, Offered, Withdrew
-from .links.ports import listen
 
 if TYPE_CHECKING:
     from .node import Node
@@ -106,7 +105,7 @@ class SocketNames:
             ResourceError: no permission, or no free port.
         """
         runtime = self.node._running
-        listening = listen(runtime.ports.addresses)
+        listening = runtime.ports.listen_for_socket()
         try:
             port = listening[0].getsockname()[1]
             service = f"{endpoint} {socket_type} {port}"

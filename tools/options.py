@@ -11,6 +11,7 @@ import click
 from covey.errors import OptionError
 from covey.mesh.config import DEFAULT_MESH
 from covey.mesh.environment import ETCD_VARIABLES, VARIABLES, MeshOptions, read_options
+from covey.mesh.port_range import DEFAULT_PORTS
 from covey.mesh.trust.choice import MODES
 from covey.system.shell import shell_command
 
@@ -28,7 +29,7 @@ __all__ = [
 ]
 
 _SECTIONS: Final = {
-    "Mesh": ("mesh", "interfaces", "name", "multicast"),
+    "Mesh": ("mesh", "interfaces", "name", "multicast", "ports"),
     "Security": (
         "mode",
         "secret_file",
@@ -85,6 +86,13 @@ def interface_option(command: Command) -> Command:
     return click.option("--interface", "interfaces", envvar=variable, show_envvar=True, **_INTERFACE)(command)
 
 
+ports_option: Final = _setting(
+    "--ports",
+    metavar="FIRST-LAST",
+    help=f"Ports to listen on, or `any`. Default: {DEFAULT_PORTS}, and any port once those are in use.",
+)
+"""Adds --ports, passed to the command as text."""
+
 _MESH_OPTIONS: Final[tuple[Callable[[Command], Command], ...]] = (
     _setting("--mesh", help=f"Name of the mesh. Default: {DEFAULT_MESH}."),
     _setting("--interface", "interfaces", **_INTERFACE),
@@ -95,6 +103,7 @@ _MESH_OPTIONS: Final[tuple[Callable[[Command], Command], ...]] = (
         help="Send a busy topic once for all its subscribers on a link. Default: with four or more subscribers, unless"
         " a member on that link uses Wi-Fi.",
     ),
+    ports_option,
     _setting(
         "--trust",
         "mode",

@@ -9,8 +9,7 @@ from contextlib import suppress
 from functools import cache
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 
-from covey.discovery.interfaces import _is_pinned as is_pinned
-from covey.discovery.interfaces import _why_skipped as why_skipped
+from covey.discovery.interfaces import is_pinned, why_skipped
 from covey.discovery.reach import own_address
 from covey.security.trust.node_ids import machine_mark
 from covey.security.trust.permissions import UNRESTRICTED, Permissions

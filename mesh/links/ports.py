@@ -60,8 +60,7 @@ class Ports:
             self.topics = listen(addresses, ANY_PORT if is_full else self.range)
         except OSError as error:
             self.close()
-            where = ", ".join(addresses) or "every address"
-            raise ResourceError(f"a TCP port on {where}", _describe_error(error), error.errno) from error
+            raise _resource_error(addresses, error) from error
         self.port: int = self.mailbox[0].getsockname()[1]
         self.topics_port: int = self.topics[0].getsockname()[1]
 
@@ -77,6 +76,13 @@ class Ports:
     def sockets(self) -> list[socket.socket]:
         """All sockets."""
         return self.mailbox + self.topics
+
+    def listen_for_socket(self) -> list[socket.socket]:
+        """Return sockets that listen on a further port. Raises ResourceError if none is free or permitted."""
+        try:
+            return listen(self.addresses, self.range)
+        except OSError as error:
+            raise _resource_error(self.addresses, error) from error
 
     def start_accepting(self, adopt: Callable[[socket.socket, bool, str], None]) -> None:
         """Accept connections until `stop_accepting`: pass each to `adopt`.
@@ -251,6 +257,11 @@ def _listen_on_ipv6(port: int) -> list[socket.socket]:
         if error.errno == errno.EADDRINUSE:
             raise
         return []
+
+
+def _resource_error(addresses: Sequence[str], error: OSError) -> ResourceError:
+    where = ", ".join(addresses) or "every address"
+    return ResourceError(f"a TCP port on {where}", _describe_error(error), error.errno)
 
 
 def _describe_error(error: OSError) -> str:

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from covey.mesh.port_range import read_ports
 from covey.tools.catalog.domain import DNS_PORT, domain_of
 from covey.tools.listening import where_to_serve
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
@@ -98,7 +97,7 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
         else str(SEED_PORT * bool(options.seeds))
     )
     needs = PortNeeds(
-        read_ports(), options.multicast is not False, int(hub_port) if hub_port.isdecimal() else 0
+        options.ports, options.multicast is not False, int(hub_port) if hub_port.isdecimal() else 0
     )
     host = await asyncio.to_thread(inspect_host, options.interfaces, needs)
     names = (host.host_name, "localhost")
@@ -171,7 +170,7 @@ async def _answer(options: MeshOptions, ours: OwnMesh) -> int:
 
     async with BeaconListener(usable_interfaces(options.interfaces), ours.codec) as listener:
         await answer(
-            listener, ours.key, lambda: write_line(f"answering on port {PORT}, TCP and UDP"), read_ports()
+            listener, ours.key, lambda: write_line(f"answering on port {PORT}, TCP and UDP"), options.ports
         )
     return 0
 

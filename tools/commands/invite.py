@@ -13,6 +13,7 @@ import click
 from msgspec.structs import replace
 
 from covey.mesh.environment import TEST_INTERFACES, in_test_network, read_trust
+from covey.mesh.port_range import PortRange, read_ports
 from covey.mesh.trust.choice import TrustOptions, chosen_mode
 from covey.security.member_files import (
     SECRET_FILE,
@@ -41,7 +42,7 @@ from covey.tools.certificates import (
 )
 from covey.tools.durations import Duration
 from covey.tools.membership import certificate_for
-from covey.tools.options import DEFAULT_MESH, interface_option, json_option, mesh_argument
+from covey.tools.options import DEFAULT_MESH, interface_option, json_option, mesh_argument, ports_option
 from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.pairing.channel import PairingChannel
 from covey.tools.pairing.exchange import MAX_NAME_BYTES, SecretOffer, send_membership
@@ -90,8 +91,9 @@ _AUTHORITY_OPTIONS = ("name", "roles", "publish", "subscribe", "group", "service
     type=click.IntRange(0, 65535),
     default=0,
     metavar="PORT",
-    help="TCP port to listen on, if a firewall needs a fixed one. Default: a free port.",
+    help="TCP port to listen on. Default: a free one of --ports.",
 )
+@ports_option
 @click.option("--name", help="With --authority: name of the new member. Default: its host name.")
 @click.option(
     "--role", "roles", multiple=True, help="With --authority: a role, for applications; repeatable."
@@ -109,6 +111,7 @@ def command(
     seeds: tuple[str, ...],
     interfaces: tuple[str, ...],
     port: int,
+    ports: str | None,
     passphrases: Passphrases,
     store: Store,
     *,
@@ -140,7 +143,9 @@ def command(
         offer = replace(offer, secret=secret.text())
     rendezvous_points = _rendezvous_points(offer)
     return run_interruptible(
-        lambda: _invite(offer, approval, interfaces, port, rendezvous_points, as_json=as_json)
+        lambda: _invite(
+            offer, approval, interfaces, port or read_ports(ports), rendezvous_points, as_json=as_json
+        )
     )
 
 
@@ -246,7 +251,7 @@ async def _invite(
     offer: SecretOffer,
     approval: _Approval | None,
     interfaces: tuple[str, ...],
-    port: int,
+    port: int | PortRange,
     rendezvous_points: list[SeedRendezvous],
     *,
     as_json: bool,
