@@ -17,7 +17,7 @@ async def measure(name: str, secret_file: str = "") -> None:
     secret = covey.Secret.load(secret_file) if secret_file else None
     async with covey.Node(name, secret=secret) as node:
         while True:
-            await node.publish(f"temp/{name}", f"{random.uniform(18, 24):.1f}".encode())
+            await node.publish(f"temp/{name}", round(random.uniform(18, 24), 1))
             await asyncio.sleep(1)
 
 

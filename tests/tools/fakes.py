@@ -36,7 +36,7 @@ def peer(name: str = "thermo-1", number: int = 1, groups: Iterable[str] = ()) ->
 class FakeSubscription:
     """Yields the given items, then blocks."""
 
-    dropped = 0
+    dropped = missed = 0
 
     def __init__(self, messages: Iterable[TopicMessage]) -> None:
         self._messages = messages
@@ -66,7 +66,6 @@ class FakeNode:
         events: Iterable[Event] = (),
         messages: Iterable[TopicMessage] = (),
         subscribers: int = 0,
-        dropped: int = 0,
     ) -> None:
         self.name = "me"
         self.mesh = "lab"
@@ -82,7 +81,6 @@ class FakeNode:
         self._peers = list(peers)
         self._events = list(events)
         self._messages = list(messages)
-        self._dropped = dropped
 
     async def __aenter__(self) -> Self:
         self.is_entered = True
@@ -134,7 +132,7 @@ class FakeNode:
     async def join(self, group: str) -> None:
         self.groups.append(group)
 
-    async def publish(self, topic: str, data: bytes, *, keep: bool = False, encoding: str = "") -> int:
+    async def publish(self, topic: str, data: bytes, **options: object) -> int:
         self.published.append((topic, data))
         return self.subscribers
 
@@ -147,7 +145,7 @@ class FakeNode:
     def serve(self, name: str, handler: Handler, **options: object) -> AbstractAsyncContextManager[object]:
         return nullcontext()
 
-    def subscribe(self, pattern: str) -> FakeSubscription:
+    def subscribe(self, pattern: str, **options: object) -> FakeSubscription:
         self.patterns.append(pattern)
         return FakeSubscription(self._messages)
 
@@ -156,7 +154,7 @@ class FakeNode:
             peers=len(self._peers),
             published=len(self.published),
             published_to=0,
-            publish_dropped=self._dropped,
+            publish_dropped=0,
             received=0,
             received_dropped=0,
             events_missed=0,

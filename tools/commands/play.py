@@ -15,6 +15,7 @@ from covey.tools.advice import printable
 from covey.tools.nodes import no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, mesh_options, wait_option
 from covey.tools.output import on_terminal, write_line, write_notice
+from covey.tools.patterns import pattern_options
 from covey.tools.signals import run_daemon, run_interruptible
 
 from .pub import wait_for_subscribers
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
 )
 @click.option("--to", "end", type=click.FloatRange(min=0), metavar="SECONDS", help="End offset.")
 @click.option("--pause", is_flag=True, help="Start paused; needs a terminal.")
+@pattern_options
 @mesh_options
 @wait_option("How long to wait for nodes to subscribe.")
 def command(
@@ -57,6 +59,7 @@ def command(
     end: float | None,
     wait: float,
     *,
+    exact: bool,
     loop: bool,
     pause: bool,
 ) -> int:
@@ -66,6 +69,8 @@ def command(
 
     Messages go to the mesh `playback` unless --mesh is given; `covey sub --mesh playback` shows them. On a terminal,
     space pauses and resumes, and `n` publishes the next message.
+
+    {patterns}
 
     For --rename, OLD and NEW are topics, or prefixes if both end in a slash.
     """
@@ -80,7 +85,7 @@ def command(
     from covey.recording.recording import open_recording
 
     async def play() -> int:
-        player = Player(open_recording(*file), PlaybackClock(rate), topics, begin, end, rename)
+        player = Player(open_recording(*file), PlaybackClock(rate), topics, begin, end, rename, exact=exact)
         first = await player.first_topic()
         if first is None:
             raise InvalidValue("the recording has no matching messages")

@@ -16,11 +16,14 @@ from covey.tools.advice import printable
 from covey.tools.input import messages_from
 from covey.tools.nodes import no_peers_text, open_node, require_publish_permission, wait_until_found
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
-from covey.tools.output import write_json, write_line, write_notice
+from covey.tools.output import write_json, write_line, write_notice, write_progress
 from covey.tools.signals import run_daemon, run_interruptible
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
+
+_PROGRESS_INTERVAL = 0.5
+"""Seconds between updates of the progress line."""
 
 
 class Receipt(msgspec.Struct):
@@ -33,7 +36,9 @@ class Receipt(msgspec.Struct):
     """The smallest number of receivers of a message."""
     most: int = 0
     dropped: int = 0
-    """Copies that were dropped because a receiver was too slow."""
+    """Copies that were dropped because a receiver was too slow, or cut off."""
+    lost_receivers: int = 0
+    """Receivers that died, and may lack any number of messages."""
 
     def note(self, receivers: int) -> None:
         """Count one message."""
@@ -44,15 +49,20 @@ class Receipt(msgspec.Struct):
 
     @property
     def is_success(self) -> bool:
-        """Whether each message reached a node, and no copy was dropped."""
-        return bool(self.fewest or not self.messages) and not self.dropped
+        """Whether each message reached a node, and nothing was lost."""
+        return bool(self.fewest or not self.messages) and not (self.dropped or self.lost_receivers)
 
     def line(self) -> str:
         """Return the receipt as a line of text."""
         what = f"{self.messages} message{'s' * (self.messages != 1)} on {printable(self.topic)}"
         receivers = str(self.fewest) if self.fewest == self.most else f"{self.fewest} to {self.most}"
-        dropped = f"; {self.dropped} copies dropped because a receiver was too slow" if self.dropped else ""
-        return f"{what}, received by {receivers} node{'s' * (self.most != 1)}{dropped}"
+        dropped = (
+            f"; {self.dropped} copies dropped because a receiver was too slow or cut off"
+            if self.dropped
+            else ""
+        )
+        lost = f"; {self.lost_receivers} of them died, and may lack messages" if self.lost_receivers else ""
+        return f"{what}, received by {receivers} node{'s' * (self.most != 1)}{dropped}{lost}"
 
 
 @click.command(cls=MeshCommand, short_help="Publish messages.")
@@ -67,23 +77,29 @@ def command(topic: str, data: str, options: MeshOptions, wait: float, *, keep: b
 
     DATA is JSON, such as 21.5 or '{"x": 1}', or any other text; `-` publishes each line of standard input as
     one message. Without DATA the message is empty. The command first waits up to --wait seconds until all
-    subscribing nodes have connected and one of them subscribes to TOPIC. The exit status is 1 if a message
-    reached no node. A node that connects only after --wait may still get a message, but is not counted.
+    subscribing nodes have connected and one of them subscribes to TOPIC. Lines are sent only as fast as the slowest
+    subscriber reads them. The exit status is 1 if a message reached no node, or was lost on its way to any. A node
+    that connects only after --wait may still get a message, but is not counted.
     """
     node = open_node(options, explains_itself=True)
 
     async def publish() -> int:
         async with node:
+            publisher = node._running.topics.publisher
             require_publish_permission(node, topic)
             if not keep:
                 deadline = time.monotonic() + wait
                 await wait_for_subscribers(node, wait)
                 await wait_for_late_subscriber(node, topic, deadline - time.monotonic())
-            receipt = await publish_all(node, topic, messages_from(data, sys.stdin), keep=keep)
+            receipt = await publish_all(
+                node, topic, messages_from(data, sys.stdin), keep=keep, wait=data == "-"
+            )
             if keep:
                 write_notice("later subscribers get the last value, too; press Ctrl-C to stop")
                 await asyncio.Event().wait()
             why = "" if receipt.most or not receipt.messages else no_receivers_text(node, topic)
+        # Leaving waits for the subscribers, so only now are all losses known.
+        receipt.dropped, receipt.lost_receivers = node.statistics().publish_dropped, publisher.lost_receivers
         report(receipt, why, as_json=as_json)
         return 0 if receipt.is_success else 1
 
@@ -100,6 +116,7 @@ def report(receipt: Receipt, why: str, *, as_json: bool) -> None:
                 "received_by": receipt.fewest,
                 "deliveries": receipt.deliveries,
                 "dropped": receipt.dropped,
+                "lost_receivers": receipt.lost_receivers,
             }
         )
     else:
@@ -124,15 +141,22 @@ async def wait_for_late_subscriber(node: Node, topic: str, wait: float) -> None:
 
 
 async def publish_all(
-    node: Node, topic: str, messages: AsyncIterator[bytes], *, keep: bool = False
+    node: Node, topic: str, messages: AsyncIterator[bytes], *, keep: bool = False, wait: bool = False
 ) -> Receipt:
-    """Publish the messages in order, and return the receipt."""
+    """Publish the messages in order, and return the receipt without its losses."""
     from covey.mesh.topics.values import text_encoding
 
     receipt = Receipt(topic)
+    previous, shown_at = 0, time.monotonic()
     async for message in messages:
-        receipt.note(await node.publish(topic, message, keep=keep, encoding=text_encoding(message)))
-    receipt.dropped = node.statistics().publish_dropped
+        receivers = await node.publish(topic, message, keep=keep, wait=wait, encoding=text_encoding(message))
+        if receivers < previous:
+            # A subscriber whose connection broke can catch up only on the most recent messages.
+            await node.wait_for_listeners()
+        receipt.note(previous := receivers)
+        if time.monotonic() > shown_at + _PROGRESS_INTERVAL and not sys.stdin.isatty():
+            shown_at = time.monotonic()
+            write_progress(f"{receipt.messages} messages published")
     return receipt
 
 

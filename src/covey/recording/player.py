@@ -91,6 +91,7 @@ class Player:
         begin: first position to play, in seconds from the start.
         end: last position to play.
         rename: returns the topic under which to publish messages of a recorded topic.
+        exact: as for `subscribe`.
 
     Attributes:
         clock: the playback clock.
@@ -110,13 +111,15 @@ class Player:
         begin: float = 0.0,
         end: float | None = None,
         rename: Callable[[str], str] = str,
+        *,
+        exact: bool = False,
     ) -> None:
         self.clock = clock
         self.length = 0.0
         self.messages = self.deliveries = self.too_large = 0
         self.topic = self.problem = ""
         self._recording = recording
-        self._patterns = patterns
+        self._patterns, self._exact = patterns, exact
         self._begin, self._end = begin, end
         self._rename = rename
         self._kept: set[str] = set()
@@ -133,7 +136,9 @@ class Player:
 
     def _read(self) -> AsyncIterator[Recorded]:
         end = None if self._end is None else self._start + int(self._end * 1e9)
-        return self._recording.read_ahead(self._patterns, self._start + int(self._begin * 1e9), end)
+        return self._recording.read_ahead(
+            self._patterns, self._start + int(self._begin * 1e9), end, exact=self._exact
+        )
 
     async def play(self, node: Node) -> None:
         """Publish all messages once. A read error ends the playback, and is logged only the first time."""

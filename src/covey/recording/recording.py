@@ -16,7 +16,7 @@ import msgspec
 from covey.errors import CoveyError, InvalidValue
 from covey.mesh.peer import Peer
 from covey.mesh.topics.message import TopicMessage, fields_for
-from covey.mesh.topics.pattern import TopicPattern
+from covey.mesh.topics.pattern import PatternIndex, PrefixWarnings, TopicPattern
 from covey.mesh.topics.properties import Attributes
 from covey.mesh.topics.values import Encoding
 
@@ -77,6 +77,7 @@ class Recording:
 
     def __init__(self, paths: Sequence[str | os.PathLike[str]]) -> None:
         self.paths = paths
+        self._prefix_warnings = PrefixWarnings()
         self.missed = 0
 
     def __repr__(self) -> str:
@@ -114,7 +115,12 @@ class Recording:
         return min(begins, default=0), max(ends, default=0) if all(ends) else 0
 
     def read(
-        self, patterns: Sequence[str] = (), begin: int | None = None, end: int | None = None
+        self,
+        patterns: Sequence[str] = (),
+        begin: int | None = None,
+        end: int | None = None,
+        *,
+        exact: bool = False,
     ) -> Iterator[Recorded]:
         """Return messages with their times.
 
@@ -122,11 +128,18 @@ class Recording:
             patterns: topic patterns, as for `subscribe`; empty for all topics.
             begin: skip messages received before this time, in Unix nanoseconds.
             end: skip messages received at this time or later.
+            exact: as for `subscribe`.
         """
-        wanted = [TopicPattern(pattern) for pattern in patterns]
-        return self._read(
-            lambda topic: not wanted or any(pattern.fits(topic.encode()) for pattern in wanted), begin, end
-        )
+        wanted = [TopicPattern(pattern, exact=exact) for pattern in patterns] or [TopicPattern("")]
+        index = PatternIndex.of(wanted)
+
+        def is_wanted(topic: str) -> bool:
+            found = [*index.find(encoded := topic.encode())]
+            for position in found:
+                self._prefix_warnings.check(wanted[position], encoded)
+            return bool(found)
+
+        return self._read(is_wanted, begin, end)
 
     def _files(self) -> list[RecordedFile]:
         return [file for path in self.paths for file in files_of(path)]
@@ -160,9 +173,9 @@ class Recording:
         if problems:
             raise InvalidValue("; ".join(dict.fromkeys(problems)))
 
-    async def read_ahead(self, *arguments: Any) -> AsyncIterator[Recorded]:
+    async def read_ahead(self, *arguments: Any, exact: bool = False) -> AsyncIterator[Recorded]:
         """Like `read`, but prefetch messages in a thread."""
-        messages = self.read(*arguments)
+        messages = self.read(*arguments, exact=exact)
         errors: list[Exception] = []
         next_batch = asyncio.ensure_future(asyncio.to_thread(_next_batch, messages, errors))
         try:
@@ -187,12 +200,9 @@ class Recording:
         Raises:
             InvalidValue: a value is invalid, or nothing can be read.
         """
-        pattern = TopicPattern(topic)
-
-        def is_wanted(name: str) -> bool:
-            return name == topic if pattern.is_prefix else pattern.fits(name.encode())
-
-        return table_of(self._readable(is_wanted), with_topics=not pattern.is_prefix)
+        pattern = TopicPattern(topic, exact=True)
+        messages = self._readable(lambda name: pattern.fits(name.encode()))
+        return table_of(messages, with_topics=not pattern.is_exact)
 
     def _readable(self, is_wanted: Callable[[str], bool]) -> Iterator[TopicMessage[Any]]:
         """Yield the readable messages. Damage is logged instead of raised, unless nothing could be read."""

@@ -60,8 +60,8 @@ async def test_each_message_is_counted_at_its_receivers() -> None:
     assert receipt.is_success
 
 
-async def test_copies_that_were_dropped_are_a_failure() -> None:
-    receipt = await publish_all(FakeNode(subscribers=1, dropped=3), "temp", several())
+def test_copies_that_were_dropped_are_a_failure() -> None:
+    receipt = Receipt("temp", messages=2, fewest=1, most=1, dropped=3)
     assert not receipt.is_success
     assert "3 copies dropped" in receipt.line()
 

@@ -1,0 +1,25 @@
+"""The options and the help that commands with topic patterns share."""
+
+from __future__ import annotations
+
+import click
+
+from .options import Command
+
+PATTERN_HELP = (
+    "A pattern without * is a prefix: temp/ matches temp/kitchen, and motor/1 also matches motor/10 unless --exact is"
+    " given. * matches one level or a part of one ('robot/*/pose'), and ** any number of levels ('robot/**')."
+)
+
+
+def pattern_options(command: Command) -> Command:
+    """Add --exact, and replace `{patterns}` in the command's help with the rules for patterns."""
+    command.__doc__ = (command.__doc__ or "").replace("{patterns}", PATTERN_HELP)
+    text = "A pattern without * selects only that topic, instead of all that begin with it."
+    return click.option("--exact", is_flag=True, help=text)(command)
+
+
+def timestamps_option(command: Command) -> Command:
+    """Add --timestamps."""
+    text = "Begin each line with the time of publication, in ISO 8601. JSON always has it, as `sent`."
+    return click.option("--timestamps", is_flag=True, help=text)(command)
