@@ -6,6 +6,7 @@ import asyncio
 import signal
 import subprocess
 import sys
+import uuid
 
 import pytest
 
@@ -72,3 +73,77 @@ except KeyboardInterrupt:
 """
     done = run_program(code)
     assert done.stderr.endswith("ValueError: mine\n")
+
+
+@pytest.mark.integration
+def test_sigterm_does_not_replace_a_programs_own_handler_or_reach_forked_children() -> None:
+    code = """
+import asyncio, covey, multiprocessing, signal, time, warnings
+
+async def fork():
+    child = multiprocessing.get_context("fork").Process(target=signal.raise_signal, args=(signal.SIGTERM,))
+    with warnings.catch_warnings(action="ignore"):
+        child.start()
+    child.join()
+    return child.exitcode
+
+async def terminate():
+    signal.raise_signal(signal.SIGTERM)
+    await asyncio.sleep(0.01)
+    return "alive"
+
+print(covey.run(fork()))
+signal.signal(signal.SIGTERM, lambda *_: print("mine"))
+print(covey.run(terminate()))
+"""
+    assert run_program(code).stdout.split() == ["-15", "mine", "alive"]
+
+
+ASYNC = """
+import asyncio, covey, os, signal, sys
+async def main():
+    async with covey.Node("robot", **OPTIONS) as node:
+        await node.last_words("failure", "")
+        await node.last_words("status", "", always=True)
+        await node.wait_subscribed("status")
+        END
+        await asyncio.sleep(60)
+covey.run(main())
+"""
+OPENED = """
+import covey.blocking as covey
+node = covey.Node("robot", **OPTIONS).open()
+node.last_words("failure", "")
+node.last_words("status", "", always=True)
+node.wait_subscribed("status")
+END
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("program", "end", "status", "has_failed"),
+    [
+        (ASYNC, "return", 0, False),
+        (ASYNC, "sys.exit(0)", 0, False),
+        (ASYNC, "os.kill(os.getpid(), signal.SIGINT)", 130, False),
+        (ASYNC, "os.kill(os.getpid(), signal.SIGTERM)", 143, True),
+        (ASYNC, "sys.exit('the motor has failed')", 1, True),
+        (OPENED, "pass", 0, False),
+        (OPENED, "1 / 0", 1, True),
+    ],
+    ids=lambda value: {ASYNC: "async", OPENED: "opened"}.get(value),
+)
+async def test_every_exit_says_goodbye_and_only_a_failure_publishes_all_last_words(
+    program, end, status, has_failed, loopback
+):
+    options = {"mesh": f"exits-{uuid.uuid4().hex}", "interface": loopback}
+    code = program.replace("OPTIONS", repr(options)).replace("END", end)
+    async with covey.Node("watchdog", **options) as node, node.subscribe() as words:
+        events = node.events()
+        assert (await asyncio.to_thread(run_program, code)).returncode == status
+        while not isinstance(event := await anext(events), covey.Exited):
+            pass
+        assert event.reason == "goodbye"
+        expected = ["failure", "status"] if has_failed else ["status"]
+        assert [(await anext(words)).topic for _ in expected] == expected

@@ -162,6 +162,28 @@ async def test_last_words_come_after_an_exception_but_not_after_a_goodbye(mesh):
         assert await values(states, 1) == ["faulty failed"]
 
 
+async def test_last_words_with_always_also_come_after_a_goodbye(mesh):
+    reader = await mesh.node("reader")
+    async with reader.subscribe("state") as states:
+        async with mesh.new_node("writer") as node:
+            await node.last_words("state/failed", True)
+            await node.last_words("state", "offline", always=True)
+            await node.wait_subscribed("state", timeout=60)
+        assert await values(states, 1) == ["offline"]
+
+
+async def test_an_exact_subscription_gets_only_its_topic(mesh):
+    reader, writer = await mesh.pair("reader", "writer")
+    topics = ("motor/10", "motor/1/speed", "motor/1")
+    for topic in topics:
+        await writer.publish(topic, f"kept {topic}", keep=True)
+    async with reader.subscribe("motor/1", exact=True) as orders:
+        assert await values(orders, 1) == ["kept motor/1"]
+        assert [await writer.publish(topic, topic) for topic in topics] == [0, 0, 1]
+        assert await values(orders, 1) == ["motor/1"]
+    assert [message.topic for message in await reader.get("motor/1", exact=True)] == ["motor/1"]
+
+
 async def test_a_subscription_ends_when_its_node_leaves(mesh):
     async def read_all(subscription):
         return [message async for message in subscription]

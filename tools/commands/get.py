@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING
 
 import click
 
@@ -10,8 +11,15 @@ from covey.tools.durations import Duration
 from covey.tools.nodes import incomplete_text, no_peers_text, open_node, wait_until_found
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import json_line, write_line, write_notice
-from covey.tools.reports import message_fields, message_line
+from covey.tools.patterns import pattern_options, timestamps_option
+from covey.tools.reports import age_text, message_fields, message_line
 from covey.tools.signals import run_interruptible
+
+if TYPE_CHECKING:
+    from covey.mesh.topics.message import TopicMessage
+
+_MAX_NOTICES = 10
+"""Stored values beyond this number are only counted."""
 
 
 @click.command(cls=MeshCommand, short_help="Print kept (retained) values.")
@@ -19,14 +27,27 @@ from covey.tools.signals import run_interruptible
 @click.option(
     "--since", type=Duration(), help="Print everything that keepers stored in this period, such as 2h or 7d."
 )
+@pattern_options
+@timestamps_option
 @mesh_options
 @wait_option("How long to look for nodes and their values.")
 @json_option
-def command(topic: str, options: MeshOptions, since: int | None, wait: float, *, as_json: bool) -> int:
+def command(
+    topic: str,
+    options: MeshOptions,
+    since: int | None,
+    wait: float,
+    *,
+    exact: bool,
+    timestamps: bool,
+    as_json: bool,
+) -> int:
     """Print the current values of a topic, or of all topics.
 
-    In a topic, * matches one level ('robot/*/pose'), ** matches any number of levels ('robot/**'), and a
-    trailing slash matches by prefix (robot/). The exit status is 1 if no node keeps a matching value.
+    {patterns}
+
+    A notice says which values come from a keeper, because their publisher is gone. The exit status is 1 if no node
+    keeps a matching value.
     """
     node = open_node(options, explains_itself=True)
 
@@ -35,10 +56,15 @@ def command(topic: str, options: MeshOptions, since: int | None, wait: float, *,
             await wait_until_found(node, wait)
             start = None if since is None else time.time() - since
             # History may be large, so there is no timeout: it streams for as long as its keeper is alive.
-            messages = await node.get(topic, since=start, timeout=max(wait, 0.1) if start is None else None)
+            timeout = max(wait, 0.1) if start is None else None
+            messages = await node.get(topic, exact=exact, since=start, timeout=timeout)
             why, incomplete = no_peers_text(node), incomplete_text(node)
         for message in messages:
-            write_line(json_line(message_fields(message)) if as_json else message_line(message))
+            write_line(
+                json_line(message_fields(message)) if as_json else message_line(message, with_time=timestamps)
+            )
+        if since is None and not as_json:
+            _report_stored([message for message in messages if message.stored])
         if not messages:
             write_notice(why or "no node keeps a value for a matching topic")
         if incomplete and not why:
@@ -46,3 +72,12 @@ def command(topic: str, options: MeshOptions, since: int | None, wait: float, *,
         return 0 if messages else 1
 
     return run_interruptible(get)
+
+
+def _report_stored(messages: list[TopicMessage]) -> None:
+    """Say which values come from a keeper, and how old they are."""
+    for message in messages[:_MAX_NOTICES]:
+        age, publisher = age_text(time.time() - message.sent), message.publisher.name
+        write_notice(f"{message.topic} comes from a keeper: {publisher} published it {age} ago, and is gone")
+    if (others := len(messages) - _MAX_NOTICES) > 0:
+        write_notice(f"{others} more values come from a keeper; --json marks each with `stored`")

@@ -9,7 +9,7 @@ import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import click
 
@@ -18,6 +18,7 @@ from covey.tools.durations import Duration
 from covey.tools.nodes import open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import json_line, write_line, write_notice, write_progress
+from covey.tools.patterns import pattern_options
 from covey.tools.reports import rate_text, size_text
 from covey.tools.signals import run_daemon
 
@@ -26,6 +27,7 @@ from .keep import Size
 if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.topics.message import TopicMessage
+    from covey.mesh.topics.subscription import Subscription
     from covey.recording.recorder import RingBuffer
     from covey.recording.writer import RecordingWriter
 
@@ -36,6 +38,13 @@ _DRAIN_TIMEOUT = 5.0
 _SWITCH_INTERVAL = 0.0002
 """The GIL switch interval in seconds. With Python's default of 5 ms, the writer thread would stall the node long enough
 for fast publishers to drop messages."""
+
+
+class _Patterns(NamedTuple):
+    """The topics to record."""
+
+    texts: tuple[str, ...]
+    exact: bool
 
 
 @click.command(cls=MeshCommand, short_help="Write published messages to a file.")
@@ -63,6 +72,7 @@ for fast publishers to drop messages."""
     show_default=True,
     help="With --last: maximum memory; the oldest messages are dropped first.",
 )
+@pattern_options
 @mesh_options
 @json_option
 def command(
@@ -75,12 +85,14 @@ def command(
     trigger: str | None,
     memory: int,
     *,
+    exact: bool,
     as_json: bool,
 ) -> int:
     """Record all messages on one or more topics until Ctrl-C: kept (retained) values first, then live ones.
 
-    In a topic, ** matches any number of levels ('robot/**'), a trailing slash matches by prefix (robot/), and ''
-    matches everything. The file is in MCAP format, which Foxglove and other tools can open. `covey play` replays it.
+    {patterns} '' matches everything. --exact also applies to --trigger.
+
+    The file is in MCAP format, which Foxglove and other tools can open. `covey play` replays it.
     """
     if trigger is not None and not last:
         raise click.UsageError("--trigger needs --last")
@@ -93,9 +105,10 @@ def command(
     except ModuleNotFoundError as error:
         raise click.UsageError(f"recordings need {error.name}: pip install 'covey[record]'") from None
     node = open_node(options)
+    patterns = _Patterns(topic, exact)
     if last:
         failed: list[Path] = []
-        status = run_daemon(lambda: _record_last(node, topic, last, memory, output, trigger, failed))
+        status = run_daemon(lambda: _record_last(node, patterns, last, memory, output, trigger, failed))
         return 1 if failed else status
 
     sys.setswitchinterval(_SWITCH_INTERVAL)
@@ -105,7 +118,7 @@ def command(
     if writer.paths[0] != output:
         write_notice(f"{output} exists, and stays as it is")
     try:
-        status = run_daemon(lambda: _record(node, topic, writer, as_json=as_json))
+        status = run_daemon(lambda: _record(node, patterns, writer, as_json=as_json))
     finally:
         writer.close()
         if not writer.messages and sys.exc_info()[0] is not None:  # the node could not start
@@ -116,7 +129,7 @@ def command(
     return _report_unwritten(writer) or status
 
 
-async def _record(node: Node, patterns: tuple[str, ...], writer: RecordingWriter, *, as_json: bool) -> int:
+async def _record(node: Node, patterns: _Patterns, writer: RecordingWriter, *, as_json: bool) -> int:
     """Record until the command is interrupted, or an error ends the recording."""
     from covey.recording.recorder import Recorder
 
@@ -124,19 +137,19 @@ async def _record(node: Node, patterns: tuple[str, ...], writer: RecordingWriter
     status = 0
     async with node:
         try:
-            async with Recorder(node, patterns, writer):
+            async with Recorder(node, patterns.texts, writer, exact=patterns.exact):
                 writer.kept = _kept_topics(node, patterns)
                 try:
                     await _report_periodically(writer, as_json=as_json)
                 finally:
                     # The answers arrive after all earlier messages.
-                    await node.get(patterns[0], timeout=_DRAIN_TIMEOUT)
+                    await node.get(patterns.texts[0], exact=patterns.exact, timeout=_DRAIN_TIMEOUT)
         except* Exception as errors:
             status = _report_error(errors, "recording has ended")
     return status
 
 
-def _kept_topics(node: Node, patterns: tuple[str, ...]) -> Callable[[], set[tuple[str, str]] | None]:
+def _kept_topics(node: Node, patterns: _Patterns) -> Callable[[], set[tuple[str, str]] | None]:
     """Return a thread-safe function that lists the topics with a kept value, and their publishers."""
     loop = asyncio.get_running_loop()
 
@@ -187,7 +200,7 @@ async def _report_periodically(writer: RecordingWriter, *, as_json: bool) -> NoR
 
 async def _record_last(
     node: Node,
-    patterns: tuple[str, ...],
+    patterns: _Patterns,
     seconds: int,
     memory: int,
     output: Path,
@@ -206,9 +219,14 @@ async def _record_last(
     status = 0
     async with node:
         try:
-            async with Recorder(node, patterns, buffer) as recorder, asyncio.TaskGroup() as tasks:
+            async with (
+                Recorder(node, patterns.texts, buffer, exact=patterns.exact) as recorder,
+                asyncio.TaskGroup() as tasks,
+            ):
                 if trigger is not None:
-                    tasks.create_task(_watch(node, trigger, triggered), name="trigger")
+                    tasks.create_task(
+                        _watch(node.subscribe(trigger, exact=patterns.exact), triggered), name="trigger"
+                    )
                 write_notice(
                     f"keeping the last {seconds} s in memory; {' or '.join(triggers_text)} writes them"
                 )
@@ -224,9 +242,9 @@ async def _record_last(
     return status
 
 
-async def _watch(node: Node, topic: str, triggered: asyncio.Event) -> None:
-    """Set an event for each message on a topic."""
-    async with node.subscribe(topic) as triggers:
+async def _watch(triggers: Subscription[Any], triggered: asyncio.Event) -> None:
+    """Set an event for each live message of a subscription."""
+    async with triggers:
         async for message in triggers:
             if not message.kept:
                 triggered.set()
@@ -245,8 +263,12 @@ async def _save(buffer: RingBuffer, output: Path, kept: list[TopicMessage[Any]])
     return not _report_unwritten(writer)
 
 
-async def _kept(node: Node, patterns: tuple[str, ...]) -> list[TopicMessage[Any]]:
-    return [message for pattern in patterns for message in await node.get(pattern, timeout=_REPORT_INTERVAL)]
+async def _kept(node: Node, patterns: _Patterns) -> list[TopicMessage[Any]]:
+    return [
+        message
+        for pattern in patterns.texts
+        for message in await node.get(pattern, exact=patterns.exact, timeout=_REPORT_INTERVAL)
+    ]
 
 
 def _report(writer: RecordingWriter, *, as_json: bool) -> None:

@@ -2,59 +2,89 @@
 
 from __future__ import annotations
 
-import time
-from typing import TYPE_CHECKING
+import asyncio
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from covey.tools.nodes import open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import LineWriter, json_line, write_notice
+from covey.tools.patterns import pattern_options, timestamps_option
 from covey.tools.reports import message_fields, message_line
 from covey.tools.signals import run_daemon, run_interruptible
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
+    from covey.mesh.topics.subscription import Subscription
 
 _NOTICE_SECONDS = 1.0
-"""Minimum seconds between notices about dropped messages."""
+"""Seconds between checks for lost messages."""
 
 
 @click.command(cls=MeshCommand, short_help="Print published messages.")
 @click.argument("topic", default="")
+@pattern_options
+@timestamps_option
 @mesh_options
 @click.option("--count", type=click.IntRange(min=1), help="Exit after this many messages. Default: never.")
 @json_option
-def command(topic: str, options: MeshOptions, count: int | None, *, as_json: bool) -> int:
+def command(topic: str, options: MeshOptions, count: int | None, **flags: bool) -> int:
     r"""Print a topic's messages: kept (retained) values first, then live ones. Default: all topics.
 
-    In a topic, * matches one level ('robot/*/pose'), ** matches any number of levels ('robot/**'), and a
-    trailing slash matches by prefix (temp/). Each message is one line, `topic value`, with non-text bytes
-    shown as \xNN. With --json, data that is not UTF-8 is in `data_base64`. If the reader of the output
-    stalls, the oldest messages are dropped and counted.
+    {patterns}
+
+    Each message is one line, `topic value`, with non-text bytes shown as \xNN. With --json, data that is not UTF-8 is
+    in `data_base64`. Notices count the messages that were missed on the way, or dropped because the reader of the
+    output stalled.
     """
     node = open_node(options)
 
     async def listen() -> int:
         async with node:
-            await print_messages(node, topic, count, as_json=as_json)
+            await print_messages(node, topic, count, **flags)
         return 0
 
     return run_interruptible(listen) if count else run_daemon(listen, prints_data=True)
 
 
-async def print_messages(node: Node, topic: str, count: int | None, *, as_json: bool) -> None:
+async def print_messages(
+    node: Node, topic: str, count: int | None, *, as_json: bool, exact: bool = False, timestamps: bool = False
+) -> None:
     """Print messages as they arrive, at most `count`."""
-    printed = dropped = 0
-    reported_at = 0.0
-    async with node.subscribe(topic) as messages, LineWriter() as output:
-        async for message in messages:
-            await output.write(json_line(message_fields(message)) if as_json else message_line(message))
-            if messages.dropped > dropped and time.monotonic() > reported_at + _NOTICE_SECONDS:
-                write_notice(
-                    f"{messages.dropped - dropped} messages dropped, because the output is read too slowly"
+    printed = 0
+    async with node.subscribe(topic, exact=exact) as messages, LineWriter() as output:
+        with _LossNotices(messages):
+            async for message in messages:
+                line = (
+                    json_line(message_fields(message))
+                    if as_json
+                    else message_line(message, with_time=timestamps)
                 )
-                dropped, reported_at = messages.dropped, time.monotonic()
-            printed += 1
-            if printed == count:
-                return
+                await output.write(line)
+                printed += 1
+                if printed == count:
+                    return
+
+
+class _LossNotices:
+    """Reports the losses of a subscription periodically and at the end, because no message may follow them."""
+
+    def __init__(self, messages: Subscription[Any]) -> None:
+        self._messages = messages
+        self._missed = self._dropped = 0
+
+    def __enter__(self) -> None:
+        self._report()
+        self._timer = asyncio.get_running_loop().call_later(_NOTICE_SECONDS, self.__enter__)
+
+    def __exit__(self, *_: object) -> None:
+        self._timer.cancel()
+        self._report()
+
+    def _report(self) -> None:
+        if missed := self._messages.missed - self._missed:
+            write_notice(f"{missed} messages missed, because this node fell behind or was disconnected")
+        if dropped := self._messages.dropped - self._dropped:
+            write_notice(f"{dropped} messages dropped, because the output is read too slowly")
+        self._missed, self._dropped = self._messages.missed, self._messages.dropped

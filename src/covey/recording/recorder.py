@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol, Self
 
 from msgspec.structs import replace
 
-from covey.mesh.topics.pattern import TopicPattern
+from covey.mesh.topics.pattern import PatternIndex, TopicPattern
 
 from .clock import steady_time
 from .writer import RecordingWriter, free_path
@@ -42,10 +42,10 @@ class Recorder:
     If memory runs out or the sink raises, the block is cancelled and the error propagates.
     """
 
-    def __init__(self, node: Node, patterns: Sequence[str], sink: Sink) -> None:
+    def __init__(self, node: Node, patterns: Sequence[str], sink: Sink, *, exact: bool = False) -> None:
         self._sink = sink
-        self._patterns = [TopicPattern(pattern) for pattern in patterns]
-        self._subscriptions = [node.subscribe(pattern) for pattern in patterns]
+        self._subscriptions = [node.subscribe(pattern, exact=exact) for pattern in patterns]
+        self._patterns = PatternIndex.of(TopicPattern(pattern, exact=exact) for pattern in patterns)
         self._first_match: dict[str, int] = {}
         """Index of the first matching pattern for each topic."""
         self._group = asyncio.TaskGroup()
@@ -96,9 +96,7 @@ class Recorder:
         """Return the index of the first pattern that matches a topic, so that no message is recorded twice."""
         index = self._first_match.get(topic)
         if index is None:
-            name = topic.encode()
-            index = next((number for number, pattern in enumerate(self._patterns) if pattern.fits(name)), 0)
-            self._first_match[topic] = index
+            index = self._first_match[topic] = min(self._patterns.find(topic.encode()), default=0)
         return index
 
 
