@@ -2,10 +2,11 @@
 
 ::
 
-    python -m benchmarks.catalog [--nodes 100] [idle] [dns] [change] [leave]
+    python -m benchmarks.catalog [--nodes 100] [idle] [dns] [uncached] [change] [leave]
 
 idle     CPU time of an agent that checks 100 ports
 dns      cached answers per second, compared with dnsmasq
+uncached CPU time of a query that no cached answer fits, for a name with 1000 ports
 change   CPU time of an agent for one changed offer and the next DNS answer, among 100 and among 1000 offers
 leave    seconds until a server is gone from DNS, in a mesh of --nodes nodes
 """
@@ -106,6 +107,32 @@ async def measure_dns(lan: Lan, _nodes: int) -> None:
             print(f"{label}: {answers / 3:,.0f} answers/s, {per_cpu:,.0f} per second of CPU time")
 
 
+async def measure_uncached(lan: Lan, _nodes: int) -> None:
+    reader, provider = lan.hosts[:2]
+    agent = await start_agent(reader, f"--dns={DNS_PORT}")
+    await (await provider.start([*HELPER, "pool", "1000"])).readline()
+    await reader.run([*COVEY, "find", "web", "--count=1000", "--wait=60"])
+    await asyncio.sleep(5)
+    loop = asyncio.get_running_loop()
+    for name, kind, is_datagram in (
+        ("web", "A", True),
+        ("_web._tcp", "SRV", True),
+        ("_web._tcp", "SRV", False),
+    ):
+        with reader.socket(kind=socket.SOCK_DGRAM if is_datagram else socket.SOCK_STREAM) as sock:
+            sock.setblocking(False)
+            await loop.sock_connect(sock, ("127.0.0.1", DNS_PORT))
+            before = cpu_time(agent)
+            for size in range(1232, 1232 + CHANGES):  # Each payload size has its own entry in the cache.
+                query = dns.message.make_query(f"{name}.covey.internal", kind, payload=size)
+                await loop.sock_sendall(sock, query.to_wire(prepend_length=not is_datagram))
+                response = await loop.sock_recv(sock, 1 << 17)
+                while not is_datagram and len(response) < 2 + int.from_bytes(response[:2]):
+                    response += await loop.sock_recv(sock, 1 << 17)
+        cost = (cpu_time(agent) - before) / CHANGES
+        print(f"{kind} over {'UDP' if is_datagram else 'TCP'}: {1e3 * cost:.2f} ms for {len(response)} bytes")
+
+
 async def measure_change(lan: Lan, _nodes: int) -> None:
     reader, provider = lan.hosts[:2]
     costs = []
@@ -165,7 +192,7 @@ async def helper(role: str, count: int) -> None:
         if role == "listen":
             for number in range(count):
                 stack.enter_context(socket.create_server(("", 10_000 + number)))
-        wanted = {"listen": 0, "offer": PROVIDERS, "idle": count}[role]
+        wanted = {"listen": 0, "offer": PROVIDERS, "pool": PROVIDERS, "idle": count}[role]
         nodes = [await stack.enter_async_context(covey.Node(discover="beacon")) for _ in range(wanted)]
         offers = [
             await stack.enter_async_context(
@@ -173,13 +200,24 @@ async def helper(role: str, count: int) -> None:
             )
             for number in range(count if role == "offer" else 0)
         ]
+        for number in range(count if role == "pool" else 0):
+            address = f"10.9.{number // 250}.{number % 250 + 1}"
+            await stack.enter_async_context(
+                nodes[number % PROVIDERS].offer("web", 80, address=address, **_UNCHECKED)
+            )
         print("ready", flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
             await offers[0].set_tags(line.strip())
 
 
 _UNCHECKED = {"check": "none", "check_interval": 3600}
-CASES = {"idle": measure_idle, "dns": measure_dns, "change": measure_change, "leave": measure_leave}
+CASES = {
+    "idle": measure_idle,
+    "dns": measure_dns,
+    "uncached": measure_uncached,
+    "change": measure_change,
+    "leave": measure_leave,
+}
 
 
 async def measure(cases: list[str], nodes: int) -> None:

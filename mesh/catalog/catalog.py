@@ -262,7 +262,7 @@ class Catalog:
         self.index.expire(self._loop.time())
         self._paths.repeat()
         for uuid, entries in self._entries.items():
-            if uuid in records and route_to(self._links, records[uuid]) != entries.route:
+            if uuid in records and route_to(self._links, records[uuid], self.networks) != entries.route:
                 self._refresh(uuid)
         self.warn_of_shared_names()
 
@@ -294,7 +294,7 @@ class Catalog:
         if is_own:
             entries.route, entries.details = _OWN_ROUTE, self._machine.details
         else:
-            entries.route = route_to(links, record := links.table.records[uuid])
+            entries.route = route_to(links, record := links.table.records[uuid], self.networks)
             entries.read_details(record.details)
         details = entries.details
         machine, permissions, key = self._identify(peer, details)

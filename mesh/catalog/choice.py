@@ -15,7 +15,7 @@ from .machine import Networks
 from .wire import Details, is_loopback
 
 CHECKING = "this machine is still checking whether it can reach the address"
-_BEHIND_NAT = "its node is behind NAT; `covey offer --address` can name a forwarded port"
+BEHIND_NAT = "its node is behind NAT or a relay; `covey offer --address` can name a forwarded port"
 _ON_LINK, _IN_TUNNEL, _ROUTE_OF_MESH, _ROUTED, _TRANSLATED = range(5)
 
 Verdict = Callable[[str], bool | None]
@@ -73,7 +73,7 @@ def choose(
             is_pending = True
     if usable or is_pending:
         return Choice((*usable, *spare), "" if usable else CHECKING)
-    return Choice(reason=_BEHIND_NAT if is_translated and not route.port else _why_unreachable(passing))
+    return Choice(reason=BEHIND_NAT if is_translated and not route.port else _why_unreachable(passing))
 
 
 def _why_unreachable(hosts: Sequence[str]) -> str:
@@ -91,7 +91,7 @@ def choose_given(host: str, details: Details, route: Route, answers: Verdict) ->
     address = ip_address(host)
     networks = [ip_interface(entry).network for entry in (*details.addresses, *details.inner)]
     if _is_behind_nat(details, route) and any(address in network for network in networks):
-        return Choice(reason=_BEHIND_NAT)
+        return Choice(reason=BEHIND_NAT)
     if verdict := answers(host):
         return Choice((host,))
     return Choice(reason=CHECKING if verdict is None else f"this machine cannot reach {host}")

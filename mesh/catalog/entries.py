@@ -15,7 +15,7 @@ from ..links.links import Links
 from ..peer import Liveness, Peer
 from ..peers.record import PeerRecord
 from . import wire
-from .choice import Choice, Route, choose, choose_given
+from .choice import BEHIND_NAT, Choice, Route, choose, choose_given
 from .instance import Instance, State
 from .machine import Networks
 from .paths import Paths
@@ -27,28 +27,27 @@ _NO_DETAILS = wire.PortDetails()
 _decode = lru_cache(maxsize=4096)(wire.decode)
 
 
-def route_to(links: Links, record: PeerRecord) -> Route:
+def route_to(links: Links, record: PeerRecord, networks: Networks) -> Route:
     """Return how the mesh reaches a peer."""
-    host, port = _host_and_port(record.endpoint)
-    seen, is_on_link = wire.host_address(host), record.via == "beacon"
+    (host, seen, port), is_on_link = _parse(record.endpoint), record.via == "beacon"
     if links.relays is None or links.open().routes.is_direct(record.uuid):
-        return Route(seen, port, is_heard=True, is_on_link=is_on_link, is_local=_is_local(host))
+        is_local = (
+            wire.is_loopback(seen) or networks.has(seen) if seen else bool(host) and is_local_address(host)
+        )
+        return Route(seen, port, is_heard=True, is_on_link=is_on_link, is_local=is_local)
     # Datagrams pass a firewall that blocks connections. Behind NAT, they come from the router's address.
     place = links.announcer.direct_place(record.uuid)
     return Route(seen, 0, is_heard=place is not None and place.host == host, is_on_link=is_on_link)
 
 
 @lru_cache(maxsize=4096)
-def _host_and_port(endpoint: str) -> tuple[str, int]:
+def _parse(endpoint: str) -> tuple[str, str, int]:
+    """Return the host, the same host if other programs can use it, and the port."""
     try:
         address = parse_tcp(endpoint, for_bind=False)
     except EndpointError:  # Only TIPC reaches it.
-        return "", 0
-    return address.host, address.port
-
-
-def _is_local(host: str) -> bool:
-    return bool(host) and is_local_address(host)
+        return "", "", 0
+    return address.host, wire.host_address(address.host), address.port
 
 
 def tags_of(peer: Peer, permissions: Permissions) -> tuple[str, ...]:
@@ -101,7 +100,9 @@ class NodeEntries:
             addresses = choice.addresses
             if not addresses:
                 addresses = tuple(host for host in hosts if host in self._once_used)[:1]
-                if not addresses:
+                # Behind a firewall, only a port that is up can show that its address works.
+                is_untested = not (offered.is_up or self.route.port or choice.reason == BEHIND_NAT)
+                if not (addresses or is_untested):
                     state, reason = "hidden", choice.reason
                 elif state == "up":
                     state, reason = "down", choice.reason
@@ -179,4 +180,4 @@ def _guess(peer: Peer, route: Route, given: str) -> tuple[tuple[str], Choice] | 
     # A seed knows a member behind NAT by its router's address, but one behind a firewall by its own.
     if route.is_heard and (route.port or route.is_on_link or announced in ("", route.seen)):
         return (host,), Choice((host,))
-    return (host,), Choice(reason="its node is behind NAT, or is reached only through a relay")
+    return (host,), Choice(reason=BEHIND_NAT)

@@ -276,9 +276,10 @@ class Offer:
                 self._reported_tags = self._tags_in(output)
             except CheckFailed as failure:
                 failures = dict.fromkeys(hosts, failure)
-        self._health = {host: self._health.get(host) or _Health() for host in hosts}
-        for host, health in self._health.items():
-            health.record(failures.get(host))
+        # The machine's addresses may have changed meanwhile.
+        self._health = {host: self._health.get(host) or _Health() for host in self._hosts}
+        for host in self._health.keys() & hosts:
+            self._health[host].record(failures.get(host))
         self._conclude(str(next(iter(failures.values()), self.problem)))
 
     def _tags_in(self, output: str) -> tuple[str, ...]:
@@ -346,8 +347,8 @@ class Offer:
         """Announce the current state if it has changed, or if a new certificate has withdrawn the service."""
         machine, serving = self._offers.machine, self._serving
         is_offered = serving is not None and serving.is_offered
-        state = self._settings, self._reported_tags, self._reported_problem, self._passing, machine.version
-        if is_offered and state == self._announced and not self._has_failed:
+        state = self._settings, self._reported_tags, self.is_healthy, self._reported_problem, self._passing
+        if is_offered and (*state, machine.version) == self._announced and not self._has_failed:
             return
         service, details = self._describe()
         if not machine.permissions.allow(Action.OFFER, service):
@@ -359,7 +360,7 @@ class Offer:
         else:
             self._serving = self._offers.services.serve(service, _reject_call, 1)
             self._serving.start()
-        self._announced = state
+        self._announced = *state, machine.version
 
     def _withdraw(self) -> None:
         self._offers.machine.forget_port(self)

@@ -42,6 +42,15 @@ def shell(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
+def with_two_networks(lan):
+    """Return three hosts that share one network, and have their default routes in others."""
+    hosts = lan(hosts=3).hosts
+    for number, host in enumerate(hosts, 1):
+        host.add_interface("uplink", f"10.0.{number}.15/24", network=f"br{number}")
+        host.shell("ip route replace default dev uplink")
+    return hosts
+
+
 def require(*programs):
     for program in programs:
         if shutil.which(program) is None:
@@ -97,7 +106,7 @@ async def get(host, port, path="/"):
 
 async def test_a_database_is_found_by_name_through_a_failover(lan, tmp_path):
     require("dig", "dnsmasq", "redis-server", "redis-cli")
-    client, first, second = lan(hosts=3).hosts
+    client, first, second = with_two_networks(lan)
     config = tmp_path / "agent.toml"
     config.write_text(config.read_text().replace("# also:", "check_timeout = 60 #"))
     redis = "redis-server --protected-mode no --save ''"
@@ -124,7 +133,9 @@ async def test_a_database_is_found_by_name_through_a_failover(lan, tmp_path):
         return (await run(client, f"redis-cli -h {name}.redis.lab.internal role", None)).split()[:1]
 
     await until(lambda: role_at("role-master"), **SLOWLY)
-    await prints(client, "covey doctor --wait 0.2", "programs on this machine resolve names")
+    await prints(
+        client, "covey doctor --wait 0.2", "programs on this machine resolve names", "no answer for names"
+    )
     assert await until(lambda: role_at("role-slave"), **SLOWLY) == ["slave"]
 
     primary.kill()
@@ -141,7 +152,7 @@ async def test_a_database_is_found_by_name_through_a_failover(lan, tmp_path):
 
 async def test_haproxy_loses_no_request_while_servers_stop_and_agents_restart(lan):
     require("haproxy")
-    balancer, first, second = lan(hosts=3).hosts
+    balancer, first, second = with_two_networks(lan)
     agents = {balancer: "covey agent --dns 8653", second: "covey agent --offer web=8080"}
     running = {host: await start(host, line) for host, line in agents.items()}
     offer = await start(first, f"covey offer web 8080 --check /health {PATIENT} --drain 6 -- {SERVER}")
@@ -185,7 +196,7 @@ async def test_haproxy_loses_no_request_while_servers_stop_and_agents_restart(la
 
 async def test_unhealthy_and_vanished_servers_leave_dns_but_not_prometheus(lan):
     require("dig", "prometheus")
-    monitor, first, second = lan(hosts=3).hosts
+    monitor, first, second = with_two_networks(lan)
     offers = [
         await start(host, f"covey offer web 8080 --check /health {PATIENT} -- {SERVER}")
         for host in (first, second)
@@ -242,9 +253,42 @@ async def test_unhealthy_and_vanished_servers_leave_dns_but_not_prometheus(lan):
     await until(is_stopped, **SLOWLY)
 
 
+async def test_a_crashed_server_stays_a_target_but_a_stopped_one_does_not(lan):
+    monitor, first, second = with_two_networks(lan)
+    offers = [await start(host, f"covey offer web 8080 --drain 0 -- {SERVER}") for host in (first, second)]
+    pids = [int(await offer.readline()) for offer in offers]
+    await start(monitor, "covey agent --http 8670")
+
+    async def targets(**expected):
+        status, body = await get(monitor, 8670, "/prometheus/web")
+        labels = [group["labels"] for group in json.loads(body)] if status == 200 else []
+        return {found["machine"]: found["__meta_covey_state"] for found in labels} == expected
+
+    await until(lambda: targets(h2="up", h3="up"), **SLOWLY)
+    os.kill(pids[0], signal.SIGKILL)
+    offers[1].terminate()
+    assert [await offer.wait() for offer in offers] == [137, 0]
+    await until(lambda: targets(h2="lost"), **SLOWLY)
+    (offer,) = json.loads((await get(monitor, 8670, "/status.json"))[1])["offers"]
+    assert offer["reason"].endswith("was ended by SIGKILL")
+
+
+async def test_nothing_is_denied_while_a_seed_has_never_answered(lan):
+    require("dig")
+    host, absent = lan(hosts=2).hosts
+    await start(host, f"covey agent --dns 8653 --http 8670 --seed {absent.address}")
+    await resolves(host, "h1.lab.internal", host.address)
+    done = await host.run(["covey", "find", "web", "--seed", absent.address], check=False, timeout=120)
+    assert (done.status, "may be missing" in done.errors, "nobody" in done.errors) == (1, True, False)
+    assert (await get(host, 8670, "/prometheus/web"))[0] == 503
+    await prints(host, "dig @127.0.0.1 -p 8653 web.lab.internal", "SERVFAIL")
+    await start(absent, "covey agent --gossip-bind tcp://*:5670")
+    await prints(host, "dig @127.0.0.1 -p 8653 web.lab.internal", "NXDOMAIN")
+
+
 async def test_ansible_gets_machines_by_tag_whatever_their_names(lan, tmp_path):
     require("ansible")
-    admin, good, hostile = lan(hosts=3).hosts
+    admin, good, hostile = with_two_networks(lan)
     await start(good, "covey agent --tag gpu=a100")
     await run(hostile, f"{sys.executable} -c \"import socket; socket.sethostname('{{{{6*7}}}}[1:9] $(id)')\"")
     tags = ["gpu=a100", "{{ lookup('pipe', 'touch marker') }}", "$(touch marker)", "a\n[all:vars]"]
@@ -284,6 +328,7 @@ async def test_ports_behind_nat_are_left_out(lan):
         await agent.read_until("port://web 80 up")
         await resolves(host, "server.lab.internal", seed.address)
         await resolves(host, "web.lab.internal")
+        await prints(host, f"covey find web --all --format table --seed {seed.address}", "\thidden\t.*NAT")
 
 
 async def test_a_port_behind_nat_stays_hidden_when_the_seed_fails(lan):

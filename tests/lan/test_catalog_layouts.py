@@ -70,8 +70,8 @@ async def two_networks(layout):
     """The default route of both machines is a private uplink with the same address, as under Vagrant."""
     server, client = layout.hosts()
     for host, network in ((server, "br1"), (client, "br2")):
-        host.add_interface("up", "10.0.2.15/24", network=network)
-        host.shell("ip route replace default dev up")
+        host.add_interface("uplink", "10.0.2.15/24", network=network)
+        host.shell("ip route replace default dev uplink")
     server.add_interface("storage", "10.9.0.2/24", network="br3")
     layout.serve("0.0.0.0", server.address, "10.0.2.15", "10.9.0.2", "127.0.0.1")
     yield [server.address]
@@ -118,6 +118,30 @@ async def dual_stack(layout):
     yield [server.address, "fd00::1"]
     client.shell("ip addr del fd00::2/64 dev eth0")
     yield [server.address]
+
+
+async def an_ipv6_client_of_a_dual_stack_server(layout):
+    server, client = layout.hosts()
+    server.shell("ip addr add fd00::1/64 dev eth0 nodad")
+    only_ipv6(client, "fd00::2")
+    await layout.seed(client)
+    layout.options = ["--seed", "[fd00::2]"]
+    layout.serve("0.0.0.0", "::")
+    yield ["fd00::1"]
+
+
+async def a_container_on_the_bridge_of_the_server(layout):
+    server, client = layout.hosts()
+    client.remove_interface("eth0")
+    server.shell(
+        "ip link add docker0 up type bridge; ip addr add 172.17.0.1/16 brd + dev docker0\n"
+        f"ip link add veth1 master docker0 up type veth peer name eth0 netns {client.holder.pid}"
+    )
+    client.shell(
+        "ip addr add 172.17.0.2/16 brd + dev eth0; ip link set eth0 up; ip route add default via 172.17.0.1"
+    )
+    layout.serve("0.0.0.0", server.address, "172.17.0.1")
+    yield [server.address, "172.17.0.1"]
 
 
 async def ipv6_only_with_a_late_address_and_name(layout):
@@ -199,7 +223,9 @@ def is_right(given, working):
         an_outage_of_one_of_two_shared_networks,
         cable_and_wifi,
         container_bridges,
+        a_container_on_the_bridge_of_the_server,
         dual_stack,
+        an_ipv6_client_of_a_dual_stack_server,
         ipv6_only_with_a_late_address_and_name,
         a_firewall_with_a_seed_and_a_new_address,
         a_vpn_between_homes_with_the_same_network,

@@ -23,7 +23,7 @@ _OUTSIDE = "example.com"
 _RESOLV_CONF = "/etc/resolv.conf"
 _RESOLVED_STUB, _DOCKER_RESOLVER = "127.0.0.53", "127.0.0.11"
 _DROP_IN = "/etc/systemd/resolved.conf.d/covey.conf"
-_LINK, _LINK_ADDRESS = "dummy-covey", "192.0.2.53/32"
+_LINK, _LINK_ADDRESS = "veth-covey", "192.0.2.53/32"
 """systemd-resolved ignores a link without an address. This one is reserved for documentation (RFC 5737)."""
 _LINK_STATES = ("run/systemd/resolve/netif", "run/systemd/netif/links")
 _PUBLIC = ("1.1.1.1", "1.0.0.1", "8.8.8.8", "8.8.4.4", "9.9.9.", "2606:4700:", "2001:4860:", "2620:fe:")
@@ -133,7 +133,8 @@ def _resolved_lines(setup: Setup, server: TcpAddress, domain: str) -> str:
     elif len(others) < len(setup.global_servers):
         first = f"remove {server} and ~{domain} from the files of resolved.conf, and {restart}; then "
     return (
-        f"{first}give the agent a link of its own, now and at each boot: run `ip link add {_LINK} type dummy`,"
+        f"{first}give the agent a link of its own, now and at each boot: run `ip link add {_LINK} type veth peer"
+        f" name {_LINK}1`, `ip link set {_LINK}1 up`,"
         f" `ip address add {_LINK_ADDRESS} dev {_LINK}`, `ip link set {_LINK} up`, `resolvectl domain {_LINK}"
         f" '~{domain}'`, `resolvectl default-route {_LINK} false` and `resolvectl dns {_LINK} {server}`"
     )

@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 _FILES = {
     path.name: path.read_text("utf-8") for path in resources.files(__package__).joinpath("page").iterdir()
 }
+_TARGETS_TIMEOUT = 4.0
+"""Seconds for which a request for targets waits for discovery. Prometheus gives up after its refresh interval."""
 _TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript"}
 _HEADERS = {
     "Content-Security-Policy": "default-src 'self'; img-src 'self' data:; frame-ancestors 'none'; base-uri 'none'",
@@ -136,7 +138,9 @@ class StatusPage:
         """Send all ports offered under a name, healthy or not, so that Prometheus reports dead ones as `up == 0`."""
         name, tags = request.match_info["name"], request.query.getall("tag", [])
         try:
-            instances = await self._node.find(name, tags=tags, unhealthy=True)
+            instances = await self._node.find(name, tags=tags, unhealthy=True, timeout=_TARGETS_TIMEOUT)
+        except TimeoutError as error:  # After an error, Prometheus keeps the targets that it knows.
+            raise web.HTTPServiceUnavailable(text=f"{error}\n") from None
         except OptionError as error:
             raise web.HTTPBadRequest(text=f"{error.reason}\n") from None
         return web.json_response(prometheus_targets(instances))

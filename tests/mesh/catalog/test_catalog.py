@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from contextlib import AsyncExitStack
 
 import pytest
 
 from covey.errors import CallFailed, NoService, PermissionDenied, StateError
 from covey.mesh import Node
+from covey.mesh.catalog.machine import first_host_name
 from covey.mesh.headers import HEADER_HOST
 from covey.mesh.trust.revocations import REVOCATIONS_PREFIX
 from covey.security.trust.patterns import Patterns
@@ -73,6 +75,39 @@ async def test_a_node_without_a_catalog_sees_an_ordinary_service(enter):
         await client.wait_for_service("port://web 80 up v=2", timeout=60)
         with pytest.raises(CallFailed, match="covey find"):
             await client.call("port://web 80 up v=2", b"")
+
+
+async def test_a_port_without_details_is_at_the_address_of_its_node(enter):
+    """This is all that earlier releases announce."""
+    server, client = await enter("server"), await enter("client")
+    async with server.serve("port://web 80 up v=2", print):
+        assert [str(found) for found in await client.find("web", count=1, timeout=60)] == ["127.0.0.1:80"]
+
+
+@pytest.mark.parametrize("others", [0, 100], ids=["announced", "connected"])
+async def test_other_nodes_see_why_a_check_fails(enter, others):
+    server, client = await enter("server"), await enter("client")
+    check = [sys.executable, "-c", "print('a'); raise SystemExit('first\\nreplica\\x1b is late')"]
+    async with AsyncExitStack() as stack:
+        for port in range(1, others + 1):
+            await stack.enter_async_context(server.offer("worker", port, check="none"))
+        await stack.enter_async_context(server.offer("db", 5432, check=check, check_timeout=60))
+        (found,) = await until(lambda: [instance for instance in client.instances() if instance.name == "db"])
+        assert (found.state, found.reason) == (
+            "down",
+            f"{sys.executable} exited with status 1: replica  is late",
+        )
+
+
+async def test_the_tags_of_an_agent_apply_to_the_other_ports_of_its_machine(enter):
+    agent = await enter("agent", headers={HEADER_HOST: first_host_name()})
+    server, client = await enter("server"), await enter("client")
+    async with server.offer("web", 80, tags={"role": ["a", "b"], "v": 2}, check="none"):
+        await agent.join("gpu=a100")
+        (found,) = await client.find("web", tags={"gpu": "a100"}, count=1, timeout=60)
+        assert found.tags == ("gpu=a100", "role=a", "role=b", "v=2")
+        await agent.leave("gpu=a100")
+        await until(lambda: "gpu=a100" not in client.instances()[0].tags)
 
 
 async def test_queries_end_with_the_node(loopback):

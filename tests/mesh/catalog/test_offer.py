@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import ssl
+import subprocess
 import sys
 from contextlib import asynccontextmanager
 
@@ -29,7 +31,7 @@ async def node(enter):
 
 
 @asynccontextmanager
-async def http_server(port, responses):
+async def http_server(port, responses, tls=None):
     """Answer with the first response of a list that the test may change; None never answers."""
     requests, writers = [], []
 
@@ -40,7 +42,7 @@ async def http_server(port, responses):
             writer.write(responses[0])
             writer.close()
 
-    server = await asyncio.start_server(answer, "127.0.0.1", port)
+    server = await asyncio.start_server(answer, "127.0.0.1", port, ssl=tls)
     try:
         yield requests
     finally:
@@ -85,10 +87,44 @@ async def test_only_a_successful_response_is_healthy(node, response, problem):
         assert problem in offer.problem
 
 
+@pytest.fixture
+def tls(tmp_path):
+    key, certificate = tmp_path / "key", tmp_path / "certificate"
+    options = ["req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=test", "-days", "1"]
+    subprocess.run(
+        ["openssl", *options, "-keyout", key, "-out", certificate], check=True, capture_output=True
+    )
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate, key)
+    return context
+
+
+@pytest.mark.interop
+async def test_a_path_is_also_checked_over_https(node, tls):
+    responses = [b"HTTP/1.1 200 OK\r\n\r\n"]
+    async with (
+        http_server(port := free_port(), responses, tls),
+        node.offer("web", port, check="/health", **FAST) as offer,
+    ):
+        assert offer.is_healthy
+        responses[0] = b"HTTP/1.1 503 Busy\r\n\r\n"
+        await until(lambda: offer.problem == "GET /health got status 503")
+
+
+@pytest.mark.integration
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no interpreter lines")
+async def test_a_script_with_windows_line_endings_is_not_called_missing(node, tmp_path):
+    (script := tmp_path / "check").write_bytes(b"#!/bin/sh\r\nexit 0\r\n")
+    script.chmod(0o755)
+    async with node.offer("web", 80, check=[str(script)], **FAST) as offer:
+        assert offer.problem.endswith("was not found; save it with Unix line endings")
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the listening ports")
-async def test_a_server_at_another_address_is_down_with_an_explanation(node):
+@pytest.mark.parametrize("check", ["listens", pytest.param(["true"], marks=pytest.mark.integration)])
+async def test_a_server_at_another_address_is_down_with_an_explanation(node, check):
     with socket.create_server(("127.0.0.2", 0)) as server:
-        async with node.offer("web", server.getsockname()[1]) as offer:
+        async with node.offer("web", server.getsockname()[1], check=check, **FAST) as offer:
             assert offer.problem == "it listens only on 127.0.0.2, but clients connect to 127.0.0.1"
 
 
@@ -152,6 +188,7 @@ async def test_a_check_that_hangs_is_killed(node, tmp_path):
         {"port": "80"},
         {"tags": ["a\nb"]},
         {"tags": ["x" * 250]},
+        {"tags": {"role": None}},
         {"address": "nas.local"},
         {"check": "./script"},
         {"check": "/a b"},

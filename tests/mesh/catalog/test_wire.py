@@ -5,7 +5,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import OptionError
-from covey.mesh.catalog.wire import OfferedPort, decode, encode
+from covey.mesh.catalog.wire import (
+    Details,
+    OfferedPort,
+    PortDetails,
+    decode,
+    decode_details,
+    encode,
+    encode_details,
+)
+from covey.mesh.headers import MAX_DETAILS
 
 TAGS = st.lists(st.text(min_size=1, max_size=5).filter(str.isprintable), max_size=3).map(tuple)
 
@@ -50,3 +59,20 @@ def test_an_offer_that_fits_while_up_also_fits_while_down():
     tag = "x" * (255 - len("port://web 80 up "))
     with pytest.raises(OptionError, match="2 too many"):
         encode(OfferedPort("web", 80, True, (tag,)))
+
+
+def test_details_survive_a_round_trip_and_stay_within_their_limit():
+    ports = {f"{'x' * 62} [fd00::1]:{port}": PortDetails(1, '"' * 200) for port in range(256)}
+    few = Details("db1", "1", ("10.0.0.2/24",), ("172.17.0.1/16",), True, dict([*ports.items()][:3]))
+    assert decode_details(encode_details(few)) == few
+    text = encode_details(Details("db1", "1", ("10.0.0.2/24",), ports=ports))
+    assert len(text) <= MAX_DETAILS
+    assert len(decode_details(text).ports) == 256
+
+
+@pytest.mark.parametrize(
+    "addresses",
+    ["[]", "7", '["nas/24"]', '["0.0.0.0/0"]', '["224.0.0.1/4"]', '["fe80::1/64"]', '["FD00::1/64"]'],
+)
+def test_details_without_usable_addresses_are_ignored(addresses):
+    assert decode_details(f'{{"host": "a", "id": "1", "addresses": {addresses}}}') is None

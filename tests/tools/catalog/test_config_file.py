@@ -36,6 +36,17 @@ def test_files_from_windows_are_read(encoding):
         ("8080", "80 80", 6, "Expected newline"),
         ("8080", '"8080"', 6, "offer.web.port: Expected `int`, got `str`"),
         ("8080", "80800", 6, "from 1 to 65535"),
+        ("8080", "[80, 81]", 6, r"write \[\[offer.web\]\]"),
+        ("[serve]", "[offer.web]", 9, r"write \[\[offer.web\]\]"),
+        ("[offer.web]", "[[offer.web]]\nport = 8080\n[[offer.web]]", 7, "listed twice"),
+        (
+            "[offer.web]\nport = 8080",
+            "[[offer.web]]\nport = 1\n[[offer.web]]\nport = 0",
+            8,
+            "from 1 to 65535",
+        ),
+        ('"/health"', "\u201c/health\u201d", 7, "typographic quotes"),
+        ("check =", 'check_interval = "10s"\ncheck =', 7, "in seconds"),
         ("port = 8080", "", 5, "needs a port"),
         ("check =", "chek =", 7, "unknown key; the keys here are port, tags"),
         ('"/health"', '"health"', 7, "an HTTP path such as"),
@@ -66,3 +77,8 @@ def test_what_the_certificate_forbids_is_an_error(permissions, line):
     with pytest.raises(ConfigError) as caught:
         parse_config("a.toml", VALID.encode(), permissions)
     assert caught.value.line == line
+
+
+def test_a_name_may_have_several_ports():
+    config = parse_config("a.toml", b"[[offer.app]]\nport = 5001\n[[offer.app]]\nport = 5002\n")
+    assert [(offer.name, offer.port) for offer in config.offers] == [("app", 5001), ("app", 5002)]

@@ -1,13 +1,17 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 
 import pytest
 
 from covey.mesh import Node
 from covey.mesh.catalog.offer import offer_settings
+from covey.security.trust.patterns import Patterns
+from covey.security.trust.permissions import Permissions
 from covey.tools.catalog.config_file import AgentConfig
 from covey.tools.catalog.configured import Configured
+from tests.mesh.key_helpers import CertificateAuthority
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -48,3 +52,29 @@ async def test_changes_of_the_file_apply_and_invalid_ones_do_not(tmp_path, loopb
         await asyncio.sleep(1.1)  # The long interval begins after the next check.
         write('offer.web = {port = 81, check = ["false"], check_interval = 0.1}')
         await until(lambda: "port://web 81 down" in node.own_services)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no executable bit")
+async def test_a_rejected_file_applies_once_its_program_exists(tmp_path, loopback, caplog):
+    file, script = tmp_path / "agent.toml", tmp_path / "script"
+    file.touch()
+    script.write_text("#!/bin/sh\n")
+    async with Node(interface=loopback) as node, Configured(node, FIXED, str(file), print, interval=0.01):
+        file.write_text(f'serve.hi = ["{script}"]')
+        await until(lambda: "not executable" in caplog.text)
+        await asyncio.sleep(0.2)
+        script.chmod(0o755)
+        await until(lambda: "hi" in node.own_services)
+    assert caplog.text.count("not executable") == 1
+
+
+async def test_tags_and_services_return_with_their_permission(tmp_path, loopback):
+    (file := tmp_path / "agent.toml").write_text(f"tags = ['a']\nserve.hi = ['{sys.executable}']")
+    ca = CertificateAuthority(tmp_path)
+    node = Node(trust=ca.member("db1"), interface=loopback)
+    async with node, Configured(node, FIXED, str(file), print, interval=0.01):
+        before = node.groups, node.own_services
+        ca.certify("db1", Permissions(groups=Patterns(()), offer=Patterns(())))
+        await until(lambda: not (node.groups or node.own_services))
+        ca.certify("db1", Permissions())
+        await until(lambda: (node.groups, node.own_services) == before)

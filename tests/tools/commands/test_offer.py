@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+import signal
+import sys
+from asyncio.subprocess import DEVNULL, PIPE, STDOUT
+from contextlib import asynccontextmanager
+
 import pytest
 
+from covey.system.processes import running
 from covey.tools.main import run
-from tests.tools.cli import run_covey
+from tests.tools.cli import covey_command, run_covey
 
 
 @pytest.mark.parametrize(
@@ -15,6 +22,7 @@ from tests.tools.cli import run_covey
         ("offer web 80 --check ./script", "use --check-command"),
         ("offer web 80 -- no-such-program", "'no-such-program' was not found"),
         ("offer web 80 --address nas.local", "IP address"),
+        ("find web --offers", "without NAME"),
         ("find web db", "needs --follow"),
         ("find web --follow --count 2", "--follow always reports JSON"),
         ("find --follow -- no-such-program -1", "'no-such-program' was not found"),
@@ -36,3 +44,66 @@ def test_the_exit_status_is_that_of_the_program(loopback):
     assert (
         run_covey("offer", "web", "80", "--interface", loopback, "--", "sh", "-c", "exit 7").returncode == 7
     )
+
+
+SERVER = """
+import os, signal, sys, time
+for number in (signal.SIGHUP, signal.SIGTERM):
+    signal.signal(number, lambda number, _: os.write(1, f"got {signal.Signals(number).name}\\n".encode()))
+os.write(1, b"ready\\n")
+while not os.path.exists(sys.argv[1]):
+    time.sleep(0.05)
+os.write(1, b"saved\\n")
+"""
+posix_only = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such signals")
+
+
+@asynccontextmanager
+async def offering(loopback, tmp_path, script):
+    """Run a server behind a shell script. It ignores signals, and ends once the file `done` exists."""
+    program = ["sh", "-c", script, "-", sys.executable, "-c", SERVER, str(tmp_path / "done")]
+    command = covey_command("offer", "web", "80", "--drain", "0", "--interface", loopback, "--", *program)
+    try:
+        async with asyncio.timeout(60), running(command, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT) as offer:
+            await offer.stdout.readuntil(b"ready")
+            yield offer
+    finally:
+        (tmp_path / "done").touch()
+
+
+@posix_only
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("script", "number", "status"),
+    [('exec "$@"', "SIGTERM", 0), ('"$@"; true', "SIGTERM", 0), ('"$@"; true', "SIGKILL", -9)],
+)
+async def test_a_server_is_asked_to_stop_and_may_finish(loopback, tmp_path, script, number, status):
+    async with offering(loopback, tmp_path, script) as offer:
+        offer.send_signal(signal.Signals[number])
+        await offer.stdout.readuntil(b"got SIGTERM")
+        (tmp_path / "done").touch()
+        assert b"saved" in await offer.stdout.read()
+        assert await offer.wait() == status
+
+
+@posix_only
+@pytest.mark.integration
+async def test_sighup_is_forwarded_and_only_a_second_signal_kills(loopback, tmp_path):
+    async with offering(loopback, tmp_path, 'exec "$@"') as offer:
+        for number in (signal.SIGHUP, signal.SIGTERM):
+            offer.send_signal(number)
+            await offer.stdout.readuntil(f"got {number.name}".encode())
+        offer.send_signal(signal.SIGINT)
+        assert b"killing" in await offer.stdout.read()
+        assert await offer.wait() == 137
+
+
+@posix_only
+@pytest.mark.integration
+async def test_a_script_that_fails_leaves_no_server_behind(loopback, tmp_path):
+    script = f'"$@" & until [ -e {tmp_path}/fail ]; do sleep 0.1; done; exit 3'
+    async with offering(loopback, tmp_path, script) as offer:
+        (tmp_path / "fail").touch()
+        await offer.stdout.readuntil(b"got SIGTERM")
+        (tmp_path / "done").touch()
+        assert await offer.wait() == 3

@@ -4,7 +4,7 @@ import pytest
 
 from covey.endpoint import TcpAddress
 from covey.tools.doctor.facts import Verdict
-from covey.tools.doctor.resolver import check_resolver, resolver_lines
+from covey.tools.doctor.resolver import Setup, check_resolver, read_setup, resolver_lines
 from tests.ports import free_port
 
 
@@ -31,3 +31,48 @@ async def test_a_missing_agent_is_a_fault_only_if_the_user_expects_one():
     (finding,) = await check_resolver(server, "lab.internal", is_expected=True)
     assert finding.verdict is Verdict.FAULT
     assert f"covey agent --dns {server.port}" in finding.remedy
+
+
+RESOLVED = "etc/systemd/resolved.conf"
+IN_USE = "run/systemd/resolve/resolv.conf"
+
+
+@pytest.mark.parametrize(
+    ("files", "expected", "harmful"),
+    [
+        ({IN_USE: "nameserver 10.0.0.1"}, "`DNS=127.0.0.1:8653`", "resolvectl"),
+        ({RESOLVED: "DNS=10.0.0.1", IN_USE: "nameserver 10.0.0.1"}, "resolvectl dns", "DNS="),
+        (
+            {f"{RESOLVED}.d/a.conf": "DNS=10.0.0.1", f"{RESOLVED}.d/b.conf": "DNS="},
+            "`DNS=ADDRESS`",
+            "DNS=127",
+        ),
+        ({RESOLVED: "FallbackDNS=10.0.0.1", IN_USE: "nameserver 10.0.0.1"}, "`DNS=10.0.0.1`", "DNS=127"),
+        ({IN_USE: "nameserver 8.8.8.8"}, "`DNS=8.8.8.8`", "DNS=127"),
+        ({IN_USE: "nameserver 8.8.8.8", "run/systemd/netif/links/2": "DNS=8.8.8.8"}, "DNS=127", "resolvectl"),
+        ({RESOLVED: "DNS=10.0.0.1 127.0.0.1:8653"}, "remove 127.0.0.1:8653", "DNS="),
+    ],
+)
+def test_systemd_resolved_keeps_its_upstream_server(tmp_path, files, expected, harmful):
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    server = TcpAddress("127.0.0.1", 8653)
+    lines = resolver_lines("nameserver 127.0.0.53", server, "lab.internal", "linux", read_setup(tmp_path))
+    assert expected in lines
+    assert harmful not in lines
+
+
+@pytest.mark.parametrize(
+    ("address", "programs", "expected"),
+    [
+        ("127.0.0.11", (), "Docker"),
+        ("127.0.0.1", ("unbound",), "127.0.0.1@8653"),
+        ("::1", ("named",), "forward"),
+    ],
+)
+def test_other_local_resolvers_do_not_get_the_line_of_dnsmasq(address, programs, expected):
+    server, setup = TcpAddress("127.0.0.1", 8653), Setup(programs=programs)
+    lines = resolver_lines(f"nameserver {address}", server, "lab.internal", "linux", setup)
+    assert expected in lines
+    assert "dnsmasq" not in lines

@@ -87,7 +87,7 @@ page.found = found;
 // ---------------------------------------------------------------- views
 
 const RANKS = { silent: 0, slow: 1, well: 2 };
-const HEALTH_RANKS = { lost: 0, down: 1, silent: 2, up: 3 };
+const HEALTH_RANKS = { lost: 0, hidden: 1, down: 2, silent: 3, up: 4 };
 const quiet = (is) => (is ? "quiet" : "");
 
 function drawLine(topic, path) {
