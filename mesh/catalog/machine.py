@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import cache
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 
-from covey.discovery.interfaces import is_pinned, why_skipped
+from covey.discovery.interfaces import TUNNEL, is_pinned, why_skipped
 from covey.discovery.reach import own_address
 from covey.security.trust.node_ids import machine_mark
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
@@ -26,7 +26,6 @@ from ..links.links import Links
 from ..services.dispatcher import ServiceDispatcher
 from . import wire
 
-TUNNEL = "is a tunnel"
 _POLL_INTERVAL = 1.0
 """Seconds between checks of the host name and of the seeds' view, whose changes cause no events."""
 _RESCAN_INTERVAL = 30.0
