@@ -81,7 +81,7 @@ FLAGS_PROPERTY: Final = "X-Covey-Topic-Flags"
 ACKS_PROPERTY: Final = "X-Covey-Topic-Acks"
 """Handshake property of nodes that support acknowledgements, per-subscription backpressure and conflation."""
 MULTICAST_PROPERTY: Final = "X-Covey-Multicast"
-"""Handshake property of subscribers that accept the offer of a multicast feed."""
+"""Handshake property of subscribers that accept the offer of a multicast feed. With "1", they do not know MOVE."""
 MAX_SUBSCRIPTIONS: Final = 10_000
 MAX_WATCHES: Final = 100
 MAX_TOTAL_PATTERN_BYTES: Final = 64 << 20
@@ -151,6 +151,7 @@ class Kind(enum.IntEnum):
     REST = 56
     STOP = 57
     MUTE = 58
+    MOVE = 59
 
 
 HEAD = Struct("!BH")

@@ -88,7 +88,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.END: None,
     # Multicast: the frames that a feed carries are checked like those of the connection.
     **dict.fromkeys((Kind.OFFER, Kind.KEY, Kind.REPAIR, Kind.POLL, Kind.MUTE, Kind.REST, Kind.STOP)),
-    **dict.fromkeys((Kind.AFTER, Kind.GO, Kind.FENCE)),
+    **dict.fromkeys((Kind.AFTER, Kind.GO, Kind.FENCE, Kind.MOVE)),
     # Topics, from subscribers
     Kind.REPORT: None,
     Kind.SUBSCRIBE: Action.SUBSCRIBE,

@@ -72,12 +72,13 @@ class Subscriber:
 
 @dataclass(frozen=True)
 class Scenario:
-    """`uplink` is the speed of the publisher's link in Mbit/s."""
+    """`uplink` is the publisher's speed in Mbit/s. If it `starts_cold`, its subscribers connect as it publishes."""
 
     streams: tuple[Stream, ...]
     subscribers: tuple[Subscriber, ...]
     uplink: float = 100
     seed: int = 0
+    starts_cold: bool = False
 
 
 @dataclass
@@ -151,7 +152,7 @@ def generate(seed, max_bytes=8_000_000):
                 )
             )
         subscribers.append(Subscriber(**traits))
-    return Scenario(tuple(streams), tuple(subscribers), choose((20, 100, 100, 1000)), seed)
+    return Scenario(tuple(streams), tuple(subscribers), choose((20, 100, 100, 1000)), seed, happens(0.15))
 
 
 def run(scenario, *, multicast):
@@ -175,6 +176,8 @@ class _Play:
         host.interface.bandwidth = self.scenario.uplink * MBIT
         publisher = await host.start_node(secret=self.secret, multicast=None if self.multicast else False)
         starting = asyncio.gather(*map(self._start, range(len(self.result.outcomes))))
+        if not self.scenario.starts_cold:
+            await publisher.run(publisher.node.publish("greeting", b""))
         await self._sleep_until(0)
         world.network.taps.append(lambda packet: self._count(packet, host))
         await asyncio.gather(
@@ -309,7 +312,12 @@ def main():
     for seed in range(arguments.first, arguments.end or arguments.first + 1):
         scenario = generate(seed)
         if arguments.verbose:
-            print(f"uplink: {scenario.uplink} Mbit/s", *scenario.streams, *scenario.subscribers, sep="\n")
+            print(
+                f"uplink: {scenario.uplink} Mbit/s; cold: {scenario.starts_cold}",
+                *scenario.streams,
+                *scenario.subscribers,
+                sep="\n",
+            )
         tested, faults = compare(scenario)
         summary = f"{tested.copies:.2f} copies for {len(scenario.subscribers)} subscribers"
         print(f"{seed}: {summary}; {'; '.join(faults) or 'ok'}", flush=True)

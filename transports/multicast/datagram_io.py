@@ -15,6 +15,7 @@ from .offload import OffloadedSender
 
 _QUEUE_FULL_DELAY: Final = 0.002
 """Retry delay in seconds after the interface's queue drops a datagram; the socket itself still polls as writable."""
+_FEW_BYTES: Final = 4096
 
 
 class DatagramSender:
@@ -41,8 +42,8 @@ class DatagramSender:
 
     @property
     def is_busy(self) -> bool:
-        """Whether datagrams are waiting for the link, here or in the kernel."""
-        return self.is_blocked or (COUNTS_UNACKNOWLEDGED and unacknowledged(self._sock) > 0)
+        """Whether more than a datagram or two are waiting for the link, here or in the kernel."""
+        return self.is_blocked or (COUNTS_UNACKNOWLEDGED and unacknowledged(self._sock) > _FEW_BYTES)
 
     @property
     def waiting(self) -> int:

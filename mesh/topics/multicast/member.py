@@ -13,7 +13,7 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from .wire import MAX_AHEAD, MAX_PIECES, MAX_WINDOW, MIN_WINDOW, Report, Status
+from .wire import MAX_AHEAD, MAX_WINDOW, MIN_WINDOW, Report, Status
 
 TICK: Final = 0.025
 """The timer interval in seconds."""
@@ -29,8 +29,11 @@ _MAX_HOLDING = 8
 """How long a member may hold up the others: ticks spent waiting for it, minus ticks spent not waiting."""
 MAX_LAG: Final = 10
 """Ticks by which datagrams may reach a member later than the fastest one."""
-_INITIAL_WINDOW, _MIN_ROUND = 512, 128
-"""The initial window and the shortest round, in datagrams. The window is adjusted once per round."""
+_MIN_ROUND = 128
+"""The shortest round, in datagrams. The window is adjusted once per round."""
+_PROMPT, _LIGHT_WINDOW = 2, 2 * MIN_WINDOW
+"""The window grows if a report comes within this many ticks, and beyond this size only if the feed needed more. What is
+in flight when a member leaves crosses its port twice, so a slow port must not get a large window."""
 _CONGESTION_LOSS, _EXCESSIVE_LOSS, _MAX_LOSSY_ROUNDS = 0.1, 0.25, 3
 
 
@@ -74,12 +77,13 @@ class Member:
         after: the frame count in the last AFTER frame on its connection.
         holding: ticks during which it held up the others, minus ticks during which it did not.
         is_congested: whether its connection or the link has a backlog. The owner updates this before each tick.
+        was_full: whether the feed has waited for its window in this round.
         failure: set when it must leave the feed.
     """
 
     def __init__(self, member_id: int) -> None:
         self.id = member_id
-        self.has_joined = self.is_reached = self.is_started = self.is_congested = False
+        self.has_joined = self.is_reached = self.is_started = self.is_congested = self.was_full = False
         self.first_frame: int | None = None
         self.received = self.heard = self.after = self.window = 0
         self.holding = 0.0
@@ -93,10 +97,6 @@ class Member:
     def limit(self) -> int:
         """The number of the first datagram that it has no room for."""
         return min(self.heard + self.window, self.received + MAX_AHEAD)
-
-    def has_room(self, number: int) -> bool:
-        """Return whether it can take a record that begins with this datagram."""
-        return number + MAX_PIECES <= self.limit
 
     @property
     def is_overdue(self) -> bool:
@@ -119,12 +119,13 @@ class Member:
         self.is_started = True
         self.received = self.heard = self._repaired_until = self._round_start = number
 
-    def handle_report(self, report: Report, sent: int) -> list[tuple[int, int]]:
+    def handle_report(self, report: Report, sent: int, age: int = 0) -> list[tuple[int, int]]:
         """Record a report, and return the ranges to repair. No datagram is repaired twice.
 
         Args:
             report: from this member.
             sent: the number of the next datagram.
+            age: the ticks since the last datagram that it has heard was sent.
         """
         if report.status in _REQUESTED or report.heard > sent or report.received > sent:
             self.failure = _REQUESTED.get(report.status, Failure.FORGED)
@@ -145,18 +146,18 @@ class Member:
                 ranges.append((begin, end))
                 self._lost += end - begin
                 self._repaired_until = end
-        self._adjust_window()
+        self._adjust_window(is_prompt=age <= _PROMPT)
         return ranges
 
     def _handle_progress(self, report: Report) -> None:
         if not self.is_reached:
             self.is_reached, self._stalled_ticks = True, 0
             self._max_window = max(MIN_WINDOW, min(report.window, MAX_WINDOW))
-            self.window = min(_INITIAL_WINDOW, self._max_window)
+            self.window = MIN_WINDOW
         self.heard = max(self.heard, report.heard)
         self._unheard_ticks, self._is_polled = 0, False
 
-    def _adjust_window(self) -> None:
+    def _adjust_window(self, *, is_prompt: bool) -> None:
         """Halve the window after heavy loss, because a switch with a slower port drops the end of each burst."""
         count = self.heard - self._round_start
         if count < max(_MIN_ROUND, self.window // 2):
@@ -167,10 +168,10 @@ class Member:
             self.failure = Failure.LOSSY
         if self._lost > _CONGESTION_LOSS * count:
             self.window, self._has_lost = max(MIN_WINDOW, self.window // 2), True
-        else:
+        elif is_prompt and (self.was_full or self.window < _LIGHT_WINDOW):
             growth = self.window // 8 if self._has_lost else self.window
             self.window = min(self._max_window, self.window + growth)
-        self._round_start, self._lost = self.heard, 0
+        self._round_start, self._lost, self.was_full = self.heard, 0, False
 
     def tick(self, asked: int, *, holds_others: float) -> bool:
         """Advance the timeouts, and return whether to send it POLL.

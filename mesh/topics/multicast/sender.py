@@ -11,14 +11,14 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple
 
 from covey.transports.zmtp.frames import Message
 
-from ..wire import WITH_LONG_NUMBER, Kind
+from ..wire import WITH_LONG_NUMBER, Kind, published_in
 from . import wire
 from .member import MAX_LAG, Failure, Member
 from .send_queue import Entry, SendQueue
@@ -48,6 +48,8 @@ needs no heartbeats, or sooner if at least `_BURST` datagrams were sent within a
 _KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
 """Maximum lifetime of a key: two minutes, or 6 GB."""
 _REST_BYTES = 64 << 10
+_MAX_FRAMING = 18
+"""Bytes that ZMTP adds to a frame of two parts."""
 
 
 class Output(NamedTuple):
@@ -122,8 +124,16 @@ class FeedSender:
         self._waiting.append(member)
         self._fenced[member] = None
 
-    def dismiss(self, member: Member, *, is_connected: bool = True) -> None:
-        """End a membership. All frames that the member has not acknowledged are sent over its connection."""
+    def dismiss(
+        self, member: Member, *, is_connected: bool = True, skips: Callable[[bytes], bool] | None = None
+    ) -> None:
+        """End a membership. All frames that the member has not acknowledged are sent over its connection.
+
+        Args:
+            member: the one that leaves.
+            is_connected: whether it still has a connection.
+            skips: returns whether it gets only the newest of those messages on a topic.
+        """
         self.members.remove(member)
         self._fenced.pop(member, None)
         self._full.discard(member)
@@ -134,7 +144,7 @@ class FeedSender:
             self._waiting.remove(member)
         if is_connected:
             self._send_urgent(member, bytes((Kind.MUTE,)))
-            self.output.extend(self._rest_for(member))
+            self.output.extend(self._rest_for(member, skips))
             self.output.append(Output(member, bytes((Kind.STOP,)), is_urgent=False))
         if not self._started:
             self.queue.discard(self._newcomer_frame)
@@ -152,12 +162,18 @@ class FeedSender:
             unreported = (record.entries for record in self._held if record.end > member.received)
             yield from (entry for entry in chain(*unreported, self.queue) if entry.number >= first)
 
-    def _rest_for(self, member: Member) -> Iterator[Output]:
-        for batch in _batches(self.unacknowledged(member)):
+    def _rest_for(self, member: Member, skips: Callable[[bytes], bool] | None) -> Iterator[Output]:
+        entries = self.unacknowledged(member)
+        for batch in _batches(entries if skips is None else _skip_outdated(list(entries), skips)):
             rest = wire.encode_rest(
                 batch[0].number - (member.first_frame or 0), [entry.frame for entry in batch]
             )
             yield Output(member, rest, is_urgent=False, messages=sum(entry.messages for entry in batch))
+
+    def move(self, members: Iterable[Member], group: int) -> None:
+        """Tell members to listen to another group. What they miss meanwhile is repaired."""
+        for member in members:
+            self._send_urgent(member, wire.MOVE.pack(Kind.MOVE, group))
 
     def handle_report(self, member: Member, report: Report) -> bool:
         """Retransmit what a member is missing, and return whether the next record was waiting only for this report.
@@ -165,26 +181,25 @@ class FeedSender:
         Acknowledged records are released later, once per round of reports.
         """
         had_joined = member.has_joined
-        for begin, end in member.handle_report(report, self._next):
+        for begin, end in member.handle_report(report, self._next, self._age_of(report.heard - 1)):
             self._repair(member, begin, end)
         self._wants_probe |= not (had_joined or member.is_reached)
         self._has_new_reports = True
-        if member.is_started and member.failure is None:
+        if member.is_started and member.failure is None and report.heard and report.status is Status.OK:
             self._max_heard = max(self._max_heard, member.heard)
-            if report.heard and report.status is Status.OK and self._lag_of(member) > MAX_LAG:
+            is_behind = member.heard < self._max_heard
+            if is_behind and self._age_of(member.heard) - self._age_of(self._max_heard - 1) > MAX_LAG:
                 member.fail(Failure.SLOW)
-        if member not in self._full or not member.has_room(self._next):
+        if member not in self._full or member.limit < self._record_end:
             return False
         self._full.remove(member)
         return not self._full
 
-    def _lag_of(self, member: Member) -> int:
-        """Return the ticks by which a member that has just reported hears the feed later than the fastest one."""
-        if member.heard >= self._max_heard:
-            return 0
-        held = self._held
-        missed, newest = (bisect_right(held, at, key=_END_OF) for at in (member.heard, self._max_heard - 1))
-        return held[newest].tick - held[missed].tick if newest < len(held) else 0
+    def _age_of(self, number: int) -> int:
+        """Return the ticks since a datagram was sent; 0 if it is not held."""
+        index = bisect_right(self._held, number, key=_END_OF)
+        is_held = index < len(self._held) and self._held[index].first <= number
+        return self._ticks - self._held[index].tick if is_held else 0
 
     def _repair(self, member: Member, begin: int, end: int) -> None:
         held, size = self._held, self.size
@@ -249,12 +264,6 @@ class FeedSender:
         """Whether all members have all frames."""
         return not (self.queue or self._held)
 
-    @property
-    def is_settled(self) -> bool:
-        """Whether so little is unacknowledged that members could get it over their connections at no great cost."""
-        held = (entry.size for record in self._held for entry in record.entries)
-        return not self.queue and sum(held) <= _REST_BYTES
-
     # -- datagrams
 
     def next_datagrams(self, *, has_room: bool = True) -> bytes | None:
@@ -269,15 +278,28 @@ class FeedSender:
                 self._waiting and self._waiting[0].first_frame == self.queue.taken
             ):
                 self._start_epoch()
-            if self._next + MAX_PIECES <= self._limit:
-                return self._next_record()
-            self._full = {member for member in self._started if not member.has_room(self._next)}
+            if (end := self._record_end) <= self._limit:
+                return self._next_record(end - self._next)
+            self._full = self._members_without_room()
+            for member in self._full:
+                member.was_full = True
             # If this process is killed now, members know how many messages they are missing.
             self._wants_heartbeat |= (
                 self._asked < self._next or self._announced_messages < self.queue.published
             )
             self._asked = self._next
         return self._heartbeat() if self._wants_heartbeat else None
+
+    @property
+    def _record_end(self) -> int:
+        """The number after the last datagram that the next record may need."""
+        return self._next + min(
+            MAX_PIECES, (self.queue.size + _MAX_FRAMING * len(self.queue)) // self.size + 3
+        )
+
+    def _members_without_room(self) -> set[Member]:
+        end = self._record_end
+        return {member for member in self._started if member.limit < end}
 
     def _start_epoch(self) -> None:
         """Start the members whose first frame is next, and rotate the keys."""
@@ -293,10 +315,10 @@ class FeedSender:
             self._send_urgent(member, head + member_keys)
         self._release()
 
-    def _next_record(self) -> bytes:
+    def _next_record(self, pieces: int) -> bytes:
         queue, sealer, first, taken = self.queue, self._sealer, self._next, self.queue.taken
         piece = self.size - DATAGRAM.size
-        room = MAX_PIECES * piece - EPOCH_SIZE - RECORD.size - (0 if sealer is None else sealer.overhead)
+        room = pieces * piece - EPOCH_SIZE - RECORD.size - (0 if sealer is None else sealer.overhead)
         parts, entries = queue.take(room, self._newcomer_frame)
         content = b"".join((RECORD.pack(queue.completed, queue.published - queue.completed), *parts))
         record = self._epoch + (content if sealer is None else sealer.seal(first, content))
@@ -392,9 +414,7 @@ class FeedSender:
 
     def _holding_others(self) -> set[Member]:
         """Return the members that have no room for the next record, if any other has."""
-        full = (
-            {member for member in self._started if not member.has_room(self._next)} if self.queue else set()
-        )
+        full = self._members_without_room() if self.queue else set()
         return full if len(full) < len(self._started) else set()
 
 
@@ -409,6 +429,15 @@ def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) ->
         parts += pack(feed, first + index, 0), view[index * piece : (index + 1) * piece]
     parts += pack(feed, first + last, last_flags), view[last * piece :]
     return b"".join(parts)
+
+
+def _skip_outdated(entries: list[Entry], skips: Callable[[bytes], bool]) -> Iterator[Entry]:
+    """Replace all but the newest message of each topic that `skips`, so that the frames keep their numbers."""
+    topics = [published_in(entry.frame)[0] if entry.messages else None for entry in entries]
+    newest = dict(zip(topics, entries, strict=True))
+    for topic, entry in zip(topics, entries, strict=True):
+        is_outdated = topic is not None and entry is not newest[topic] and skips(topic)
+        yield Entry(entry.number, wire.as_skipped(entry.frame), 0, entry.queued_at) if is_outdated else entry
 
 
 def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:

@@ -16,6 +16,7 @@
     REPAIR  51  datagrams
     POLL    52                                                  requests a REPORT
     MUTE    58                                                  stop listening and reporting; REST and STOP follow
+    MOVE    59  group(4)                                        listen to the group of this identifier from now on
 
     from the publisher, in order
     AFTER   53  frames(8)                                       what follows waits for that many frames of the feed
@@ -42,7 +43,7 @@ from covey.errors import ProtocolError
 from covey.transports.zmtp.frames import FrameDecoder, Message, encode_individually
 
 from ...headers import MAX_FRAME_SIZE
-from ..wire import WITH_LONG_NUMBER, Kind, published_in
+from ..wire import SKIPPED_HEAD, WITH_LONG_NUMBER, Kind, published_in
 
 PORT: Final = 5668
 """The UDP port of all feeds. On the beacon's port, every node on a member's machine would receive them."""
@@ -68,6 +69,7 @@ RECORD = Struct("!QI")
 """Messages that are complete at the end of this record, and messages that were published but are not."""
 OFFER = Struct("!BIIH")
 KEY = Struct("!B2sQQ")
+MOVE = Struct("!BI")
 MEMBER = Struct("!I")
 _REPORT = Struct("!BIBQQH")
 _GAP = Struct("!QH")
@@ -151,6 +153,12 @@ def as_missed(frame: Message) -> Message:
     """Return the MISSED frame that replaces a MESSAGE or BLOCK, so that the numbers of later frames stay valid."""
     topic, count = published_in(frame)
     return WITH_LONG_NUMBER.pack(Kind.MISSED, count) + topic if count else frame
+
+
+def as_skipped(frame: Message) -> Message:
+    """Return the SKIPPED frame that replaces a MESSAGE or BLOCK."""
+    topic, count = published_in(frame)
+    return SKIPPED_HEAD.pack(Kind.SKIPPED, 0, count) + topic
 
 
 def rest_as_missed(rest: Message) -> tuple[Message, int]:

@@ -81,7 +81,7 @@ class Eligibility:
         """Measure the connections that are outside feeds. This is most telling just after a write."""
         for subscriber, candidate in list(self._candidates.items()):
             if candidate.lag is not None and subscriber.membership is None:
-                candidate.lag.measure(is_suspect=self.has_failed(subscriber))
+                candidate.lag.measure()
 
     def note_blocked_loop(self, now: float) -> None:
         """Postpone new offers to those whose feed gave up because of the event loop, which is still being blocked."""
@@ -147,7 +147,7 @@ class Eligibility:
         backs_off = not is_first and failure is not Failure.UNREACHED
         candidate.retry_delay = min(2 * candidate.retry_delay, _MAX_RETRY) if backs_off else _FIRST_RETRY
         candidate.failure, candidate.failed_at, candidate.retry_at = failure, now, now + candidate.retry_delay
-        candidate.lag = ConnectionLag(subscriber)
+        candidate.lag = ConnectionLag(subscriber, is_suspect=True)
         self.explain(subscriber, failure if isinstance(failure, str) else failure.value)
 
     def record_admission(self, subscriber: TopicSubscriber, link: Interface) -> None:

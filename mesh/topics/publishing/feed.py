@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from math import inf
 from time import monotonic_ns
 
@@ -20,7 +21,7 @@ from ..multicast.member import TICK, Failure, Member
 from ..multicast.pace import Pace
 from ..multicast.sender import FeedSender
 from ..multicast.wire import MIN_DATAGRAM_SIZE, Report
-from ..wire import Kind
+from ..wire import MULTICAST_PROPERTY, Kind
 from .conflation import Conflator
 from .lag import LagMeter, backlog_of, delivered_by
 from .subscriber import TopicSubscriber
@@ -38,11 +39,11 @@ _MAX_NEWCOMER_WAIT = 0.1
 """Seconds for which a new member may have to wait for the frames of the others."""
 _AHEAD_BLAME, _LEAVING_BLAME = 0.5, 2.5
 """How much holding up the feed counts if connections would be far behind anyway, and if the node is leaving."""
-_LEAVE_LATENCY = 3.0
-"""Seconds for which a switch may go on forwarding a group to a host that has left it."""
 _FULL_FOR, _CONTENDED_FOR = 0.2, 30.0
 """Seconds for which the link counts as full after the socket has blocked, and as contended after a loss during that
 time. Such a loss may have happened in the interface's own queue, which reports it only for single datagrams."""
+_JOIN_TIME = 0.03
+"""Seconds that members get to join a new group, and switches to learn of it."""
 
 
 def can_be_offered(subscriber: TopicSubscriber) -> bool:
@@ -50,6 +51,12 @@ def can_be_offered(subscriber: TopicSubscriber) -> bool:
     if subscriber.membership is not None or subscriber.backlog.is_behind or subscriber.pipe is None:
         return False
     return subscriber.pipe.outbox.count(bytes((Kind.STOP,))) <= 1
+
+
+def can_move(pipe: Pipe | None) -> bool:
+    """Return whether the subscriber on a connection understands MOVE."""
+    properties = None if pipe is None else pipe.properties
+    return properties is not None and properties.metadata.get(MULTICAST_PROPERTY, b"1") != b"1"
 
 
 class Membership:
@@ -127,7 +134,6 @@ class Feed:
         is_protected: whether records are encrypted.
         on_change: called with a membership that was admitted or has ended.
         on_room: called when the queue has become shorter.
-        on_stale: called when the members should move to a new group, because this one still floods a former member.
 
     Attributes:
         is_leaving: set by the owner when little time is left, so that the feed tolerates slow members for less time.
@@ -143,15 +149,15 @@ class Feed:
         is_protected: bool,
         on_change: Callable[[Membership], None],
         on_room: Callable[[Feed], None],
-        on_stale: Callable[[Feed], None],
     ) -> None:
-        self.link, self._on_change, self._on_room, self._on_stale = link, on_change, on_room, on_stale
+        self.link, self._on_change, self._on_room = link, on_change, on_room
         sealer = None
         if is_protected:
             from ..multicast.sealing import Sealer
 
             sealer = Sealer(os.urandom)
-        feed_id = int.from_bytes(os.urandom(4))
+        self._group = feed_id = int.from_bytes(os.urandom(4))
+        """The identifier that selects its multicast group."""
         self._socket = network.open_sender(link, feed_id, self.send)
         if self._socket.max_datagram_size < MIN_DATAGRAM_SIZE:
             self._socket.close()
@@ -169,9 +175,9 @@ class Feed:
         self._timer: asyncio.TimerHandle | None = None
         self._yields = True
         """Whether all members still have earlier messages on their connections. The feed leaves the link to those."""
-        self._is_scheduled = self._is_closed = self._is_waited_for = False
+        self._is_scheduled = self._is_closed = self._is_waited_for = self._must_move = False
         self._is_full = self._is_contended = self._is_loaded = self.is_leaving = False
-        self._blocked_at = self._contended_at = self._stale_until = -inf
+        self._blocked_at = self._contended_at = self._moving_until = -inf
         self._overdraft = self._overdraft_since = 0
         """The weight of the `wait=True` messages admitted to a long queue, and the frame at which that count began."""
 
@@ -184,11 +190,10 @@ class Feed:
 
     def can_serve(self, subscriber: TopicSubscriber) -> bool:
         """Return whether a new member's messages would wait no longer in the queue than on its connection."""
-        queue = self.sender.queue
-        return (
-            queue.age(self._loop.time()) <= _MAX_NEWCOMER_WAIT
-            or 2 * backlog_of(subscriber.pipe) >= queue.size
-        )
+        queue, now = self.sender.queue, self._loop.time()
+        if self._group != self.sender.feed and not can_move(subscriber.pipe):
+            return False
+        return queue.age(now) <= _MAX_NEWCOMER_WAIT or 2 * backlog_of(subscriber.pipe) >= queue.size
 
     def offer(self, subscriber: TopicSubscriber, member_id: int) -> Membership:
         """Invite a subscriber. It is admitted when it has reported a probe."""
@@ -196,6 +201,8 @@ class Feed:
         subscriber.membership = membership = Membership(self, subscriber, subscriber.pipe, member_id)
         self.memberships[membership.member] = membership
         self.sender.offer(membership.member)
+        if self._group != self.sender.feed:
+            self.sender.move([membership.member], self._group)
         self.write_output()
         return membership
 
@@ -216,9 +223,10 @@ class Feed:
         member, subscriber = membership.member, membership.subscriber
         if subscriber.was_cut_off and not membership.is_connected:
             subscriber.in_transit += sum(entry.messages for entry in self.sender.unacknowledged(member))
-        if member.is_reached and member.failure in (Failure.SLOW, Failure.LOSSY):
-            self._stale_until = self._loop.time() + _LEAVE_LATENCY
-        self.sender.dismiss(membership.member, is_connected=membership.is_connected)
+        is_slow = member.is_reached and member.failure in (Failure.SLOW, Failure.LOSSY)
+        self._must_move |= is_slow
+        skips = subscriber.conflates if is_slow and subscriber.latest else None
+        self.sender.dismiss(member, is_connected=membership.is_connected, skips=skips)
         self.write_output()
         del self.memberships[membership.member]
         membership.subscriber.membership = None
@@ -324,19 +332,19 @@ class Feed:
         self._is_scheduled = False
         if self._is_closed:
             return
-        sender, socket, taken, sent = self.sender, self._socket, self.sender.queue.taken, 0
-        self.pace.resume(
-            self._loop.time(), len(self.memberships), is_link_busy=self._is_loaded and socket.is_busy
-        )
-        while not socket.is_blocked and (datagrams := sender.next_datagrams(has_room=not self._yields)):
+        sender, now, taken, sent = self.sender, self._loop.time(), self.sender.queue.taken, 0
+        # Asking the kernel about the link is not worth a system call for each small message.
+        is_link_busy = self._is_loaded and self._socket.is_busy
+        self.pace.resume(now, len(self.memberships), is_link_busy=is_link_busy)
+        if self._must_move:
+            self._move(now)
+        socket, has_room = self._socket, not self._yields and now >= self._moving_until
+        while not socket.is_blocked and (datagrams := sender.next_datagrams(has_room=has_room)):
             sent += len(datagrams)
             if not socket.send(datagrams, sender.size, singly=self._is_contended):
                 self._blocked_at = self._loop.time()
         self.write_output()
-        # Asking the kernel about the link is not worth a system call for each small message.
-        self._is_loaded = sent > _CONGESTED_BYTES or (
-            (self._is_loaded or bool(sender.queue)) and socket.is_busy
-        )
+        self._is_loaded = is_link_busy or sent > (sender.size if sender.queue else _CONGESTED_BYTES)
         if self.pace.is_too_slow and sender.queue:
             self._give_up()
         self.pace.suspend(
@@ -348,6 +356,24 @@ class Feed:
         if self._is_waited_for and sender.queue.taken > taken:
             self._is_waited_for = False
             self._on_room(self)
+
+    def _move(self, now: float) -> None:
+        """Change the group, because a switch would go on flooding the port of a slow former member for seconds."""
+        self._must_move, group = False, int.from_bytes(os.urandom(4))
+        if not self.memberships or not all(
+            can_move(membership.pipe) for membership in self.memberships.values()
+        ):
+            return
+        with suppress(ResourceError):
+            old, self._socket = self._socket, network.open_sender(self.link, group, self.send)
+            old.close()
+            self._group, self._moving_until = group, now + _JOIN_TIME
+            self.sender.move(self.sender.members, group)
+            self._loop.call_at(self._moving_until, self._end_move)
+
+    def _end_move(self) -> None:
+        self._moving_until = -inf
+        self.send()
 
     def _give_up(self) -> None:
         failure = Failure.LOOP_BLOCKED if self.pace.blames_event_loop else Failure.FEED_SLOW
@@ -368,12 +394,7 @@ class Feed:
             if member in self.memberships:
                 self.dismiss(self.memberships[member])
         self._acknowledge(is_held=sender.is_held)
-        if is_stale := now < self._stale_until:
-            sender.request_reports()
         self.send()
-        if is_stale and sender.is_settled:
-            self._stale_until = -inf
-            self._on_stale(self)
 
     def close(self) -> None:
         """Move all members back to their connections, and close the socket."""

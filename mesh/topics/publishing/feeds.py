@@ -335,7 +335,6 @@ class Feeds:
                 is_protected=self._host.is_protected,
                 on_change=self._on_change,
                 on_room=self._on_feed_room,
-                on_stale=self._renew,
             )
         except ResourceError as error:
             for subscriber in subscribers:
@@ -350,17 +349,6 @@ class Feeds:
         feed.close()
         self._feeds.remove(feed)
         self._routes.clear()
-
-    def _renew(self, old: Feed) -> None:
-        """Move the members of a feed to a new group."""
-        subscribers = [membership.subscriber for membership in old.admitted]
-        if self._is_leaving or len(subscribers) < _MIN_REMAINING:
-            return
-        self._close(old)
-        if (feed := self._open(old.link, subscribers)) is not None:
-            feed.pace = old.pace
-            for subscriber in filter(can_be_offered, subscribers):
-                feed.admit(feed.offer(subscriber, next(self._member_ids)))
 
     def _on_change(self, membership: Membership) -> None:
         self._routes.clear()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from math import inf
 from time import monotonic_ns
 
 from covey.messaging.pipe import Pipe
@@ -24,7 +25,7 @@ _SAMPLES = 3
 
 def keeps_up(lag: float, best: float) -> bool:
     """Return whether a subscriber keeps up with the best connection or feed on its link. Both lags are in seconds."""
-    return lag <= (best + _TOLERANCE if best < _BEHIND else best * _UNFAIRNESS)
+    return lag < inf and lag <= (best + _TOLERANCE if best < _BEHIND else best * _UNFAIRNESS)
 
 
 def delivered_by(pipe: Pipe) -> int:
@@ -64,18 +65,23 @@ class LagMeter:
 
 
 class ConnectionLag:
-    """Times SYNC frames, which pass through every queue between the publisher and a subscriber's event loop."""
+    """Times SYNC frames, which pass through every queue between the publisher and a subscriber's event loop.
 
-    def __init__(self, subscriber: TopicSubscriber) -> None:
-        self._subscriber = subscriber
+    Args:
+        subscriber: the one that is measured.
+        is_suspect: whether it has to prove that it keeps up. Otherwise it is measured only if it has a backlog.
+    """
+
+    def __init__(self, subscriber: TopicSubscriber, *, is_suspect: bool = False) -> None:
+        self._subscriber, self._is_suspect = subscriber, is_suspect
         self._meter = LagMeter(subscriber.conflator)
         self._token = 0
 
-    def measure(self, *, is_suspect: bool) -> None:
+    def measure(self) -> None:
         """Send a SYNC frame if there is a reason to doubt the connection, unless one is still unanswered."""
         subscriber = self._subscriber
         self._collect()
-        if not self._token and subscriber.has_acks and (is_suspect or self.seconds() > _TOLERANCE):
+        if not self._token and subscriber.has_acks and (self._is_suspect or self.seconds() > _TOLERANCE):
             self._token = subscriber.request_ack()
 
     def _collect(self) -> None:
@@ -84,8 +90,11 @@ class ConnectionLag:
             self._meter.record(self._subscriber.conflator.round_trip)
 
     def seconds(self) -> float:
-        """Return the longest recent lag. A backlog that has not been timed yet counts as behind."""
+        """Return the longest recent lag. It is infinite for a suspect that has not been measured yet."""
         self._collect()
         waited = (monotonic_ns() - self._token) / 1e9 if self._token else 0.0
-        is_untimed = not self._meter and backlog_of(self._subscriber.pipe) > SMALL_BACKLOG
-        return max(self._meter.seconds, waited, _BEHIND if is_untimed else 0.0)
+        if not self._meter and waited < _BEHIND:
+            if self._is_suspect:
+                return inf
+            waited = _BEHIND if backlog_of(self._subscriber.pipe) > SMALL_BACKLOG else waited
+        return max(self._meter.seconds, waited)

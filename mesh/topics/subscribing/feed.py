@@ -18,7 +18,7 @@ from covey.transports.multicast.group import GroupReceiver
 from ..host import TopicHost
 from ..multicast import network
 from ..multicast.receiver import FeedReceiver
-from ..multicast.wire import DATAGRAM, MAX_WINDOW, Status, kind_of
+from ..multicast.wire import DATAGRAM, MAX_WINDOW, MOVE, Status, kind_of
 from ..wire import WITH_LONG_NUMBER, Kind
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
@@ -92,6 +92,8 @@ class FeedReader:
                 self._join(frame)
             elif self._receiver is None:
                 ready.append(frame)
+            elif kind == Kind.MOVE and isinstance(frame, bytes):
+                self._move(self._receiver, MOVE.unpack_from(frame)[1])
             elif self._previous is not None and kind not in _URGENT:
                 self._previous.receive_frame(frame)
                 ready += self._previous.take_frames()
@@ -135,11 +137,20 @@ class FeedReader:
             self._previous.stop_listening()
             self.close()
         self._foreign.clear()
-        self._receiver = receiver = FeedReceiver(offer)
+        self._receiver = FeedReceiver(offer)
+        self._listen(self._receiver, self._receiver.feed)
+
+    def _move(self, receiver: FeedReceiver, group: int) -> None:
+        self._read_socket()
+        if receiver.is_listening:
+            self.close()
+            self._listen(receiver, group)
+
+    def _listen(self, receiver: FeedReceiver, group: int) -> None:
         try:
             if (link := network.shared_link(self._pipe, interface_addresses())) is None:
                 raise ResourceError(self._pipe.address, "it is not on a multicast-capable link")
-            self._socket = network.open_receiver(link, receiver.feed, self._on_readable)
+            self._socket = network.open_receiver(link, group, self._on_readable)
         except (ResourceError, OSError) as error:
             _log.info("receiving topics from %s over TCP: %s", self._pipe.address, error)
             receiver.leave(Status.CANNOT_JOIN)
