@@ -44,6 +44,7 @@ _LABELS = ("ok", "note", "warning", "FAULT")
     help=f"Where `covey agent --dns` answers, to check this machine's resolver. Default: {DNS_PORT}.",
 )
 @click.option("--dns-domain", metavar="DOMAIN", help="The agent's --dns-domain. Default: MESH.internal.")
+@click.option("--all", "shows_all", is_flag=True, help="Also report on features that are not in use.")
 @json_option
 def command(
     options: MeshOptions,
@@ -53,6 +54,7 @@ def command(
     dns_domain: str | None,
     *,
     answers: bool,
+    shows_all: bool,
     as_json: bool,
 ) -> int:
     """Check this host and its LAN. With PEER, also check the path to another host.
@@ -78,7 +80,18 @@ def command(
         return 0
 
     status = run_interruptible(examine)
-    return status or _report(findings, as_json=as_json)
+    if status:
+        return status
+    from covey.tools.doctor.facts import Verdict, worst
+    from covey.tools.doctor.summary import in_use, mesh_finding, verdict_line
+
+    findings.insert(0, mesh_finding(ours.mesh, options.trust))
+    if not (shows_all or as_json):
+        findings = in_use(findings, options.discover, has_peer=peer is not None)
+    _report(findings, as_json=as_json)
+    if not as_json:
+        write_line(verdict_line(findings))
+    return 1 if worst(findings) is Verdict.FAULT else 0
 
 
 async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: float) -> list[Finding]:
@@ -175,10 +188,9 @@ async def _answer(options: MeshOptions, ours: OwnMesh) -> int:
     return 0
 
 
-def _report(findings: Sequence[Finding], *, as_json: bool) -> int:
-    """Print the findings (as text, the worst come last); return the exit status."""
+def _report(findings: Sequence[Finding], *, as_json: bool) -> None:
+    """Print the findings; as text, the worst come last."""
     from covey.tools.advice import printable
-    from covey.tools.doctor.facts import Verdict, worst
 
     for finding in findings if as_json else sorted(findings, key=lambda item: item.verdict):
         if as_json:
@@ -188,4 +200,3 @@ def _report(findings: Sequence[Finding], *, as_json: bool) -> int:
         write_line(f"{_LABELS[finding.verdict]:8} {printable(finding.text)}")
         if finding.remedy:
             write_line(f"{'':8} -> {printable(finding.remedy)}")
-    return 1 if worst(findings) is Verdict.FAULT else 0
