@@ -14,8 +14,9 @@ from uuid import UUID
 from covey.discovery.sighting import new_uuid
 from covey.errors import MessageTooLarge, OptionError
 from covey.values import Value
+from covey.version import __version__
 
-from .headers import HEADER_HUB, MAX_FRAME_SIZE, MAX_HEADERS, MAX_HELLO, MAX_STRING
+from .headers import HEADER_HUB, HEADER_VERSION, MAX_FRAME_SIZE, MAX_HEADERS, MAX_HELLO, MAX_STRING
 from .peer import Peer, Timings
 from .port_range import DEFAULT_PORTS, PortRange, PortsOption
 from .topics.pattern import without_mqtt
@@ -95,10 +96,10 @@ class Discover(Value):
         return set(self.media) != set(MEDIA)
 
     def announced(self, headers: Mapping[str, str]) -> Mapping[str, str]:
-        """Return the headers to announce. A seed or hub adds the port on which it listens."""
+        """Return the headers to announce, with covey's version. A seed or hub adds the port on which it listens."""
         bound = self.gossip_bind.rpartition(":")[2] if self.gossip_bind else _SEED_PORT
         is_hub = (self.seeds or self.gossip_bind) and bound != "0" and "//127." not in self.gossip_bind
-        return {**headers, HEADER_HUB: bound} if is_hub else headers
+        return {**headers, HEADER_VERSION: __version__, **({HEADER_HUB: bound} if is_hub else {})}
 
     @property
     def queries_local_hubs(self) -> bool:

@@ -20,6 +20,8 @@ HEADER_ADDRESS = "X-COVEY-ADDRESS"
 """HELLO header: the machine's IP address, for peers that know only its link-local or loopback address."""
 HEADER_DETAILS = "X-COVEY-DETAILS"
 """Announcement header: the addresses of the sender's machine and ports. Over connections, they follow its services."""
+HEADER_VERSION = "X-COVEY-VERSION"
+"""Announcement and HELLO header: the sender's version of covey."""
 HEADER_WIFI = "X-COVEY-WIFI"
 """Announcement and HELLO header: the sender's addresses on Wi-Fi, separated by spaces."""
 

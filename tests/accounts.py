@@ -56,13 +56,13 @@ class Machine:
             for name, value in {"HOME": str(self.folder / self.names.get(uid, "root")), **variables}.items():
                 patch.setenv(name, value)
             os.setgroups([GROUP] if uid == SERVICE else [])
-            os.setegid(uid)
-            os.seteuid(uid)
+            os.setresgid(uid, uid, 0)
+            os.setresuid(uid, uid, 0)
             try:
                 yield
             finally:
-                os.seteuid(0)
-                os.setegid(0)
+                os.setresuid(0, 0, 0)
+                os.setresgid(0, 0, 0)
                 os.setgroups(groups)
 
     def sudo(self, uid: int = 0, **variables: str):
@@ -72,7 +72,7 @@ class Machine:
 
 @pytest.fixture
 def root() -> None:
-    if os.name != "posix" or os.geteuid() != 0 or is_in_user_namespace():
+    if not hasattr(os, "setresuid") or os.geteuid() != 0 or is_in_user_namespace():
         missing("only root can act as other users")
 
 

@@ -18,6 +18,7 @@ from rich.text import Text
 from covey.mesh.events import Entered, Exited
 from covey.mesh.peer import Liveness
 
+from .nodes import mesh_title, version_of
 from .reports import ORDERLY, event_line, shown_services, state_text
 from .screen import Scroller, full_screen, line_of, text_of
 
@@ -43,9 +44,10 @@ _COLUMNS = (
     ("state", 0),
     ("last seen", 36),
     ("endpoint", 60),
-    ("groups", 85),
-    ("services", 95),
-    ("via", 105),
+    ("version", 76),
+    ("groups", 94),
+    ("services", 104),
+    ("via", 114),
 )
 """Column headings, each with the minimum terminal width at which it is shown."""
 
@@ -59,7 +61,7 @@ class _PeerRow:
         seen = f"{max(0.0, now - peer.last_seen):.0f} s ago"
         groups, services = " ".join(sorted(peer.groups)), " ".join(shown_services(peer))
         endpoint = f"via {peer.relay}" if peer.relay else peer.endpoint
-        values = (peer.name, self.state, seen, endpoint, groups, services, peer.via)
+        values = (peer.name, self.state, seen, endpoint, version_of(peer), groups, services, peer.via)
         self.cells = {heading: value for (heading, _), value in zip(_COLUMNS, values, strict=True)}
 
     def matches(self, words: Sequence[str]) -> bool:
@@ -156,7 +158,7 @@ class AgentView:
 
 async def report_live(node: Node, machine: Machine) -> None:
     """Draw the view until the node stops."""
-    view = AgentView(f"{node.name} in mesh {node.mesh}")
+    view = AgentView(f"{node.name} in {mesh_title(node)}")
     for line in machine.lines():
         view.note(line)
     changed = asyncio.Event()

@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
     from .options import MeshOptions
 
+_MAX_VERSION_LENGTH = 40
+
 
 def open_node(
     options: MeshOptions, *, explains_itself: bool = False, headers: Mapping[str, str] | None = None
@@ -58,6 +60,18 @@ def machine_headers(options: MeshOptions) -> dict[str, str]:
 def catalog_of(node: Node) -> Catalog:
     """Return the catalog of a running node, for readers that cannot wait."""
     return node._running.catalog
+
+
+def mesh_title(node: Node) -> str:
+    """Return the node's mesh and whether it is encrypted, for the title of a live view."""
+    return f"the {'OPEN, unencrypted' if node.public_key is None else 'encrypted'} mesh {node.mesh!r}"
+
+
+def version_of(peer: Peer) -> str:
+    """Return a peer's version of covey; `unknown` if it does not report one."""
+    from covey.mesh.headers import HEADER_VERSION
+
+    return peer.headers.get(HEADER_VERSION, "")[:_MAX_VERSION_LENGTH] or "unknown"
 
 
 def secret_of(node: Node) -> Secret | None:
@@ -126,10 +140,10 @@ def _nodes_of_machine(node: Node, name: str) -> list[Peer]:
 
 
 def find_peer(node: Node, name: str, service: str = "") -> UUID:
-    """Return the peer with a name or uuid; the process id at the end of the name may be omitted.
+    """Return the peer with a name or uuid; the command and process id at the end of the name may be omitted.
 
     Args:
-        name: `cellar` finds `cellar-1234` too.
+        name: `cellar` and `cellar-serve` find `cellar-serve-1234` too.
         service: if several peers have that name, choose the one that offers this service.
 
     Raises:
@@ -137,7 +151,10 @@ def find_peer(node: Node, name: str, service: str = "") -> UUID:
     """
     peers = node.peers()
     found = [peer for peer in peers if name in (peer.name, str(peer.uuid), peer.uuid.hex)]
-    found = found or [peer for peer in peers if re.fullmatch(rf"{re.escape(name)}-\d+", peer.name)]
+    from .main import VERBS
+
+    pattern = re.compile(rf"{re.escape(name)}(-({'|'.join(VERBS)}))?-\d+")
+    found = found or [peer for peer in peers if pattern.fullmatch(peer.name)]
     found = found or _nodes_of_machine(node, name)
     if len(found) > 1:
         found = [peer for peer in found if service in peer.services] or found

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import functools
+import os
+import socket
 from collections.abc import Callable
 from typing import Any, Final
 
 import click
+from msgspec.structs import replace
 
 from covey.errors import OptionError
 from covey.mesh.config import DEFAULT_MESH
@@ -45,17 +48,46 @@ _SECTIONS: Final = {
 Command = Callable[..., Any]
 
 
+_SHOWS_ALL: Final = "covey.help_all"
+
+
+def _show_full_help(ctx: click.Context, _parameter: click.Parameter, requested: bool) -> None:  # noqa: FBT001
+    if requested and not ctx.resilient_parsing:
+        ctx.meta[_SHOWS_ALL] = True
+        click.echo(ctx.get_help())
+        ctx.exit()
+
+
 class MeshCommand(click.Command):
-    """A command with `mesh_options`: its help lists its own options first, then the shared ones."""
+    """A command with `mesh_options`: --help only names the shared options, and --help-all explains them."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.params.append(
+            click.Option(
+                ["--help-all"],
+                is_flag=True,
+                is_eager=True,
+                expose_value=False,
+                callback=_show_full_help,
+                help="Explain the shared options, too.",
+            )
+        )
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the options under headings."""
+        """Write the command's own options, and then the shared ones."""
         shared = {name: title for title, names in _SECTIONS.items() for name in names}
         sections: dict[str, list[tuple[str, str]]] = {title: [] for title in ("Options", *_SECTIONS)}
         for parameter in self.get_params(ctx):
             record = parameter.get_help_record(ctx) if isinstance(parameter, click.Option) else None
             if record is not None:
                 sections[shared.get(parameter.name or "", "Options")].append(record)
+        if not ctx.meta.get(_SHOWS_ALL):
+            summary = [
+                (title.lower(), ", ".join(usage.split()[0] for usage, _ in sections.pop(title)))
+                for title in _SECTIONS
+            ]
+            sections["Shared options (see --help-all)"] = summary
         for title, records in sections.items():
             with formatter.section(title):
                 formatter.write_dl(records)
@@ -96,7 +128,7 @@ ports_option: Final = _setting(
 _MESH_OPTIONS: Final[tuple[Callable[[Command], Command], ...]] = (
     _setting("--mesh", help=f"Name of the mesh. Default: {DEFAULT_MESH}."),
     _setting("--interface", "interfaces", **_INTERFACE),
-    click.option("--name", metavar="NAME", help="Name of this node. Default: host name and process id."),
+    click.option("--name", metavar="NAME", help="Name of this node. Default: HOST-COMMAND-PID."),
     _setting(
         "--multicast/--no-multicast",
         default=None,
@@ -109,8 +141,8 @@ _MESH_OPTIONS: Final[tuple[Callable[[Command], Command], ...]] = (
         "mode",
         type=click.Choice(MODES),
         metavar="MODE",
-        help="Security mode: open, secret, pinned or authority. Default: implied by the options below; else this"
-        " machine's membership of the mesh (see `covey join`); else open.",
+        help="Security mode: open, secret, pinned or authority. Default: implied by the options below; else the"
+        " membership of the mesh (see `covey join`); else open.",
     ),
     _setting(
         "--secret-file", metavar="FILE", help="Trust nodes that have this secret (see `covey secret new`)."
@@ -120,7 +152,7 @@ _MESH_OPTIONS: Final[tuple[Callable[[Command], Command], ...]] = (
     _setting(
         "--authority",
         metavar="DIR",
-        help="Trust nodes that the authority certified; DIR is this machine's membership (see `covey join`).",
+        help="Trust nodes that the authority certified; DIR is a membership's folder (see `covey join`).",
     ),
     passphrase_options,
     _setting(
@@ -176,12 +208,22 @@ def mesh_options(command: Command) -> Command:
             if error.name != "trust":
                 raise
             raise click.UsageError(error.reason) from None
+        if not options.name_is_given:
+            options = replace(options, name=_default_name(click.get_current_context()))
         return command(*args, options=options, **kwargs)
 
     decorated: Command = with_mesh_options
     for add_option in reversed(_MESH_OPTIONS):
         decorated = add_option(decorated)
     return decorated
+
+
+def _default_name(ctx: click.Context) -> str:
+    """Return a name such as `cellar-record-1234`, which says what the node is."""
+    while ctx.parent is not None and ctx.parent.parent is not None:
+        ctx = ctx.parent
+    command = f"-{ctx.info_name}" if ctx.parent is not None else ""
+    return f"{socket.gethostname()}{command}-{os.getpid()}"
 
 
 def mesh_argument(mesh: str) -> str:

@@ -19,8 +19,7 @@ import os.path as _path
 from typing import TYPE_CHECKING
 
 from covey.lazy_names import lazy_names
-
-__version__ = "0.1.0"
+from covey.version import __version__ as __version__
 
 # Git for Windows writes text files in place of the links to the subpackages, which are in the repository's root.
 if _path.isfile(_path.join(__path__[0], "mesh")):

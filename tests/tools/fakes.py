@@ -69,6 +69,7 @@ class FakeNode:
     ) -> None:
         self.name = "me"
         self.mesh = "lab"
+        self.public_key = None
         self.endpoint = "tcp://10.0.0.99:49152"
         self.uuid = UUID(int=99)
         self.subscribers = subscribers

@@ -96,4 +96,4 @@ async def test_the_live_view_ends_with_the_node(
     monkeypatch.setenv("TERM", "xterm")
     events = [Entered(peer()), Exited(peer(), "goodbye")]
     await report_live(FakeNode([peer()], events), Machine({}, "no TIPC here"))
-    assert "me in mesh lab, 1 peer" in capsys.readouterr().out
+    assert "me in the OPEN, unencrypted mesh 'lab', 1 peer" in capsys.readouterr().out

@@ -33,9 +33,18 @@ def test_every_verb_has_a_command_with_help(verb: str) -> None:
 
 def test_help_lists_a_commands_own_options_first(capsys: pytest.CaptureFixture[str]) -> None:
     main.run(["call", "--help"])
+    own, shared = capsys.readouterr().out.split("Shared options (see --help-all):\n")
+    assert ("--peer" in own, "--secret-file" in shared, len(shared.splitlines()) < 7) == (True, True, True)
+    main.run(["call", "--help-all"])
     own, mesh, trust, ways = re.split(r"\n\n(?:Mesh|Security|Discovery):\n", capsys.readouterr().out)
     assert "--peer" in own
-    assert re.findall(r"^  (--\w+)", mesh, re.M) == ["--mesh", "--interface", "--name", "--multicast"]
+    assert re.findall(r"^  (--\w+)", mesh, re.M) == [
+        "--mesh",
+        "--interface",
+        "--name",
+        "--multicast",
+        "--ports",
+    ]
     assert re.findall(r"^  (--[\w-]+)", trust, re.M)[:2] == ["--trust", "--secret-file"]
     assert re.findall(r"^  (--\w+)", ways, re.M)[0] == "--discover"
 

@@ -119,6 +119,7 @@ def test_a_peer_is_formatted_with_all_fields() -> None:
     sample = replace(peer(groups=["b", "a"]), services=frozenset({"echo"}))
     assert peer_fields(sample) == {
         **WHO,
+        "version": "unknown",
         "headers": {"X-ROOM": "kitchen"},
         "groups": ["a", "b"],
         "services": ["echo"],
@@ -126,7 +127,7 @@ def test_a_peer_is_formatted_with_all_fields() -> None:
         "last_seen": 1_700_000_000.25,
     }
     assert peer_line(sample) == "\t".join(
-        ["thermo-1", WHO["uuid"], "tcp://10.0.0.1:49152", "beacon", "a,b", "echo"]
+        ["thermo-1", WHO["uuid"], "tcp://10.0.0.1:49152", "beacon", "a,b", "echo", "", "unknown"]
     )
 
 

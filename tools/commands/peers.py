@@ -36,7 +36,7 @@ _LAST_ARRIVALS = 0.3
 def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
     """Join a mesh, look for other nodes for a while, and list them.
 
-    Piped output has a tab-separated line per node: name, uuid, endpoint, backend, groups and services.
+    Piped output has a tab-separated line per node: name, uuid, endpoint, backend, groups, services, relay and version.
     Offered ports are among the services, with their health.
     """
     from covey.mesh.trust.key_checks import explain_exclusion

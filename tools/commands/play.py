@@ -12,7 +12,7 @@ import click
 from covey.errors import CoveyError, InvalidValue
 from covey.mesh.environment import PLAYBACK_MESH
 from covey.tools.advice import printable
-from covey.tools.nodes import no_peers_text, open_node
+from covey.tools.nodes import mesh_title, no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, mesh_options, wait_option
 from covey.tools.output import on_terminal, write_line, write_notice
 from covey.tools.patterns import pattern_options
@@ -95,7 +95,7 @@ def command(
             if pause:
                 player.clock.pause()
             has_view = on_terminal()
-            async with _view(player, f"{printable(node.name)} playing into mesh {printable(node.mesh)}"):
+            async with _view(player, f"{printable(node.name)} playing into {printable(mesh_title(node))}"):
                 await player.play(node)
                 while loop:
                     await player.play(node)

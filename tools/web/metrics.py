@@ -11,6 +11,7 @@ from prometheus_client.registry import Collector
 
 from covey.mesh.node import Node
 from covey.mesh.peer import Liveness
+from covey.version import __version__
 
 COUNTERS = {
     "published": "Messages published to topics.",
@@ -56,6 +57,9 @@ class _NodeCollector(Collector):
         )
         info.add_metric((node.name, node.mesh, str(node.uuid)), 1)
         yield info
+        build = GaugeMetricFamily("covey_build_info", "This node's version of covey.", labels=("version",))
+        build.add_metric((__version__,), 1)
+        yield build
         if counters.certificate_ends:
             meaning = "When this node's certificate expires, in Unix time."
             yield GaugeMetricFamily(

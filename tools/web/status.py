@@ -12,6 +12,7 @@ from covey.mesh.node import Node
 from covey.mesh.peer import Peer
 from covey.tools.catalog.formats import instance_fields
 from covey.tools.reports import ORDERLY, candidate_fields, classified_interfaces, event_fields, peer_fields
+from covey.version import __version__
 
 from .metrics import COUNTERS, DNS_COUNTERS
 
@@ -92,6 +93,7 @@ class Status:
             "mesh": node.mesh,
             "endpoint": node.endpoint,
             "trust": self._trust,
+            "version": __version__,
             "since": self._since,
             "why_alone": node.why_alone(),
         }

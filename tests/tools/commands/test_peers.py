@@ -28,7 +28,7 @@ def test_a_terminal_gets_a_table(capsys: pytest.CaptureFixture[str], monkeypatch
 def test_offered_ports_are_listed_with_their_health(capsys: pytest.CaptureFixture[str]) -> None:
     offering = replace(peer(), services=frozenset({"port://web 80 up v=2", "port://db 10.0.0.9:5432 down"}))
     show([offering], as_json=False)
-    assert capsys.readouterr().out.endswith("\tdb:5432 (down),web:80 (up)\n")
+    assert capsys.readouterr().out.endswith("\tdb:5432 (down),web:80 (up)\t\tunknown\n")
     show([offering], as_json=True)
     assert json.loads(capsys.readouterr().out)["offers"] == [
         {"name": "db", "port": 5432, "state": "down", "tags": [], "address": "10.0.0.9"},

@@ -126,7 +126,7 @@ export class Detail {
 
   node(node) {
     const about = [["State", ""], ["Machine", node.machine], ["Address", sanitizeLine(node.endpoint)]];
-    if (node.state !== "refused") about.push(["Groups", ""], ["Services", ""], ["Sends", ""], ["Receives", ""], ["Id", node.uuid]);
+    if (node.state !== "refused") about.push(["Groups", ""], ["Services", ""], ["Sends", ""], ["Receives", ""], ["Version", sanitizeLine(node.version)], ["Id", node.uuid]);
     const [list, fields] = facts(about), more = make("div"), { mesh } = this;
     const refresh = this.throttled(more, () => more.replaceChildren(...this.about(node)));
     return [[list, more], () => {

@@ -27,7 +27,7 @@ const page = {
     const all = texts.join("\n").toLowerCase();
     return page.words.every((word) => all.includes(word));
   },
-  isFound: (node) => page.matches(node.name, node.machine, node.endpoint, stateOf(node, mesh.now), ...node.groups, ...node.services),
+  isFound: (node) => page.matches(node.name, node.machine, node.version ?? "", node.endpoint, stateOf(node, mesh.now), ...node.groups, ...node.services),
   search(text) {
     element("search").value = text;
     page.words = text.toLowerCase().split(/\s+/).filter(Boolean);
@@ -124,6 +124,7 @@ const views = {
       { label: "Machine", text: (row) => row.machine, value: (row) => row.machine, className: "c2", width: "110px" },
       { label: "Sends", text: (row) => formatByteRate(row.out), value: (row) => row.out, className: "number c2", width: "96px" },
       { label: "Receives", text: (row) => formatByteRate(row.in), value: (row) => row.in, className: "number c2", width: "96px" },
+      { label: "Version", text: (row) => sanitizeLine(row.version ?? ""), value: (row) => row.version ?? "", className: "c2", width: "84px" },
       { label: "Groups", text: (row) => row.groups.map(sanitizeLine).join(", "), value: (row) => row.groups.join(), className: "c3", width: "15%" },
       { label: "Address", text: (row) => sanitizeLine(row.endpoint), value: (row) => row.endpoint, className: "c3", width: "190px" },
     ],
@@ -288,7 +289,7 @@ function onStreamMessage({ data }) {
   if (changes.self) {
     if (mesh.self && mesh.self.uuid !== changes.self.uuid) location.reload(); // a new agent may serve a different version of the page
     mesh.begin(changes.self);
-    const trust = mesh.self.trust === "open" ? "the open" : `the ${mesh.self.trust}`;
+    const trust = mesh.self.trust === "open" ? "the open, unencrypted" : "the encrypted";
     document.title = `${sanitizeLine(mesh.self.name)} · covey`;
     setText(element("self"), sanitizeLine(mesh.self.name));
     setText(element("where"), `in ${trust} mesh ${sanitizeLine(mesh.self.mesh)}`);

@@ -1,0 +1,40 @@
+"""A command's node says what it is, which version it runs, and whether it is encrypted."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+
+import click
+import pytest
+
+import covey
+from covey.tools.nodes import find_peer, mesh_title, open_node, version_of
+from covey.tools.options import mesh_options
+from covey.tools.reports import peer_fields, peer_line
+
+
+def options_of(*words):
+    group = click.Group()
+    group.command("serve")(mesh_options(lambda options: options))
+    return group.main(["serve", *words], standalone_mode=False)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("is_encrypted", [False, True])
+async def test_peers_see_the_name_and_version_of_a_command(covey_network, tmp_path, is_encrypted):
+    covey.Secret.generate().save(tmp_path / "secret")
+    words = ["--secret-file", str(tmp_path / "secret")] * is_encrypted
+    server, client = await asyncio.to_thread(lambda: [open_node(options_of(*words)) for _ in range(2)])
+    async with server, client:
+        await client.wait_for_peers(1, timeout=60)
+        (peer,), host = client.peers(), socket.gethostname()
+        assert peer.name == f"{host}-serve-{os.getpid()}"
+        assert {find_peer(client, name) for name in (host, f"{host}-serve")} == {server.uuid}
+        assert peer_fields(peer)["version"] == peer_line(peer).split("\t")[-1] == covey.__version__
+        assert ("unencrypted" in mesh_title(client)) != is_encrypted
+
+
+def test_a_peer_that_reports_no_version_is_shown_as_unknown():
+    assert version_of(covey.mesh.Peer(None, "old", "")) == "unknown"
