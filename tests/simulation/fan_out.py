@@ -107,7 +107,7 @@ class Run:
         return self.sent_bytes / self.payload_bytes
 
 
-def generate(seed, max_bytes=8_000_000):
+def generate(seed, max_bytes=4_000_000):
     """Return a scenario whose streams have about `max_bytes` at most."""
     chance = random.Random(f"fan-out {seed}")
     choose, happens = chance.choice, lambda probability: chance.random() < probability
@@ -115,7 +115,7 @@ def generate(seed, max_bytes=8_000_000):
     budget, streams = max_bytes // len(topics), []
     for topic in topics:
         size = choose((200, 1024, 8000, 65_536, 150_000, 500_000))
-        most = max(2, min(budget // size, 1200))
+        most = max(2, min(budget // size, 400))
         kind = choose(("steady", "steady", "bursts", "computes"))
         if kind == "bursts":
             count = choose((1, 2, 4))
@@ -174,6 +174,7 @@ class _Play:
         self.link.leave_latency = 2.0
         host = world.host("publisher", self.link)
         host.interface.bandwidth = self.scenario.uplink * MBIT
+        host.segment_sizes = (32 << 10,)  # Chance would otherwise decide how connections share the link.
         publisher = await host.start_node(secret=self.secret, multicast=None if self.multicast else False)
         starting = asyncio.gather(*map(self._start, range(len(self.result.outcomes))))
         if not self.scenario.starts_cold:

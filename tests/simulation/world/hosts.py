@@ -90,6 +90,7 @@ class Host:
         clock_offset: seconds by which its wall clock is ahead.
         is_root: whether its programs may exceed `max_buffer_size`.
         max_buffer_size: Linux's `rmem_max` and `wmem_max`.
+        segment_sizes: TCP cuts large writes into segments of these sizes, chosen at random.
         tcp_buffer_size: the size of TCP buffers that a program does not set.
     """
 
@@ -103,6 +104,7 @@ class Host:
         self.is_root = False
         self.max_buffer_size = 212_992
         self.tcp_buffer_size = 1 << 20
+        self.segment_sizes = tcp.SEGMENT_SIZES
         self.processes = []
         self.interfaces = []
         self.bound = {TCP: {}, UDP: {}}

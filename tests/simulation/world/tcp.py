@@ -18,7 +18,7 @@ from .sockets import ANY
 SYN, SYN_ACK, DATA, FIN, ACK, PROBE, RESET = "SYN", "SYN-ACK", "DATA", "FIN", "ACK", "PROBE", "RESET"
 
 _MSS = 1448
-_SEGMENT_SIZES = (_MSS, 11 * _MSS, 45 * _MSS, 45 * _MSS)
+SEGMENT_SIZES = (_MSS, 11 * _MSS, 45 * _MSS, 45 * _MSS)
 """The sizes that large writes are cut into, so that readers see messages in parts."""
 _INITIAL_WINDOW = 10 * _MSS
 _SMALL_QUEUE = 128 << 10
@@ -160,7 +160,7 @@ class Connection:
             if size <= 0 or self._throttle():
                 break
             if size > _MSS:
-                size = min(size, self._host.random.choice(_SEGMENT_SIZES))
+                size = min(size, self._host.random.choice(self._host.segment_sizes))
             self._send_new(DATA, bytes(unsent[:size]))
             del unsent[:size]
         if self.is_shut_down and not unsent and not self._has_sent_fin:
