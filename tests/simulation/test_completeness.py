@@ -1,0 +1,170 @@
+"""A new node knows when it has found everybody, however late they answer."""
+
+import asyncio
+import random
+
+import pytest
+
+import covey
+from tests.simulation import simulated
+from tests.simulation.test_examples import names
+
+SECRETS = pytest.mark.parametrize("secret", [None, covey.Secret.generate()], ids=["open", "secret"])
+
+
+def discovery(process):
+    return process.node._running.discovery
+
+
+async def ask(process, question):
+    """Return what `question` returns for the node's discovery. Asking may send datagrams."""
+
+    async def in_process():
+        return question(discovery(process))
+
+    return await process.run(in_process())
+
+
+async def established(world, lan, count, **options):
+    members = [await world.host(f"m{number}", lan).start_node(**options) for number in range(count)]
+    await asyncio.sleep(5)
+    return members
+
+
+async def settle(world, process):
+    started = world.now
+    await process.run(process.node.wait_settled())
+    return world.now - started
+
+
+@SECRETS
+@pytest.mark.parametrize("count", [1, 12])
+@simulated
+async def test_a_census_ends_the_wait_at_once(world, count, secret):
+    await established(world, lan := world.link(), count, secret=secret)
+    new = await world.host("new", lan).start_node(secret=secret)
+    assert await settle(world, new) < 0.05
+    assert len(names(new)) == count
+    assert await ask(new, lambda found: (found.is_complete, found.missing())) == (True, [])
+
+
+@simulated
+async def test_a_census_that_cannot_name_all_members_still_counts_them(world, monkeypatch):
+    monkeypatch.setattr("covey.discovery.announce.wire.MAX_FINGERPRINTS", 1)
+    members = await established(world, lan := world.link(), 5)
+    members[0].stop()
+    new = await world.host("new", lan).start_node()
+    asyncio.get_running_loop().call_later(1, members[0].resume)
+    await settle(world, new)
+    assert len(names(new)) == 5
+
+
+@pytest.mark.parametrize("seed", range(8))
+@simulated
+async def test_no_member_is_missed_among_late_lost_and_short_lived_ones(world, seed):
+    rng, lan = random.Random(seed), world.link()
+    members = await established(world, lan, 6)
+    for member in rng.sample(members, rng.randint(1, 4)):
+        member.stop()
+        asyncio.get_running_loop().call_later(rng.uniform(0.3, 1.8), member.resume)
+    visitors = [await world.host(f"v{number}", lan).start_node() for number in range(rng.randint(0, 4))]
+    new = await world.host("new", lan).start_node()
+    waiting = asyncio.ensure_future(settle(world, new))
+    for visitor in visitors[::2]:
+        await asyncio.sleep(rng.uniform(0, 0.1))
+        await visitor.exit()
+    assert await waiting < 2.9
+    assert set(names(new)) >= {f"m{number}" for number in range(6)}
+
+
+@simulated
+async def test_a_member_that_never_answers_is_named_and_given_up(world):
+    members = await established(world, lan := world.link(), 3)
+    members[0].stop()
+    new = await world.host("new", lan).start_node()
+    assert 2.5 < await settle(world, new) < 3.2
+    assert await ask(new, lambda found: (found.is_complete, found.missing())) == (
+        True,
+        ["1 member has not answered"],
+    )
+
+
+@simulated
+async def test_a_member_that_has_died_is_waited_for_only_until_the_others_notice(world):
+    members = await established(world, lan := world.link(), 3)
+    members[0].kill()
+    new = await world.host("new", lan).start_node()
+    await settle(world, new)
+    assert names(new) == ["m1", "m2"]
+    assert await ask(new, lambda found: found.missing()) == []
+
+
+@simulated
+async def test_without_a_census_an_empty_result_is_trusted_later_than_others(world):
+    lan = world.link()
+    first, _ = [await world.host(name, lan).start_node() for name in "ab"]
+    started = world.now
+    assert await settle(world, first) == pytest.approx(0.5, abs=0.05)
+    assert not await ask(first, lambda found: found.is_complete)
+    await first.run(discovery(first).wait_complete())
+    assert world.now - started == pytest.approx(2, abs=0.05)
+
+
+@simulated
+async def test_the_neighbours_of_a_member_on_its_other_link_are_not_expected(world):
+    near, far = world.link(), world.link()
+    await world.host("both", near, far).start_node()
+    await established(world, far, 2)
+    new = await world.host("new", near).start_node()
+    assert await settle(world, new) < 0.05
+    assert names(new) == ["both"]
+
+
+@simulated
+async def test_a_node_on_two_links_waits_for_the_one_that_answers_later(world):
+    near, far = world.link(), world.link(latency=0.04)
+    await world.host("far", far).start_node()
+    await established(world, near, 1)
+    new = await world.host("new", near, far).start_node()
+    await settle(world, new)
+    assert names(new) == ["far", "m0"]
+
+
+@pytest.mark.parametrize("nat", [None, "symmetric"])
+@simulated
+async def test_all_members_that_a_seed_lists_are_waited_for(world, nat):
+    await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+    for name in "ab":
+        await world.host(name, world.link(routed=True, nat=nat)).start_node(seeds="seed")
+    await asyncio.sleep(10)
+    new = await world.host("new", world.link(routed=True, nat=nat)).start_node(seeds="seed")
+    assert await settle(world, new) < 2
+    assert names(new) == ["a", "b", "seed"]
+    assert await ask(new, lambda found: found.is_complete)
+
+
+@pytest.mark.parametrize("is_plugged", [False, True], ids=["silent", "refusing"])
+@simulated
+async def test_discovery_is_incomplete_until_a_seed_has_answered(world, is_plugged):
+    host = world.host("seed", world.backbone)
+    if not is_plugged:
+        host.unplug()
+    new = await world.host("new", world.link(routed=True)).start_node(seeds="seed")
+    assert await settle(world, new) < 3.2
+    await asyncio.sleep(60)
+    assert await ask(new, lambda found: (found.is_complete, found.missing())) == (
+        False,
+        ["no seed or hub has answered at seed:5670"],
+    )
+    host.plug()
+    await host.start_node(gossip_bind="tcp://*:5670")
+    await new.run(discovery(new).wait_complete(30))
+    assert names(new) == ["seed"]
+    assert await ask(new, lambda found: found.is_complete)
+
+
+@simulated
+async def test_a_node_that_is_its_own_seed_has_nothing_to_wait_for(world):
+    seed = await world.host("seed", world.backbone).start_node(seeds="seed")
+    await seed.run(discovery(seed).wait_complete(3))
+    assert await ask(seed, lambda found: found.is_complete)
