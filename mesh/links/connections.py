@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Sequence
 from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -65,6 +66,7 @@ class PeerConnections:
         self._listener = listener
         self._topics = topics
         self._arrivals = arrivals
+        self._has_backlog = False
         self._loop = asyncio.get_running_loop()
         self.core = core = ZreCore(own, config.timings, table=self._table, membership=membership)
         if config.trust is not None:
@@ -96,17 +98,32 @@ class PeerConnections:
         """Listen on the node's ports, and feed the messages of peers to the core until cancelled."""
         router = self._listener.router
         await self._listener.open(ports)
-        while True:
-            batch = await router.recv_many(_RECEIVE_BATCH)
-            now = self._loop.time()
-            for frames in batch:
-                try:
-                    self.core.receive(frames, now)
-                except Exception as error:
-                    note("a message to the mailbox", error)
-                    self.core.receive_failed(frames)
-                self._driver.process_actions()
-            await asyncio.sleep(0)
+        self._has_backlog, router.intercept = router.can_receive, self._intercept
+        try:
+            while True:
+                self._receive(await router.recv_many(_RECEIVE_BATCH))
+                self._has_backlog = router.can_receive
+                await asyncio.sleep(0)
+        finally:
+            router.intercept = None
+
+    def _intercept(self, batch: list[list[bytes]]) -> bool:
+        """Handle a few messages as they arrive, which saves two iterations of the event loop; queue a flood."""
+        if self._has_backlog or len(batch) > _RECEIVE_BATCH:
+            self._has_backlog = True
+            return False
+        self._receive(batch)
+        return True
+
+    def _receive(self, batch: Sequence[Sequence[bytes]]) -> None:
+        now = self._loop.time()
+        for frames in batch:
+            try:
+                self.core.receive(frames, now)
+            except Exception as error:
+                note("a message to the mailbox", error)
+                self.core.receive_failed(frames)
+            self._driver.process_actions()
 
     def perform(self, action: Action) -> None:
         """Open, close or write to an outgoing connection."""
