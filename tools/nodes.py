@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import re
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from uuid import UUID
-
     from covey.mesh.catalog.catalog import Catalog
     from covey.mesh.node import Node
     from covey.mesh.peer import Peer
@@ -139,33 +136,6 @@ def _nodes_of_machine(node: Node, name: str) -> list[Peer]:
     return [peer for peer in agents if catalog_of(node).machine_name(peer) == dns_label(name)]
 
 
-def find_peer(node: Node, name: str, service: str = "") -> UUID:
-    """Return the peer with a name or uuid; the command and process id at the end of the name may be omitted.
-
-    Args:
-        name: `cellar` and `cellar-serve` find `cellar-serve-1234` too.
-        service: if several peers have that name, choose the one that offers this service.
-
-    Raises:
-        LookupError: no peer has that name, or several have it.
-    """
-    peers = node.peers()
-    found = [peer for peer in peers if name in (peer.name, str(peer.uuid), peer.uuid.hex)]
-    from .main import VERBS
-
-    pattern = re.compile(rf"{re.escape(name)}(-({'|'.join(VERBS)}))?-\d+")
-    found = found or [peer for peer in peers if pattern.fullmatch(peer.name)]
-    found = found or _nodes_of_machine(node, name)
-    if len(found) > 1:
-        found = [peer for peer in found if service in peer.services] or found
-    if len(found) == 1:
-        return found[0].uuid
-    if found:
-        names = sorted({peer.name for peer in found})
-        which = f"{', '.join(names)}" if len(names) > 1 else ", ".join(str(peer.uuid) for peer in found)
-        raise LookupError(f"{len(found)} nodes have the name {name!r}; choose one with --peer: {which}")
-    import difflib
-
-    close = difflib.get_close_matches(name, [peer.name for peer in peers], 1, 0.5)
-    hint = f"; did you mean {close[0]!r}?" if close else ""
-    raise LookupError(no_peers_text(node) or f"no node has the name {name!r}{hint}")
+async def find_peer(node: Node, name: str, service: str, wait: float) -> Peer:
+    """Return the peer that `Node.call` would choose by a name, after up to `wait` seconds. Raises NoRoute."""
+    return await node._running.services.find_provider(name, service, wait, patience=wait)

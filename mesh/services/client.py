@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
-from itertools import count
-from typing import NamedTuple
+from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
+from math import inf
 from uuid import UUID
-
-from msgspec.structs import replace
 
 from covey.errors import (
     CallFailed,
@@ -20,13 +18,15 @@ from covey.errors import (
     SocketClosed,
 )
 
-from ..links.links import Links
 from ..peer import Liveness, Peer
+from .deadlines import Deadlines
 from .messages import (
     BUSY,
     CALLER_LOST,
     CANCELLED,
     FAILED,
+    LEAVING,
+    MAX_TIMEOUT,
     NOT_PERMITTED,
     UNKNOWN,
     WITHDRAWN,
@@ -35,9 +35,8 @@ from .messages import (
     Forget,
     Offers,
     Request,
-    ServiceMessage,
-    encode,
 )
+from .sender import Sender
 
 _ERRORS: dict[int, type[CallFailed]] = {
     FAILED: ServiceError,
@@ -46,30 +45,9 @@ _ERRORS: dict[int, type[CallFailed]] = {
     WITHDRAWN: ProviderGone,
     CANCELLED: ProviderGone,
 }
-
-
-class Sender:
-    """Sends service messages to peers."""
-
-    def __init__(self, links: Links) -> None:
-        self._links = links
-
-    def has_room(self, uuid: UUID) -> bool:
-        """Connect to a peer if necessary; return whether its send queue has room."""
-        self._links.reach(uuid)
-        return self._links.outgoing.has_room(uuid)
-
-    async def wait_for_room(self, uuid: UUID) -> None:
-        """Connect to a peer if necessary, and wait until its queue has room, or it is gone."""
-        await self._links.wait_for_room(uuid)
-
-    def send(self, uuid: UUID, message: ServiceMessage) -> bool:
-        """Send a message to a peer; return False if it is unknown."""
-        return self.whisper(uuid, encode(message))
-
-    def whisper(self, uuid: UUID, frames: Sequence[bytes]) -> bool:
-        """Send frames to a peer; return False if it is unknown."""
-        return self._links.send(uuid, frames)
+_OFFERS_TIMEOUT = 3.0
+"""Seconds after which a provider that has not sent its offers is called anyway."""
+_LEFT = "the node left the mesh during the call"
 
 
 class Providers:
@@ -91,9 +69,8 @@ class Providers:
         if not offering:
             self._by_service.pop(service, None)
 
-    def exited(self, uuid: UUID) -> None:
+    def withdrew_all(self, uuid: UUID) -> None:
         """Remove a provider from all services."""
-        self.capacities.pop(uuid, None)
         for service in list(self._by_service):
             self.withdrew(uuid, service)
 
@@ -108,17 +85,8 @@ class Providers:
     def rotate(self, uuid: UUID, service: str) -> None:
         """Move a provider to the end of the round-robin order."""
         offering = self._by_service.get(service, {})
-        if uuid in offering:
+        if len(offering) > 1 and uuid in offering:
             offering[uuid] = offering.pop(uuid)
-
-
-class _OpenCall(NamedTuple):
-    """A pending call."""
-
-    service: str
-    peer: Peer
-    answer: asyncio.Future[Answer]
-    on_start: Callable[[], None] | None
 
 
 class NotStarted(Exception):
@@ -129,14 +97,49 @@ class NotStarted(Exception):
         self.error = error
 
 
+class OpenCall:
+    """A call from `Caller.send` until `Caller.end`.
+
+    Attributes:
+        code: the code of the failure that its provider sent; 0 for none.
+    """
+
+    __slots__ = ("code", "number", "peer", "service")
+
+    def __init__(self, service: str, peer: Peer) -> None:
+        self.service = service
+        self.peer = peer
+        self.number = self.code = 0
+
+    def handle_start(self) -> None:
+        """Called when the provider starts the handler of a tracked call."""
+
+    def resolve(self, outcome: Answer | Exception) -> bool:
+        """Called with the answer or an error, perhaps before `send` returns; return False if it is too late."""
+        raise NotImplementedError
+
+
+class _AwaitedCall(OpenCall):
+    """A call for which a task waits."""
+
+    __slots__ = ("outcome",)
+    outcome: asyncio.Future[Answer | Exception]
+
+    def resolve(self, outcome: Answer | Exception) -> bool:
+        if self.outcome.done():
+            return False
+        self.outcome.set_result(outcome)
+        return True
+
+
 class Caller:
-    """Sends one node's calls, and matches answers to them.
+    """Sends one node's calls and jobs, and matches answers to them.
 
     Attributes:
         made: number of calls.
         failed: number of calls without an answer.
         late: number of answers that arrived after their call had ended.
-        observers: functions to call when a peer has reported its capacities, and on `close`.
+        observers: functions to call when `can_send` may have changed for a peer, and on `close`.
     """
 
     def __init__(
@@ -146,30 +149,46 @@ class Caller:
         may_offer: Callable[[Peer, str], bool],
     ) -> None:
         self.providers = Providers()
+        self.sender = sender
         self.made = self.failed = self.late = 0
         self.is_closed = False
         self.observers: set[Callable[[], None]] = set()
-        self._sender = sender
         self._peer_of = peer_of
         self._may_offer = may_offer
-        self._numbers = count(1)
-        self._waiting: dict[int, _OpenCall] = {}
+        self._loop = asyncio.get_running_loop()
+        self._last_number = 0
+        self._waiting: dict[int, OpenCall] = {}
+        self._deadlines: Deadlines[OpenCall] = Deadlines(_time_out)
+        self._offers_due: dict[UUID, float] = {}
+        self._changed = asyncio.Event()
+        sender.on_room = self.notify
 
     async def call(
         self, service: str, data: bytes, peer: Peer | None, timeout: float | None, encoding: int = 0
     ) -> Answer:
         """Call a service of `peer`, or of the next provider in round-robin order, and return the answer.
 
-        Without `peer`, providers that are busy or no longer offer the service are skipped.
+        Without `peer`, a call that a provider has not started moves on to the next one.
 
         Raises:
             NoService: no peer offers it.
             CallFailed: or one of its subclasses.
         """
         self.made += 1
+        deadline = inf if timeout is None else self._loop.time() + timeout
+        tried: tuple[UUID, ...] = ()
+        refusal: CallFailed | None = None
         try:
-            async with asyncio.timeout(timeout) as deadline:
-                return await self._call(Request(0, service, 0.0, data, encoding), peer, deadline)
+            while (provider := self._choose(service, peer, tried)) is not None:
+                try:
+                    if not self.can_send(provider, service):
+                        await self._wait_for(provider, service, deadline, is_chosen=peer is not None)
+                    return await self._call_provider(
+                        _AwaitedCall(service, provider), data, encoding, deadline
+                    )
+                except NotStarted as refused:
+                    tried, refusal = (*tried, provider.uuid), refused.error or refusal
+            raise refusal or NoService(service, peer.name if peer is not None else "")
         except TimeoutError:
             self.failed += 1
             raise CallTimeout(f"no answer within {timeout:g} s", service, peer.name if peer else "") from None
@@ -177,130 +196,158 @@ class Caller:
             self.failed += 1
             raise
 
-    async def _call(self, request: Request, peer: Peer | None, deadline: asyncio.Timeout) -> Answer:
-        refusal: CallFailed | None = None
-        for candidate in self.candidates(request.service, peer):
-            try:
-                return await self._call_provider(candidate, request, deadline)
-            except NotStarted as refused:
-                refusal = refused.error or refusal
-        if refusal is None:
-            raise NoService(request.service, peer.name if peer is not None else "")
-        raise refusal
-
-    def candidates(self, service: str, peer: Peer | None = None) -> Iterator[Peer]:
-        """Yield the providers to try, evasive ones last."""
+    def _choose(self, service: str, peer: Peer | None, tried: Collection[UUID]) -> Peer | None:
         if peer is not None:
-            yield peer
-            return
-        evasive: list[Peer] = []
-        for uuid in self.providers.of(service):
-            provider = self._peer_of(uuid)
-            if provider is None or not self._may_offer(provider, service):
+            return None if tried else peer
+        evasive = None
+        for provider in self.candidates(service):
+            if tried and provider.uuid in tried:
                 continue
             if provider.liveness is Liveness.ALIVE:
-                yield provider
-            else:
-                evasive.append(provider)
-        yield from evasive
+                self.providers.rotate(provider.uuid, service)
+                return provider
+            evasive = evasive or provider
+        if evasive is not None:
+            self.providers.rotate(evasive.uuid, service)
+        return evasive
 
-    async def _call_provider(self, peer: Peer, request: Request, deadline: asyncio.Timeout) -> Answer:
-        self.providers.rotate(peer.uuid, request.service)
-        if not self._sender.has_room(peer.uuid):
-            await self._sender.wait_for_room(peer.uuid)
-        expires_at = deadline.when()
-        timeout = (
-            max(expires_at - asyncio.get_running_loop().time(), 0.001) if expires_at is not None else 0.0
-        )
-        number, answer = self.send(peer, request, timeout)
+    def candidates(self, service: str) -> Iterator[Peer]:
+        """Yield the peers that offer a service and are permitted to, in round-robin order."""
+        for uuid in self.providers.of(service):
+            provider = self._peer_of(uuid)
+            if provider is not None and self._may_offer(provider, service):
+                yield provider
+
+    async def _call_provider(self, call: _AwaitedCall, data: bytes, encoding: int, deadline: float) -> Answer:
+        call.outcome = self._loop.create_future()
+        timeout = 0.0 if deadline == inf else min(max(deadline - self._loop.time(), 0.001), MAX_TIMEOUT)
+        self._deadlines.add(call, deadline)
         try:
-            return await answer
+            self.send(call, data, encoding, timeout)
+            outcome = await call.outcome
         except asyncio.CancelledError:
-            self.cancel(number)
+            self.cancel(call)
             raise
         finally:
-            self.end(number)
-            if answer.done() and not answer.cancelled():
-                answer.exception()  # An error that arrived during cancellation must not be logged as unretrieved.
+            self._deadlines.discard(call)
+            self.end(call)
+        if isinstance(outcome, Answer):
+            return outcome
+        if isinstance(outcome, TimeoutError):
+            self.cancel(call)
+        raise outcome
 
-    def connect(self, peer: Peer) -> None:
-        """Connect to a provider, which then reports its capacities."""
-        self._sender.has_room(peer.uuid)
+    # -- flow control, for calls and jobs
+
+    def can_send(self, peer: Peer, service: str) -> bool:
+        """Connect to a provider if necessary; return whether it has sent its offers and its queue has room.
+
+        A call that is held back until then has certainly not run if the provider turns out to be gone.
+        """
+        uuid = peer.uuid
+        if uuid not in self.providers.capacities:
+            if self.is_closed or self._peer_of(uuid) is None:
+                return False
+            now = self._loop.time()
+            if service in peer.services and now < self._offers_due.setdefault(uuid, now + _OFFERS_TIMEOUT):
+                self.sender.connect(uuid)
+                return False
+        return self.sender.has_room(uuid) and not self.is_closed
+
+    async def _wait_for(self, peer: Peer, service: str, deadline: float, *, is_chosen: bool) -> None:
+        """Wait until `can_send`. Raises NotStarted if the provider goes first, and TimeoutError at the deadline."""
+        while True:
+            if self.is_closed:
+                raise SocketClosed(_LEFT)
+            if (current := self._peer_of(peer.uuid)) is None:
+                raise NotStarted(
+                    ProviderGone("its provider is gone", service, peer.name) if is_chosen else None
+                )
+            if not (is_chosen or service in current.services) or not self._may_offer(current, service):
+                raise NotStarted(None)
+            if self.can_send(current, service):
+                return
+            if (now := self._loop.time()) >= deadline:
+                raise TimeoutError
+            offers_due = self._offers_due.get(peer.uuid, now)
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(
+                    min(deadline, offers_due if offers_due > now else now + MAX_TIMEOUT)
+                ):
+                    await self._changed.wait()
+
+    def notify(self) -> None:
+        """Wake the calls and jobs that wait for a provider."""
+        self._changed.set()
+        self._changed.clear()
+        for callback in self.observers:
+            callback()
 
     def send(
-        self, peer: Peer, request: Request, timeout: float, on_start: Callable[[], None] | None = None
-    ) -> tuple[int, asyncio.Future[Answer]]:
-        """Send a call to a provider; return its number and the answer. The caller must later pass the number to `end`.
-
-        Args:
-            on_start: called when the provider reports that the handler of a tracked call starts.
-
-        Raises:
-            NotStarted: the provider is gone.
-        """
-        number = next(self._numbers)
-        if not self._sender.send(peer.uuid, replace(request, number=number, timeout=timeout)):
-            raise NotStarted(ProviderGone("its provider is gone", request.service, peer.name))
-        return number, self.expect(number, peer, request.service, on_start)
-
-    def expect(
-        self, number: int, peer: Peer, service: str, on_start: Callable[[], None] | None = None
-    ) -> asyncio.Future[Answer]:
-        """Return a new future for the answer to a call that was sent, even if it has failed since."""
-        answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
-        self._waiting[number] = _OpenCall(service, peer, answer, on_start)
-        return answer
+        self, call: OpenCall, data: bytes, encoding: int, timeout: float = 0.0, *, is_tracked: bool = False
+    ) -> None:
+        """Send a call to a provider for which `can_send` holds. The call must later be passed to `end`."""
+        self._last_number = call.number = self._last_number + 1
+        self._waiting[call.number] = call  # Sending may end the peer, which must fail this call too.
+        request = Request(call.number, call.service, timeout, data, encoding, is_tracked)
+        self.sender.send(call.peer.uuid, request, len(data), is_last=len(self._waiting) == 1)
 
     def is_calling(self, uuid: UUID) -> bool:
         """Whether a call to a peer is pending."""
         return any(call.peer.uuid == uuid for call in self._waiting.values())
 
-    def cancel(self, number: int) -> None:
-        """Notify a provider that a call was cancelled."""
-        self._sender.send(self._waiting[number].peer.uuid, Forget(number))
+    def cancel(self, call: OpenCall, *, is_recall: bool = False) -> None:
+        """Notify a provider that a call was cancelled, or ask for it back if it has not started."""
+        self.sender.send(call.peer.uuid, Forget(call.number, is_recall))
 
-    def end(self, number: int) -> None:
+    def end(self, call: OpenCall) -> None:
         """Forget a call."""
-        del self._waiting[number]
+        self._waiting.pop(call.number, None)
 
     # -- answers
 
     def handle_offers(self, peer: Peer, offers: Offers) -> None:
         """Store the capacities of a provider."""
         self.providers.capacities[peer.uuid] = dict(zip(offers.services, offers.capacities, strict=False))
-        for callback in self.observers:
-            callback()
+        self.notify()
 
     def handle_started(self, peer: Peer, number: int) -> None:
         """Handle the start of a tracked call; ignore it unless it comes from the called peer."""
-        waiting = self._waiting.get(number)
-        if waiting is not None and waiting.peer.uuid == peer.uuid and waiting.on_start is not None:
-            waiting.on_start()
+        call = self._waiting.get(number)
+        if call is not None and call.peer.uuid == peer.uuid:
+            call.handle_start()
 
-    def handle_answer(self, peer: Peer, message: Answer | Failure) -> None:
+    def handle_answer(self, peer: Peer, answer: Answer) -> None:
         """Handle an answer; ignore it unless it comes from the called peer."""
-        waiting = self._waiting.get(message.number)
-        if isinstance(message, Failure) and message.code == CALLER_LOST:
-            for number, provider in self._waiting.items():
-                if (
-                    number <= message.number
-                    and provider.peer.uuid == peer.uuid
-                    and not provider.answer.done()
-                ):
-                    provider.answer.set_exception(
-                        ProviderGone(message.reason, provider.service, provider.peer.name)
-                    )
-        elif waiting is None or waiting.peer.uuid != peer.uuid or waiting.answer.done():
+        call = self._waiting.get(answer.number)
+        if call is None or call.peer.uuid.int != peer.uuid.int or not call.resolve(answer):
             self.late += 1
-        elif isinstance(message, Answer):
-            waiting.answer.set_result(message)
+
+    def handle_failure(self, peer: Peer, failure: Failure) -> None:
+        """Handle a failure; ignore it unless it comes from the called peer."""
+        uuid, number = peer.uuid, failure.number
+        if failure.code == CALLER_LOST:
+            self._fail(
+                lambda call: call.number <= number and call.peer.uuid == uuid, ProviderGone, failure.reason
+            )
+        elif failure.code == LEAVING:
+            self.providers.withdrew_all(uuid)
+            for call in self._calls(lambda call: call.number > number and call.peer.uuid == uuid):
+                call.resolve(NotStarted(None))
+            self.notify()
+        elif (failed := self._waiting.get(number)) is not None and failed.peer.uuid == uuid:
+            failed.code = failure.code
+            self.late += not failed.resolve(_error_of(failure, failed))
         else:
-            waiting.answer.set_exception(_error_of(message, waiting))
+            self.late += 1
 
     def exited(self, uuid: UUID) -> None:
         """Handle the exit of a peer."""
-        self.providers.exited(uuid)
+        self.providers.withdrew_all(uuid)
+        self.providers.capacities.pop(uuid, None)
+        self._offers_due.pop(uuid, None)
         self._fail(lambda call: call.peer.uuid == uuid, ProviderGone, "its provider left before it answered")
+        self.notify()
 
     def recheck_permissions(self, peer: Peer) -> None:
         """Fail the calls to services that a peer may no longer offer."""
@@ -315,23 +362,28 @@ class Caller:
         reason = "this node's certificate does not permit it any more"
         self._fail(lambda call: not may_call(call.service), CallRefused, reason)
 
-    def _fail(self, matches: Callable[[_OpenCall], bool], kind: type[CallFailed], reason: str) -> None:
-        for waiting in self._waiting.values():
-            if not waiting.answer.done() and matches(waiting):
-                waiting.answer.set_exception(kind(reason, waiting.service, waiting.peer.name))
+    def _calls(self, matches: Callable[[OpenCall], bool]) -> list[OpenCall]:
+        return [call for call in self._waiting.values() if matches(call)]
+
+    def _fail(self, matches: Callable[[OpenCall], bool], kind: type[CallFailed], reason: str) -> None:
+        for call in self._calls(matches):
+            call.resolve(kind(reason, call.service, call.peer.name))
 
     def close(self) -> None:
         """Fail all pending calls."""
         self.is_closed = True
-        for callback in self.observers:
-            callback()
-        for waiting in self._waiting.values():
-            if not waiting.answer.done():
-                waiting.answer.set_exception(SocketClosed("the node left the mesh during the call"))
+        self._deadlines.close()
+        self.notify()
+        for call in list(self._waiting.values()):
+            call.resolve(SocketClosed(_LEFT))
 
 
-def _error_of(message: Failure, waiting: _OpenCall) -> Exception:
-    if message.code == UNKNOWN:
+def _time_out(call: OpenCall) -> None:
+    call.resolve(TimeoutError())
+
+
+def _error_of(failure: Failure, call: OpenCall) -> Exception:
+    if failure.code == UNKNOWN:
         return NotStarted(None)
-    error = _ERRORS.get(message.code, CallFailed)(message.reason, waiting.service, waiting.peer.name)
-    return NotStarted(error) if message.code == BUSY else error
+    error = _ERRORS.get(failure.code, CallFailed)(failure.reason, call.service, call.peer.name)
+    return NotStarted(error) if failure.code == BUSY else error

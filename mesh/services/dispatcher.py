@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from typing import Any
+from collections.abc import Callable
 from uuid import UUID
 
-from covey.errors import CallRefused, NoService, ProtocolError
+from covey.errors import ProtocolError
 
 from ..events import Event, Exited, Offered, Whisper, Withdrew
 from ..headers import HEADER_DETAILS, HEADER_MESH
 from ..links.links import Links
 from ..peer import Peer
-from ..streams import EventHub
-from .client import Caller, Sender
-from .messages import Answer, Failure, Forget, Offers, Request, Started, decode, encode
-from .server import Handler, Provider, Serving
+from . import DEFAULT_DRAIN
+from .client import Caller
+from .messages import Answer, Failure, Forget, Offers, Request, ServiceMessage, decode, decode_bundle
+from .provider import Provider
+from .sender import Sender
+from .server import Handler, Serving
 
 
 class ServiceDispatcher:
@@ -35,7 +36,6 @@ class ServiceDispatcher:
         self,
         links: Links,
         tasks: asyncio.TaskGroup,
-        hub: EventHub,
         permits: Callable[[Peer, type, str], bool] = lambda _peer, _request, _service: True,
         may_offer: Callable[[Peer, str], bool] = lambda _peer, _service: True,
         authorize: Callable[[str], object] = lambda _service: None,
@@ -44,15 +44,12 @@ class ServiceDispatcher:
         self._links = links
         self._announced_details = ""
         self._is_closed = False
-        self._tasks = tasks
-        self._hub = hub
-        self._sender = sender = Sender(links)
+        self._sender = sender = Sender(links, tasks)
         self._permits = permits
-        self._may_offer = may_offer
-        self.caller = Caller(sender, links.peer, self._may_offer)
+        self.may_offer = may_offer
+        self.caller = Caller(sender, links.peer, self.may_offer)
         self.provider = Provider(
             sender,
-            self._spawn,
             lambda peer, service: permits(peer, Request, service),
             authorize,
             self._changed,
@@ -63,9 +60,6 @@ class ServiceDispatcher:
             for service in peer.services:
                 self.caller.providers.offered(peer.uuid, service)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        return self._tasks.create_task(work, name="service call")
-
     def _has_calls(self, uuid: UUID) -> bool:
         return self.caller.is_calling(uuid) or self.provider.is_serving(uuid)
 
@@ -73,40 +67,20 @@ class ServiceDispatcher:
         """Stop all handlers and end all calls."""
         self._is_closed = True
         self.caller.close()
+        self._sender.close()
         await self.provider.close()
 
     # -- for the application
 
-    def serve(self, name: str, handler: Handler, limit: int, *, thread: bool = False) -> Serving:
+    def serve(
+        self, name: str, handler: Handler, limit: int, *, thread: bool = False, drain: float = DEFAULT_DRAIN
+    ) -> Serving:
         """Return a service that is not offered yet."""
-        return Serving(self.provider, name, handler, limit, thread=thread)
-
-    async def call(
-        self, service: str, data: bytes, peer: Peer | None, timeout: float | None, encoding: int = 0
-    ) -> Answer:
-        """Call a service; see `Node.call`."""
-        if peer is None:
-            await self._settle(service)
-        elif HEADER_MESH not in peer.headers:
-            raise NoService(service, peer.name)
-        elif not self._may_offer(peer, service):
-            raise CallRefused("its provider may not offer it", service, peer.name)
-        return await self.caller.call(service, data, peer, timeout, encoding)
-
-    async def _settle(self, service: str) -> None:
-        """Wait for a provider of a service for as long as discovery is still settling."""
-        loop = asyncio.get_running_loop()
-        while not self.caller.providers.of(service) and (left := self._links.settled_at - loop.time()) > 0:
-            try:
-                async with asyncio.timeout(left):
-                    await self._hub.wait_change()
-            except TimeoutError:
-                continue  # another new peer may have extended the time
+        return Serving(self.provider, name, handler, limit, thread=thread, drain=drain)
 
     def providers(self, service: str) -> tuple[Peer, ...]:
         """Return the peers that offer a service and are permitted to."""
-        found = (self._links.peer(uuid) for uuid in self.caller.providers.of(service))
-        return tuple(peer for peer in found if peer is not None and self._may_offer(peer, service))
+        return tuple(self.caller.candidates(service))
 
     # -- events and messages from peers
 
@@ -116,13 +90,16 @@ class ServiceDispatcher:
             self.caller.providers.offered(event.peer.uuid, event.service)
         elif isinstance(event, Withdrew):
             self.caller.providers.withdrew(event.peer.uuid, event.service)
+            self.caller.notify()
         elif isinstance(event, Exited):
             self.caller.exited(event.peer.uuid)
             self.provider.exited(event.peer.uuid)
+            self._sender.exited(event.peer.uuid)
 
     def introduce(self, peer: Peer) -> None:
         """Send this node's services to a newly connected peer."""
         if self.provider.has_offered and HEADER_MESH in peer.headers:
+            self._sender.send(peer.uuid, self.provider.offers)
             self.provider.introduce(peer.uuid)
 
     def recheck_permissions(self, peer: Peer) -> None:
@@ -164,32 +141,50 @@ class ServiceDispatcher:
 
     def _send_offers(self) -> None:
         if self._links.is_open:
-            frames = encode(self.provider.offers)
+            offers = self.provider.offers
             for peer in self._links.core.peers():
                 if HEADER_MESH in peer.headers:
-                    self._sender.whisper(peer.uuid, frames)
+                    self._sender.send(peer.uuid, offers)
 
     def heard(self, event: Whisper) -> None:
-        """Handle a service message from a peer."""
-        peer, core = event.peer, self._links.core
+        """Handle a whisper with service messages. What can be answered at once goes back in one whisper."""
+        peer, sender = event.peer, self._sender
         try:
-            message = decode(event.frames)
+            if (messages := decode_bundle(event.frames)) is not None:
+                sender.use_bundles(peer.uuid)
+            else:
+                messages = [decode(event.frames)]
+                if isinstance(messages[0], Request) and not sender.accepts_bundles(peer.uuid):
+                    self.provider.heard_older_caller()
         except ProtocolError:
-            core.malformed += 1
+            self._links.core.malformed += 1
             return
-        match message:
-            case Offers(services=services):
-                if (record := self._links.table.records.get(peer.uuid)) is not None:
-                    self._links.table.set_details(record, message.details)
-                core.offered(
-                    peer.uuid, [service for service in services if self._permits(peer, Offers, service)]
-                )
-                self.caller.handle_offers(peer, message)
-            case Request():
-                self.provider.handle_call(peer, message)
-            case Answer() | Failure():
-                self.caller.handle_answer(peer, message)
-            case Forget(number=number):
-                self.provider.forget(peer.uuid, number)
-            case Started(number=number):
-                self.caller.handle_started(peer, number)
+        sender.will_flush = True
+        try:
+            for message in messages:
+                self._handle(peer, message)
+        finally:
+            sender.flush()
+
+    def _handle(self, peer: Peer, message: ServiceMessage) -> None:
+        if isinstance(message, Answer):
+            self.caller.handle_answer(peer, message)
+        elif isinstance(message, Request):
+            self.provider.handle_call(peer, message)
+        elif isinstance(message, Failure):
+            self.caller.handle_failure(peer, message)
+        elif isinstance(message, Forget):
+            self.provider.handle_forget(peer.uuid, message)
+        elif isinstance(message, Offers):
+            self._handle_offers(peer, message)
+        else:
+            self.caller.handle_started(peer, message.number)
+
+    def _handle_offers(self, peer: Peer, offers: Offers) -> None:
+        if (record := self._links.table.records.get(peer.uuid)) is not None:
+            self._links.table.set_details(record, offers.details)
+        permitted = [service for service in offers.services if self._permits(peer, Offers, service)]
+        self._links.core.offered(peer.uuid, permitted)
+        if offers.accepts_bundles:
+            self._sender.use_bundles(peer.uuid)
+        self.caller.handle_offers(peer, offers)

@@ -68,7 +68,9 @@ class Answers(Generic[R]):
         request: object,
         choose: Callable[[], Awaitable[list[Peer]]],
         call: Callable[[Peer], Awaitable[R]],
+        name_of: Callable[[Peer], str],
     ) -> None:
+        self._name_of = name_of
         self._request = request
         self._choose = choose
         self._call = call
@@ -97,10 +99,11 @@ class Answers(Generic[R]):
         raise StopAsyncIteration
 
     async def _result(self, peer: Peer) -> JobResult[Any, R]:
+        name = self._name_of(peer)
         try:
-            return JobResult(self._request, await self._call(peer), worker=peer.name)
+            return JobResult(self._request, await self._call(peer), worker=name)
         except CoveyError as error:
-            return JobResult(self._request, error=error, worker=peer.name)
+            return JobResult(self._request, error=error, worker=name)
 
     async def aclose(self) -> None:
         """Cancel the calls that are still running, and end the iteration."""

@@ -4,10 +4,10 @@
 
     source ──► queue ──► attempt at a worker with a free slot ──► result
                  ▲                      │
-                 └── refused, or the worker is lost and attempts are left
+                 └── refused, recalled or withdrawn; or the worker is lost, and attempts are left
 
-A worker keeps its jobs as long as it is a peer. The failure detector keeps a silent peer with open calls while its
-machine answers, so a busy worker is never replaced.
+A worker keeps the jobs that it has started as long as it is a peer. The failure detector keeps a silent peer with open
+calls while its machine answers, so a busy worker is never replaced.
 """
 
 from __future__ import annotations
@@ -16,23 +16,25 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator
-from functools import partial
 from math import inf
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 from uuid import UUID
 
-from covey.errors import CallTimeout, InvalidValue, ProviderGone, StateError
+from covey.errors import CallTimeout, ProviderGone, StateError
 from covey.system.threads import ThreadedIterator
+from covey.timers import EarliestTimer
 from covey.values import Value
 
 from ..events import AnyEvent, Evasive, Exited, Offered, Recovered, Withdrew
 from ..peer import Liveness, Peer
 from ..streams import EventHub
 from ..topics.values import EncodingName
-from .client import Caller, NotStarted
-from .messages import Answer, Request
-from .values import encode_request, read_value
+from ..trust_mode import Trust
+from .client import Caller, NotStarted, OpenCall
+from .messages import CANCELLED, WITHDRAWN, Answer
+from .targets import name_of
+from .values import encode_content, read_value
 
 J = TypeVar("J")
 if TYPE_CHECKING:
@@ -48,12 +50,17 @@ _log = logging.getLogger(__name__)
 DEFAULT_ATTEMPTS: Final = 3
 _POLL_INTERVAL = 0.1
 """Seconds between checks of workers that are silent, have refused a job, or have not sent their capacity."""
-_OFFERS_TIMEOUT = 3.0
-"""Seconds after which a worker that has not reported its capacity gets one job anyway."""
+_REVIEW_INTERVAL = 0.5
+"""Seconds between checks for jobs that do not start."""
+_PATIENCE = 1.0
+"""Seconds that a job waits at a worker before it is recalled for another. This doubles each time, because a job that
+keeps moving would never reach the head of a queue."""
+_MAX_WITHDRAWALS = 100
+"""How often a job may be cut off by an orderly stop without cost. The job itself may be causing them."""
 _RAMP_UP = 1.0
 """Seconds for which the first workers get only one job each while others have not reported their capacity yet."""
 _LONG_SILENCE = 60.0
-"""Seconds after which a silent worker that holds jobs is logged."""
+"""Seconds after which a silent worker that holds jobs is logged, and jobs with a timeout give up waiting to start."""
 _WARN_AFTER = 5.0
 """Seconds without any worker before a warning is logged."""
 
@@ -68,7 +75,7 @@ class JobResult(Value, Generic[J, R], frozen=True):
     error: Exception | None = None
     """Why it failed: what the worker's handler raised (`ServiceError`), or what kept it from answering."""
     worker: str = ""
-    """The name of the node that ran it."""
+    """The name of the node that ran it; with an authority, the name in its certificate."""
 
     __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # `R` may be omitted.
 
@@ -79,35 +86,47 @@ class _Job:
     Attributes:
         attempts: the call that is running, and earlier ones whose lost workers may still answer.
         losses: how often its worker was lost.
+        withdrawals: how often its worker stopped in order while it ran.
+        patience: seconds after which it is recalled from a worker that has not started it.
     """
 
-    __slots__ = ("attempts", "content", "encoding", "losses", "request")
+    __slots__ = ("attempts", "content", "encoding", "losses", "patience", "request", "withdrawals")
 
     def __init__(self, request: object, encoding: EncodingName | None) -> None:
         self.request = request
-        self.encoding, self.content = encode_request(request, encoding)
+        self.encoding, self.content = encode_content(request, encoding)
         self.attempts: list[_Attempt] = []
-        self.losses = 0
+        self.losses = self.withdrawals = 0
+        self.patience = _PATIENCE
 
 
-class _Attempt:
-    """One call for a job."""
+class _Attempt(OpenCall):
+    """One call for a job.
 
-    __slots__ = ("answer", "is_replaced", "is_tracked", "job", "number", "timer", "worker")
-    number: int
-    answer: asyncio.Future[Answer]
+    Attributes:
+        is_replaced: whether its job was requeued, so that only a successful answer still counts.
+        is_recalled: whether its worker was asked to return it.
+        timer: ends it; None until its handler has started, and without a timeout.
+    """
 
-    def __init__(self, job: _Job, worker: _Worker, *, is_tracked: bool) -> None:
+    __slots__ = ("is_recalled", "is_replaced", "is_tracked", "job", "jobs", "sent_at", "timer", "worker")
+
+    def __init__(self, jobs: Jobs[Any, Any], job: _Job, worker: _Worker, now: float) -> None:
+        super().__init__(jobs._service, worker.peer)
+        self.jobs = jobs
         self.job = job
         self.worker = worker
-        self.is_tracked = is_tracked
-        self.is_replaced = False
-        """Whether its job was requeued, so that only a successful answer still counts."""
+        self.sent_at = now
+        self.is_tracked = jobs._timeout is not None and worker.offered is not None
+        self.is_replaced = self.is_recalled = False
         self.timer: asyncio.TimerHandle | None = None
 
-    def stop_timer(self) -> None:
-        if self.timer is not None:
-            self.timer.cancel()
+    def handle_start(self) -> None:
+        self.jobs._start_timer(self)
+
+    def resolve(self, outcome: Answer | Exception) -> bool:
+        self.jobs._handle_outcome(self, outcome)
+        return True
 
 
 class _Worker:
@@ -119,33 +138,28 @@ class _Worker:
         running: the attempts that occupy its slots.
         paused_until: loop time before which it gets no jobs.
         alive_at: the last loop time at which it was known to be alive.
+        assigned_at: the last loop time at which it got a job.
     """
 
-    def __init__(self, peer: Peer, now: float) -> None:
+    def __init__(self, peer: Peer, name: str, now: float) -> None:
         self.peer = peer
+        self.name = name
         self.offered: int | None = None
         self.capacity = 1
         self.running: set[_Attempt] = set()
         self.paused_until = 0.0
         self.alive_at = now
-        self.has_warned = False
-        self._offers_due = now + _OFFERS_TIMEOUT
+        self.assigned_at = -inf
+        self.has_warned = self.has_reported = False
 
     def update(self, peer: Peer, capacities: dict[str, int] | None, service: str) -> None:
         """Refresh the peer snapshot and its offered capacity."""
         self.peer = peer
         if capacities is not None:
-            self._offers_due = 0.0
+            self.has_reported = True
             offered = capacities.get(service)
             if offered != self.offered:
                 self.offered, self.capacity = offered, offered or 1
-
-    @property
-    def has_reported(self) -> bool:
-        return not self._offers_due
-
-    def is_available(self, now: float) -> bool:
-        return self.peer.liveness is Liveness.ALIVE and now >= max(self.paused_until, self._offers_due)
 
 
 class Jobs(Generic[J, R]):
@@ -165,8 +179,9 @@ class Jobs(Generic[J, R]):
         *,
         attempts: int,
         timeout: float | None,
-        encoding: EncodingName | None,
         kind: Any,
+        encoding: EncodingName | None = None,
+        authority: Trust | None = None,
     ) -> None:
         self._caller: Caller = services.caller
         self._hub = hub
@@ -175,6 +190,7 @@ class Jobs(Generic[J, R]):
         self._timeout = timeout
         self._encoding = encoding
         self._kind = kind
+        self._authority = authority
         self._source: Iterator[J] | AsyncIterator[J] | None = (
             aiter(jobs) if isinstance(jobs, AsyncIterable) else iter(jobs)
         )
@@ -188,13 +204,16 @@ class Jobs(Generic[J, R]):
         self._last_tries: deque[_Job] = deque()
         """Queued jobs that have lost workers, and have one attempt left."""
         self._open: set[_Job] = set()
-        self._attempts: set[_Attempt] = set()
+        self._attempts: dict[_Attempt, None] = {}
         self._workers: dict[UUID, _Worker] = {}
         self._results: deque[JobResult[J, R]] = deque()
         self._changed = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._soon: asyncio.Handle | None = None
-        self._poll: asyncio.TimerHandle | None = None
+        self._poll = EarliestTimer(self._schedule)
+        self._review_at = self._loop.time() + _REVIEW_INTERVAL
+        self._stalled_for = 0.0
+        """Seconds for which jobs have waited for the workers while none of them was running."""
         self._warn_at = self._loop.time() + _WARN_AFTER
         self._ramp_up_until = inf
         self._is_started = self._is_paused = self._is_closed = False
@@ -255,11 +274,14 @@ class Jobs(Generic[J, R]):
         self._is_closed = True
         self._changed.set()
         self._stop_background()
-        for attempt in list(self._attempts):
+        for attempt in reversed(
+            list(self._attempts)
+        ):  # Cancelling an older one first could start a newer one.
             self._cancel(attempt)
 
     def _stop_background(self) -> None:
-        for pending in (self._reader, self._soon, self._poll):
+        self._poll.cancel()
+        for pending in (self._reader, self._soon):
             if pending is not None:
                 pending.cancel()
 
@@ -331,42 +353,49 @@ class Jobs(Generic[J, R]):
     def _dispatch(self) -> None:
         """Fill the free slots of all workers, unless the application is reading results too slowly."""
         self._soon = None
-        if self._poll is not None:
-            self._poll.cancel()
         if self._caller.is_closed:
             self._stop_background()
             self._changed.set()
             return
         now = self._loop.time()
         self._update_workers(now)
-        available = [worker for worker in self._workers.values() if worker.is_available(now)]
-        if len(available) < len(self._workers):
-            self._poll = self._loop.call_later(_POLL_INTERVAL, self._schedule)
-        elif not self._workers and self._warn_at < inf:
-            self._poll = self._loop.call_at(self._warn_at, self._schedule)
+        available = [worker for worker in self._workers.values() if self._is_available(worker, now)]
         self._is_paused = len(self._results) > sum(worker.capacity for worker in available)
-        if self._is_paused:
-            return
-        self._wanted = _free_slots(available) + 1  # The extra job detects the end of the source early.
-        self._read_ahead()
-        share = 1 if self._is_ramping_up(now) else inf
-        while self._fill(available, share, now):
-            pass
-        self._wanted = min(self._wanted, _free_slots(available) + 1)
+        if not self._is_paused:
+            self._wanted = _free_slots(available) + 1  # The extra job detects the end of the source early.
+            self._read_ahead()
+            self._caller.sender.will_flush = True
+            try:
+                while self._fill(available, 1 if self._is_ramping_up(now) else inf, now):
+                    pass
+            finally:
+                self._caller.sender.flush()
+            self._wanted = min(self._wanted, _free_slots(available) + 1)
+        if now >= self._review_at:
+            self._review_at = now + _REVIEW_INTERVAL
+            self._recall_waiting(available, now)
+            self._measure_stall()
+        if self._timeout is not None and self._stalled_for > max(_LONG_SILENCE, self._timeout):
+            self._fail_waiting(now)
+        is_polling = len(available) < len(self._workers)
+        self._poll.set(min(self._review_at, self._warn_at, now + _POLL_INTERVAL if is_polling else inf))
+
+    def _is_available(self, worker: _Worker, now: float) -> bool:
+        peer = worker.peer
+        can_send = self._caller.can_send(peer, self._service)
+        return can_send and peer.liveness is Liveness.ALIVE and now >= worker.paused_until
 
     def _fill(self, workers: list[_Worker], share: float, now: float) -> bool:
         """Assign jobs round-robin, least loaded worker first; return whether any job was sent."""
-        before = len(self._attempts)
-        free = sorted(
-            (worker for worker in workers if worker.is_available(now)), key=lambda worker: len(worker.running)
-        )
+        queued = len(self._queue) + len(self._last_tries)
+        free = sorted(workers, key=lambda worker: len(worker.running))
         while free:
             free = [
                 worker
                 for worker in free
-                if len(worker.running) < min(worker.capacity, share) and self._assign(worker)
+                if len(worker.running) < min(worker.capacity, share) and self._assign(worker, now)
             ]
-        return len(self._attempts) > before
+        return len(self._queue) + len(self._last_tries) < queued
 
     def _is_ramping_up(self, now: float) -> bool:
         """Whether jobs are held back, as the worker that connects first would otherwise get all of a short list."""
@@ -376,11 +405,11 @@ class Jobs(Generic[J, R]):
         had_workers = bool(self._workers)
         present = {peer.uuid: peer for peer in self._caller.candidates(self._service)}
         for uuid in self._workers.keys() - present.keys():
-            del self._workers[uuid]  # Its calls fail by themselves.
+            del self._workers[uuid]  # Its calls end by themselves.
         for uuid, peer in present.items():
             if uuid not in self._workers:
-                self._workers[uuid] = _Worker(peer, now)
-                self._caller.connect(peer)
+                self._workers[uuid] = _Worker(peer, name_of(peer, self._authority), now)
+                self._stalled_for = 0.0
             worker = self._workers[uuid]
             was_alive = worker.peer.liveness is Liveness.ALIVE
             worker.update(peer, self._caller.providers.capacities.get(uuid), self._service)
@@ -401,14 +430,16 @@ class Jobs(Generic[J, R]):
         """Requeue or fail the jobs that a silent worker has not started; their timeouts would never expire there."""
         name = worker.peer.name
         for attempt in [other for other in worker.running if other.is_tracked and other.timer is None]:
+            if attempt not in worker.running:
+                continue
             if self._max_attempts > 1:
                 attempt.is_replaced = True
                 worker.running.remove(attempt)
-                self._caller.cancel(attempt.number)
                 self._requeue(attempt.job)
+                self._caller.cancel(attempt)
             elif seconds > max(_LONG_SILENCE, self._timeout or 0):
                 reason = f"its provider was silent for {seconds:.0f} s and did not start the job"
-                self._finish(attempt, error=CallTimeout(reason, self._service, name))
+                self._finish(attempt.job, worker.name, error=CallTimeout(reason, self._service, name))
         if seconds > _LONG_SILENCE and worker.running and not worker.has_warned:
             worker.has_warned = True
             _log.warning(
@@ -418,8 +449,45 @@ class Jobs(Generic[J, R]):
                 seconds,
             )
 
-    def _assign(self, worker: _Worker) -> bool:
-        """Send the next job to a worker; return whether there was one for it."""
+    def _recall_waiting(self, available: list[_Worker], now: float) -> None:
+        """Ask for the jobs back that may be waiting at one worker while another has had room."""
+        for worker in self._workers.values():
+            others = [other for other in available if other is not worker]
+            room_at = (
+                now if _free_slots(others) else max((other.assigned_at for other in others), default=-inf)
+            )
+            # An older worker takes a recall for a cancellation, so it gets one only for a job that has not started.
+            knows_recalls = self._caller.sender.accepts_bundles(worker.peer.uuid)
+            for attempt in sorted(worker.running, key=lambda attempt: -attempt.number):
+                may_wait = attempt.timer is None and (knows_recalls or attempt.is_tracked)
+                if may_wait and not attempt.is_recalled and attempt.sent_at + attempt.job.patience <= room_at:
+                    attempt.is_recalled = True
+                    self._caller.cancel(attempt, is_recall=True)
+
+    def _measure_stall(self) -> None:
+        is_running = any(
+            attempt.timer is not None and attempt.job in self._open for attempt in self._attempts
+        )
+        if is_running or not self._workers:
+            self._stalled_for = 0.0
+        elif self._open and not self._is_paused:
+            self._stalled_for += _REVIEW_INTERVAL  # The clock would also count a stall of this process.
+
+    def _fail_waiting(self, now: float) -> None:
+        """Fail the jobs that no worker starts. A new job still gets a moment in a free slot."""
+        reason = (
+            f"no provider has started a job for {self._stalled_for:.0f} s; they are all occupied or silent"
+        )
+        waiting = [attempt.job for attempt in self._attempts if attempt.sent_at + _PATIENCE <= now]
+        for job in [*waiting, *self._last_tries, *self._queue]:
+            if job in self._open:
+                self._dequeue(job)
+                self._finish(job, "", error=CallTimeout(reason, self._service))
+
+    def _assign(self, worker: _Worker, now: float) -> bool:
+        """Send the next job to a worker; return whether there was one for it, and room."""
+        if not self._caller.can_send(worker.peer, self._service):
+            return False
         # Jobs that lost their workers together must not share the last attempt: one of them may be causing the crash.
         if self._last_tries and not any(other.job.losses for other in worker.running):
             job = self._last_tries.popleft()
@@ -427,21 +495,14 @@ class Jobs(Generic[J, R]):
             job = self._queue.popleft()
         else:
             return False
-        attempt = _Attempt(job, worker, is_tracked=self._timeout is not None and worker.offered is not None)
-        request = Request(0, self._service, 0.0, job.content, job.encoding, attempt.is_tracked)
-        try:
-            attempt.number, answer = self._caller.send(
-                worker.peer, request, 0.0, partial(self._start_timer, attempt)
-            )
-        except NotStarted:
-            self._refused(job, worker)
-            return False
-        self._attempts.add(attempt)
+        attempt = _Attempt(self, job, worker, now)
+        self._attempts[attempt] = None
         worker.running.add(attempt)
+        worker.assigned_at = now
         job.attempts.append(attempt)
-        self._await_answer(attempt, answer)
-        if not attempt.is_tracked:
+        if self._timeout is not None and not attempt.is_tracked:
             self._start_timer(attempt)
+        self._caller.send(attempt, job.content, job.encoding, is_tracked=attempt.is_tracked)
         return True
 
     def _has_last_try(self, worker: _Worker) -> bool:
@@ -453,105 +514,116 @@ class Jobs(Generic[J, R]):
     def _requeue(self, job: _Job) -> None:
         (self._last_tries if self._is_last_try(job) else self._queue).appendleft(job)
 
-    def _refused(self, job: _Job, worker: _Worker) -> None:
-        worker.paused_until = self._loop.time() + _POLL_INTERVAL
-        self._requeue(job)
-        self._schedule()
+    def _dequeue(self, job: _Job) -> None:
+        for queue in (self._queue, self._last_tries):
+            if job in queue:
+                queue.remove(job)
 
     # -- attempts
 
-    def _await_answer(self, attempt: _Attempt, answer: asyncio.Future[Answer]) -> None:
-        attempt.answer = answer
-        answer.add_done_callback(partial(self._handle_outcome, attempt))
-
     def _start_timer(self, attempt: _Attempt) -> None:
         if self._timeout is not None and attempt.timer is None and not attempt.is_replaced:
+            self._stalled_for = 0.0
             attempt.timer = self._loop.call_later(self._timeout, self._handle_timeout, attempt)
 
     def _handle_timeout(self, attempt: _Attempt) -> None:
-        if attempt.answer.done() or attempt.job not in self._open:
-            return
+        job, worker = attempt.job, attempt.worker
         if attempt.is_tracked:
             # The slot stays occupied until the worker confirms, as a handler may be unable to stop.
-            attempt.job.attempts.remove(attempt)
-            self._caller.cancel(attempt.number)
-        name = attempt.worker.peer.name
-        self._finish(attempt, error=CallTimeout(f"no answer within {self._timeout:g} s", self._service, name))
+            job.attempts.remove(attempt)
+        error = CallTimeout(f"no answer within {self._timeout:g} s", self._service, worker.peer.name)
+        self._finish(job, worker.name, error=error)
+        if attempt.is_tracked:
+            self._caller.cancel(attempt)
 
-    def _handle_outcome(self, attempt: _Attempt, answer: asyncio.Future[Answer]) -> None:
-        error = answer.exception()
-        if attempt not in self._attempts:
+    def _handle_outcome(self, attempt: _Attempt, outcome: Answer | Exception) -> None:
+        if attempt not in self._attempts or self._caller.is_closed:
             return
         job, worker = attempt.job, attempt.worker
-        self._release(attempt)
         self._schedule()
-        if job not in self._open:
+        if isinstance(outcome, ProviderGone) and job in self._open and not attempt.is_replaced:
+            self._handle_loss(attempt, outcome)
             return
-        if error is None:
-            self._handle_answer(attempt, answer.result())
+        self._release(attempt)
+        if job not in self._open:
+            self._stalled_for = 0.0  # A slot that was held after a timeout is free again.
+        elif isinstance(outcome, Answer):
+            self._handle_answer(attempt, outcome)
         elif attempt.is_replaced:
             return  # The attempt that replaced this one determines the result.
-        elif isinstance(error, NotStarted):
-            self._refused(job, worker)
-        elif isinstance(error, ProviderGone):
-            self._handle_loss(attempt, error)
+        elif isinstance(outcome, NotStarted):
+            self._handle_refusal(attempt)
         else:
-            assert isinstance(error, Exception)
-            self._finish(attempt, error=error)
+            self._finish(job, worker.name, error=outcome)
 
     def _handle_answer(self, attempt: _Attempt, answer: Answer) -> None:
-        attempt.worker.capacity = max(1, answer.capacity)
+        job, worker = attempt.job, attempt.worker
+        worker.capacity = answer.capacity or 1
+        if attempt.is_replaced:
+            self._dequeue(job)
         try:
             value = read_value(answer.encoding, answer.data, self._kind)
-        except InvalidValue as error:
-            self._finish(attempt, error=error)
+        except Exception as error:  # The application's type may raise anything.
+            self._finish(job, worker.name, error=error)
         else:
-            self._finish(attempt, value)
+            self._finish(job, worker.name, value)
+
+    def _handle_refusal(self, attempt: _Attempt) -> None:
+        job, pause = attempt.job, _POLL_INTERVAL
+        if attempt.is_recalled:
+            pause, job.patience = _PATIENCE, 2 * job.patience
+        attempt.worker.paused_until = self._loop.time() + pause
+        self._requeue(job)
 
     def _handle_loss(self, attempt: _Attempt, error: ProviderGone) -> None:
-        job = attempt.job
-        job.losses += 1
+        job, worker = attempt.job, attempt.worker
+        if attempt.code == CANCELLED and attempt.is_recalled and attempt.is_tracked and attempt.timer is None:
+            self._release(attempt)  # This is how an older worker returns a recalled job.
+            self._handle_refusal(attempt)
+            return
+        if attempt.code == WITHDRAWN and self._max_attempts > 1 and job.withdrawals < _MAX_WITHDRAWALS:
+            job.withdrawals += 1
+        else:
+            job.losses += 1
         if job.losses >= self._max_attempts:
             if job.losses > 1:
                 error = ProviderGone(
                     f"{error.reason}; gave up after {job.losses} attempts", error.service, error.peer
                 )
-            self._finish(attempt, error=error)
+            self._release(attempt)
+            self._finish(job, worker.name, error=error)
             return
-        self._requeue(job)
-        # The worker may come back with the answer, which counts if it is the first one.
+        # The attempt stays open: the worker may come back with the answer, which counts if it is the first one.
         attempt.is_replaced = True
-        self._attempts.add(attempt)
-        job.attempts.append(attempt)
-        self._await_answer(attempt, self._caller.expect(attempt.number, attempt.worker.peer, self._service))
+        self._vacate(attempt)
+        self._requeue(job)
 
-    def _finish(self, attempt: _Attempt, value: Any = None, error: Exception | None = None) -> None:
-        """Report the result of a job, and cancel its other attempts."""
-        job = attempt.job
+    def _finish(self, job: _Job, worker: str, value: Any = None, error: Exception | None = None) -> None:
+        """Report the result of a job that is not queued, and cancel its attempts."""
         self._open.remove(job)
-        if attempt.is_replaced:
-            for queue in (self._queue, self._last_tries):
-                if job in queue:
-                    queue.remove(job)
-        for other in list(job.attempts):
-            self._cancel(other)
+        while job.attempts:
+            self._cancel(job.attempts[-1])
         request: Any = job.request
-        self._results.append(JobResult(request, value, error, attempt.worker.peer.name))
+        self._results.append(JobResult(request, value, error, worker))
         self._changed.set()
         self._schedule()
 
     def _cancel(self, attempt: _Attempt) -> None:
-        if not self._caller.is_closed:
-            self._caller.cancel(attempt.number)
         self._release(attempt)
+        self._caller.cancel(attempt)
+
+    def _vacate(self, attempt: _Attempt) -> None:
+        if attempt.timer is not None:
+            attempt.timer.cancel()
+            attempt.timer = None
+        attempt.worker.running.discard(attempt)
 
     def _release(self, attempt: _Attempt) -> None:
-        attempt.stop_timer()
-        self._attempts.remove(attempt)
-        attempt.worker.running.discard(attempt)
+        self._vacate(attempt)
+        self._attempts.pop(attempt, None)
         if attempt in attempt.job.attempts:
             attempt.job.attempts.remove(attempt)
-        self._caller.end(attempt.number)
+        self._caller.end(attempt)
 
 
 def _free_slots(workers: Iterable[_Worker]) -> int:

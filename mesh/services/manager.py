@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
-from typing import Any, TypeVar
+import asyncio
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
-from covey.errors import NoRoute, NoService, OptionError
+from covey.errors import CallRefused, NoRoute, NoService, OptionError
+from covey.unexpected import run_until_one_ends
 
-from ..config import as_tuple, checked_group, checked_timeout
+from ..config import as_tags, checked_group, checked_timeout
+from ..headers import HEADER_MESH
 from ..links.links import Links
 from ..peer import Peer
 from ..streams import EventHub
@@ -18,7 +22,11 @@ from .dispatcher import ServiceDispatcher
 from .fan_out import Answers, recipients
 from .jobs import DEFAULT_ATTEMPTS, Jobs
 from .server import Handler, Serving
-from .values import encode_request, read_value
+from .targets import matching, name_of, why_not_found
+from .values import encode_content, read_value
+
+if TYPE_CHECKING:
+    from ..completeness import Completeness
 
 J = TypeVar("J")
 
@@ -31,20 +39,29 @@ class Services:
     """
 
     def __init__(
-        self, dispatcher: ServiceDispatcher, links: Links, hub: EventHub, authority: Trust | None
+        self,
+        dispatcher: ServiceDispatcher,
+        links: Links,
+        hub: EventHub,
+        discovery: Completeness,
+        authority: Trust | None,
     ) -> None:
         self._authority = authority
         self._dispatcher = dispatcher
         self._links = links
         self._hub = hub
+        self._discovery = discovery
+        self._caller = dispatcher.caller
 
-    def serve(self, name: str, handler: Handler, limit: int, *, thread: bool) -> Serving:
+    def serve(self, name: str, handler: Handler, limit: int, *, thread: bool, drain: float) -> Serving:
         """Implement `Node.serve`."""
         if not callable(handler):
             raise TypeError(f"handler must be a function that takes a Call, not {type(handler).__name__}")
         if limit < 1:
             raise OptionError("limit", f"must be at least 1; got {limit}")
-        return self._dispatcher.serve(name, handler, limit, thread=thread)
+        if not drain >= 0:
+            raise OptionError("drain", f"must be 0 seconds or more; got {drain}")
+        return self._dispatcher.serve(name, handler, limit, thread=thread, drain=drain)
 
     async def call(
         self,
@@ -57,12 +74,65 @@ class Services:
     ) -> Any:
         """Implement `Node.call`."""
         checked_timeout(timeout)
-        provider = None
-        if peer is not None and (provider := self._links.peer(self._links.resolve(peer))) is None:
-            raise NoRoute(peer)
-        code, request = encode_request(data, encoding)
-        answer = await self._dispatcher.call(service, request, provider, timeout, code)
+        code, request = encode_content(data, encoding)
+        provider, providers = None, self._caller.providers
+        if peer is not None:
+            provider = self._checked(await self.find_provider(peer, service, timeout), service)
+        elif not providers.of(service):
+            await self._wait_for(lambda: providers.of(service), timeout)
+        answer = await self._caller.call(service, request, provider, timeout, code)
         return read_value(answer.encoding, answer.data, kind)
+
+    async def find_provider(
+        self, peer: Peer | UUID | str, service: str, timeout: float | None, patience: float = 0.0
+    ) -> Peer:
+        """Return the peer that a caller has chosen. Until discovery is complete, wait for it to offer the service.
+
+        Args:
+            timeout: the longest time to wait, in seconds.
+            patience: seconds to wait even if discovery is complete.
+
+        Raises:
+            NoRoute: there is no such peer, or several have that name.
+        """
+
+        def search() -> list[Peer]:
+            if isinstance(peer, str):
+                return matching(self._links.peers(), peer, service, self._authority)
+            known = self._links.peer(peer.uuid if isinstance(peer, Peer) else peer)
+            return [] if known is None else [known]
+
+        found = search()
+        if not (found and service in found[0].services):
+            await self._wait_for(lambda: any(service in one.services for one in search()), timeout, patience)
+            found = search()
+        if len(found) == 1:
+            return found[0]
+        reasons = [why_not_found(self._links.peers(), peer, found)] if isinstance(peer, str) else []
+        raise NoRoute(peer, "; ".join(reasons + ([] if found else self._discovery.missing(is_certain=True))))
+
+    async def _wait_for(
+        self, is_found: Callable[[], object], timeout: float | None, patience: float = 0.0
+    ) -> None:
+        """Wait for a provider while discovery is incomplete, or a peer that is new may still offer services."""
+
+        async def settle() -> None:
+            await asyncio.sleep(patience)
+            await self._discovery.wait()
+            clock = asyncio.get_running_loop().time
+            while (left := self._links.settled_at - clock()) > 0:  # noqa: ASYNC110 - new peers extend the time
+                await asyncio.sleep(left)
+
+        with suppress(TimeoutError):
+            await run_until_one_ends(self._hub.wait_until(lambda: bool(is_found()), timeout, str), settle())
+
+    def _checked(self, peer: Peer, service: str) -> Peer:
+        """Return a chosen provider. Raises NoService or CallRefused if it cannot have the service."""
+        if HEADER_MESH not in peer.headers:
+            raise NoService(service, peer.name)
+        if not self._dispatcher.may_offer(peer, service):
+            raise CallRefused("its provider may not offer it", service, peer.name)
+        return peer
 
     def map(
         self,
@@ -81,7 +151,7 @@ class Services:
             attempts = DEFAULT_ATTEMPTS if retry else 1
         elif attempts < 1:
             raise OptionError("attempts", f"must be at least 1; got {attempts}")
-        encode_request(b"", encoding)  # An unknown encoding is the caller's mistake, not a job's.
+        encode_content(b"", encoding)  # An unknown encoding is the caller's mistake, not a job's.
         return Jobs(
             self._dispatcher,
             self._hub,
@@ -91,6 +161,7 @@ class Services:
             timeout=timeout,
             encoding=encoding,
             kind=kind,
+            authority=self._authority,
         )
 
     def call_all(
@@ -101,15 +172,14 @@ class Services:
         timeout: float | None,
         encoding: EncodingName | None,
         kind: Any,
-        wait_settled: Callable[[], Awaitable[None]],
     ) -> Answers[Any]:
         """Implement `Node.call_all`."""
-        groups = [checked_group(tag) for tag in as_tuple(tags)]
+        groups = [checked_group(tag) for tag in as_tags(tags)]
         checked_timeout(timeout)
-        code, request = encode_request(data, encoding)
+        code, request = encode_content(data, encoding)
 
         async def choose() -> list[Peer]:
-            await wait_settled()
+            await self._discovery.wait()
             peers, providers = self._links.peers(), set(self._dispatcher.providers(service))
             offering = [peer for peer in peers if peer in providers]
             if not (chosen := recipients(peers, offering, groups, self._authority)):
@@ -117,10 +187,10 @@ class Services:
             return chosen
 
         async def call(peer: Peer) -> Any:
-            answer = await self._dispatcher.call(service, request, peer, timeout, code)
+            answer = await self._caller.call(service, request, self._checked(peer, service), timeout, code)
             return read_value(answer.encoding, answer.data, kind)
 
-        return Answers(data, choose, call)
+        return Answers(data, choose, call, lambda peer: name_of(peer, self._authority))
 
     def providers_by_service(self) -> Mapping[str, tuple[Peer, ...]]:
         """Implement `Node.services`."""

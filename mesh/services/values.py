@@ -1,4 +1,4 @@
-"""Encodes requests and reads requests and answers, with the functions that topics use."""
+"""Encodes and reads requests and answers with the functions that topics use."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from ..topics.encoding import encode_message
 from ..topics.values import Encoding, EncodingName, decode_value
 
 
-def encode_request(value: object, encoding: EncodingName | None) -> tuple[int, bytes]:
-    """Return a request as (encoding, data), as `Node.publish` would encode it.
+def encode_content(value: object, encoding: EncodingName | None) -> tuple[int, bytes]:
+    """Return a request or an answer as (encoding, data), as `Node.publish` would encode it.
 
     Raises:
         TypeError: the value cannot be encoded.
         OptionError: the encoding is unknown.
-        MessageTooLarge: providers would not accept it.
+        MessageTooLarge: the peer would not accept it.
     """
     return encode_message(value, encoding, None)
 

@@ -218,9 +218,10 @@ class SocketClosed(CoveyError):
 class NoRoute(CoveyError):
     """No connected peer has that id or name (libzmq's EHOSTUNREACH)."""
 
-    def __init__(self, peer: object) -> None:
-        hint = ": no peer has that name, or several have it" if isinstance(peer, str) else ""
-        super().__init__(f"no route to {peer!r}{hint}")
+    def __init__(self, peer: object, reason: str = "") -> None:
+        if not reason and isinstance(peer, str):
+            reason = "no peer has that name, or several have it"
+        super().__init__(f"no route to {peer!r}: {reason}" if reason else f"no route to {peer!r}")
         self.peer = peer
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import select
 import threading
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 
 import pytest
@@ -67,13 +68,37 @@ async def test_a_caller_gets_the_answer_or_the_reason(mesh):
 async def test_a_caller_learns_that_the_provider_withdrew(mesh):
     caller, provider = await mesh.pair("caller", "provider")
     gate = Gate()
-    async with provider.serve("gate", gate):
+    async with provider.serve("gate", gate, drain=0.01):
         await caller.wait_for_service("gate", timeout=60)
         calling = mesh.api.spawn(caller.call("gate", 1, timeout=None))
         await until(lambda: gate.started)
     with pytest.raises(covey.ProviderGone):
         await calling
     assert gate.cancelled == [1]
+
+
+@pytest.mark.parametrize("closed", ["service", "node"])
+async def test_a_provider_that_stops_finishes_running_calls_and_passes_on_waiting_ones(mesh, closed):
+    caller, other = await mesh.pair("caller", "other")
+    gate, servings = Gate(), []
+
+    async def stop():
+        async with mesh.new_node("stopping") as node, AsyncExitStack() as stack:
+            servings.append(await stack.enter_async_context(node.serve("gate", gate, limit=1, drain=60)))
+            await until(lambda: len(caller.services().get("gate", ())) == 2)
+            if closed == "node":
+                stack.pop_all()
+
+    stopping = mesh.api.spawn(stop())
+    await caller.wait_for_service("gate", timeout=60)
+    calls = [mesh.api.spawn(caller.call("gate", number, timeout=60)) for number in range(3)]
+    await until(lambda: servings and len(servings[0].tasks) == 3)
+    async with other.serve("gate", lambda call: call.value):
+        await until(lambda: sum(call.done() for call in calls) == 2)
+        gate.is_open = True
+        assert [await call for call in calls] == [0, 1, 2]
+    await stopping
+    assert (len(gate.started), gate.cancelled) == (1, [])
 
 
 async def test_a_call_survives_broken_connections_and_runs_once(mesh):
@@ -157,8 +182,10 @@ async def test_a_job_that_loses_every_worker_fails_after_three_attempts(mesh):
     reading = mesh.api.spawn(results(boss.map("gate", ["poison"], retry=True)))
     for number in range(3):
         gate = Gate()
-        async with mesh.new_node(f"worker-{number}") as worker, worker.serve("gate", gate):
-            await until(lambda: gate.started)  # noqa: B023 - used at once
+        with suppress(MemoryError):
+            async with mesh.new_node(f"worker-{number}") as worker, worker.serve("gate", gate, drain=0):
+                await until(lambda: gate.started)  # noqa: B023 - used at once
+                raise MemoryError
     (result,) = await reading
     assert isinstance(result.error, covey.ProviderGone)
     assert "3 attempts" in str(result.error)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -90,8 +89,8 @@ def command(
         async with node:
             try:
                 target = await find_provider(node, service, peer, wait)
-            except LookupError as error:
-                report_failure(service, error, str(error), as_json=as_json)
+            except NoRoute as error:
+                report_failure(service, error, no_peers_text(node) or str(error), as_json=as_json)
                 return 1
             async for message in messages_from(data, sys.stdin):
                 if calls_all:
@@ -112,18 +111,12 @@ async def find_provider(node: Node, service: str, peer: str | None, wait: float)
     """Wait for a provider of the service; return the chosen peer, or None for any provider.
 
     Raises:
-        LookupError: the chosen peer was not found.
+        NoRoute: the chosen peer was not found.
     """
-    deadline = asyncio.get_running_loop().time() + wait
+    if peer is not None:
+        return (await find_peer(node, peer, service, wait)).uuid
     with suppress(TimeoutError):
         await node.wait_for_service(service, timeout=wait)
-    while peer is not None:
-        try:
-            return find_peer(node, peer, service)
-        except LookupError:
-            if asyncio.get_running_loop().time() >= deadline:
-                raise
-            await asyncio.sleep(0.05)
     return None
 
 
@@ -187,8 +180,7 @@ def report_failure(
 ) -> None:
     """Print why a call was not answered."""
     if as_json:
-        name = "NoRoute" if isinstance(error, LookupError) else type(error).__name__
-        write_json({**_origin(service, provider), "error": name, "reason": reason})
+        write_json({**_origin(service, provider), "error": type(error).__name__, "reason": reason})
     write_notice(reason if provider is None or provider in reason else f"{provider}: {reason}")
 
 

@@ -12,15 +12,17 @@ from contextlib import suppress
 import click
 
 from covey.errors import ServiceError
+from covey.mesh.services import DEFAULT_DRAIN
 from covey.mesh.services.server import Call, Handler
 from covey.mesh.topics.json_values import to_payload
 from covey.system.processes import kill_group, start_detached
+from covey.system.terminal import unbuffered
 from covey.system.threads import run_in_thread
 from covey.tools import nodes
 from covey.tools.advice import printable
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
-from covey.tools.output import data_fields, data_text, write_json, write_line
-from covey.tools.signals import run_interruptible
+from covey.tools.output import data_fields, data_text, write_json, write_line, write_notice
+from covey.tools.signals import run_daemon
 
 _STDERR_TAIL = 4096
 """Number of trailing bytes of a failed program's standard error that are returned to the caller."""
@@ -40,13 +42,28 @@ _STDERR_TIMEOUT = 1.0
     help="Maximum number of concurrent calls; 1000 more can wait.",
 )
 @click.option(
+    "--drain",
+    type=click.FloatRange(min=0),
+    default=DEFAULT_DRAIN,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long running calls may take to finish after Ctrl-C or SIGTERM.",
+)
+@click.option(
     "--newline",
     is_flag=True,
     help="End the input of COMMAND with a newline if it has none, as the shell's `read` needs.",
 )
 @json_option
 def command(
-    service: str, program: tuple[str, ...], options: MeshOptions, limit: int, *, newline: bool, as_json: bool
+    service: str,
+    program: tuple[str, ...],
+    options: MeshOptions,
+    limit: int,
+    drain: float,
+    *,
+    newline: bool,
+    as_json: bool,
 ) -> int:
     """Offer SERVICE to a mesh, and run COMMAND for each call, until Ctrl-C or SIGTERM.
 
@@ -54,6 +71,8 @@ def command(
     output is the answer, without the final newline. An exit status other than 0 fails the call, and the caller gets
     the last 4 KiB of standard error. The variables COVEY_CALLER and COVEY_CALLER_UUID identify the caller; a node can
     choose its name freely. If the caller stops waiting, COMMAND is killed along with the processes that it started.
+
+    When this command is stopped, waiting calls go to other providers, and running ones get --drain seconds to finish.
 
     Example: covey serve upper -- tr a-z A-Z
     """
@@ -68,7 +87,9 @@ def command(
     async def serve() -> int:
         async with (
             node,
-            node.serve(service, program_handler(program, newline=newline, as_json=as_json), limit=limit),
+            node.serve(
+                service, program_handler(program, newline=newline, as_json=as_json), limit=limit, drain=drain
+            ) as serving,
         ):
             if as_json:
                 write_json({"event": "serving", "service": service, "name": node.name, "mesh": node.mesh})
@@ -76,10 +97,14 @@ def command(
                 write_line(
                     f"{printable(node.name)} serves {printable(service)} in mesh {printable(node.mesh)}"
                 )
-            await asyncio.Event().wait()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                if drain and serving.tasks:
+                    write_notice(f"running calls get {drain:g} s to finish; a second signal ends them")
         return 0
 
-    return run_interruptible(serve, stopped=0)
+    return run_daemon(serve)
 
 
 def program_handler(program: tuple[str, ...], *, as_json: bool, newline: bool = False) -> Handler:
@@ -144,8 +169,7 @@ def _copy_stderr(descriptor: int, tail: bytearray) -> None:
             tail += chunk
             del tail[:-_STDERR_TAIL]
             with suppress(OSError, ValueError):  # Our own standard error is closed.
-                while chunk:
-                    chunk = chunk[os.write(sys.stderr.fileno(), chunk) :]
+                unbuffered(sys.stderr).write(chunk)
 
 
 def _print_call(call: Call, fields: dict[str, str], text: str, *, as_json: bool) -> None:

@@ -1,7 +1,7 @@
 """Runs application code that may block in daemon threads.
 
-There is no pool: calls waiting for each other could exhaust it, and a hung call must not keep the process from
-exiting.
+There is no limit on their number: calls waiting for each other could exhaust a pool, and a hung call must not keep the
+process from exiting.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ from typing import Any, Generic, Self, TypeVar
 
 T = TypeVar("T")
 _END: Any = object()
+_MAX_IDLE = 32
+"""Maximum number of idle threads in a cache."""
 
 
 def run_in_thread(function: Callable[[], T], name: str) -> asyncio.Future[T]:
@@ -25,6 +27,67 @@ def run_in_thread(function: Callable[[], T], name: str) -> asyncio.Future[T]:
     future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
     _start(partial(_complete, future, function), name)
     return future
+
+
+class ThreadCache:
+    """Calls functions in threads, and reuses idle ones, because starting a thread takes longer than most calls."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._idle: list[SimpleQueue[Callable[[], None] | None]] = []
+        """The queue of each idle thread. Only the event loop uses this list."""
+        self._finished: list[Callable[[], None]] = []
+        self._lock = threading.Lock()
+
+    def run(
+        self, function: Callable[[], object], name: str, on_done: Callable[[object, Exception | None], None]
+    ) -> None:
+        """Call a function in a thread, and then `on_done` in the event loop, with its result and its error."""
+        idle = self._idle
+        queue = idle.pop() if idle else self._new_thread(name)
+
+        def finish(result: object, error: Exception | None) -> None:
+            if idle is self._idle and len(idle) < _MAX_IDLE:
+                idle.append(queue)
+            else:
+                queue.put(None)
+            on_done(result, error)
+
+        def work() -> None:
+            try:
+                callback = partial(finish, function(), None)
+            except BaseException as error:
+                callback = partial(finish, None, _for_future(error))
+            with self._lock:
+                self._finished.append(callback)
+                is_first = len(self._finished) == 1
+            if is_first:  # Calls that end together share one wake-up of the event loop.
+                _post(self._loop, self._deliver)
+
+        queue.put(work)
+
+    def release(self) -> None:
+        """End the idle threads now, and the busy ones when their function returns."""
+        idle, self._idle = self._idle, []
+        for queue in idle:
+            queue.put(None)
+
+    def _new_thread(self, name: str) -> SimpleQueue[Callable[[], None] | None]:
+        queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        _start(partial(_work, queue), name)
+        return queue
+
+    def _deliver(self) -> None:
+        with self._lock:
+            finished, self._finished = self._finished, []
+        for callback in finished:
+            callback()
+
+
+def _work(queue: SimpleQueue[Callable[[], None] | None]) -> None:
+    while (function := queue.get()) is not None:
+        function()
+        del function  # An idle thread must not keep its last request alive.
 
 
 class ThreadedIterator(Generic[T]):
@@ -77,11 +140,14 @@ def _complete(future: asyncio.Future[T], function: Callable[[], T]) -> None:
         if not future.done():
             resolve()
 
-    loop = future.get_loop()
+    _post(future.get_loop(), finish)
+
+
+def _post(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
     # The loop of covey.blocking has no thread of its own, and `post` avoids waiting for one.
     post = getattr(loop, "post", loop.call_soon_threadsafe)
     with suppress(RuntimeError):  # The loop is closed, so nothing is waiting.
-        post(finish)
+        post(callback)
 
 
 def _for_future(error: BaseException) -> Exception:

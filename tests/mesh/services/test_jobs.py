@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from contextlib import suppress
 
 import pytest
 from msgspec.structs import replace
@@ -11,9 +12,10 @@ from msgspec.structs import replace
 import covey
 from covey.errors import ProviderGone, ServiceError
 from covey.mesh.peer import Liveness
+from covey.mesh.services import client, runner
 from covey.mesh.services import jobs as jobs_module
-from covey.mesh.services import server
 from covey.mesh.services.messages import Answer, Offers, encode
+from covey.mesh.services.provider import Provider
 from tests.mesh.conftest import remote
 from tests.waiting import until
 
@@ -180,9 +182,11 @@ async def test_jobs_that_shared_workers_with_a_crashing_job_still_succeed(enter)
     working = asyncio.create_task(results(boss.map("work", ["a", "b", "poison", "c"], retry=True)))
     async with asyncio.timeout(60):
         for crash_count in range(3):
-            async with worker.serve("work", handler) as serving:
-                await crashes.get()
-                await until(lambda: crash_count == 2 or len(serving.tasks) == 4)  # noqa: B023 - used at once
+            with suppress(MemoryError):
+                async with worker.serve("work", handler, drain=0) as serving:
+                    await crashes.get()
+                    await until(lambda: crash_count == 2 or len(serving.tasks) == 4)  # noqa: B023 - used at once
+                    raise MemoryError
         async with worker.serve("work", handler):
             found = await working
     assert {result.job for result in found if result.error} == {"poison"}
@@ -214,7 +218,7 @@ async def test_a_late_answer_of_a_lost_worker_counts(enter):
         calls.append(call)
         await asyncio.Event().wait()
 
-    async with worker.serve("work", handler) as serving:
+    async with worker.serve("work", handler, drain=0) as serving:
         working = asyncio.create_task(results(boss.map("work", [1], retry=True)))
         await until(lambda: calls)
         ((_, number),) = serving.tasks
@@ -224,7 +228,7 @@ async def test_a_late_answer_of_a_lost_worker_counts(enter):
 
 async def test_a_caller_learns_that_its_provider_had_lost_it(enter):
     caller, provider = await enter("caller"), await enter("provider")
-    async with provider.serve("work", lambda _: asyncio.Event().wait()) as serving:
+    async with provider.serve("work", lambda _: asyncio.Event().wait(), drain=0) as serving:
         await caller.wait_for_service("work", timeout=60)
         calling = asyncio.create_task(caller.call("work", timeout=60))
         await until(lambda: serving.tasks)
@@ -236,7 +240,7 @@ async def test_a_caller_learns_that_its_provider_had_lost_it(enter):
 
 
 async def test_an_async_handler_that_blocks_gets_one_warning(enter, caplog, monkeypatch):
-    monkeypatch.setattr(server, "_MAX_BLOCKING_TIME", -1)
+    monkeypatch.setattr(runner, "_MAX_BLOCKING_TIME", -1)
     caller, provider = await enter("caller"), await enter("provider")
 
     async def handler(_call):
@@ -248,7 +252,7 @@ async def test_an_async_handler_that_blocks_gets_one_warning(enter, caplog, monk
 
 
 async def test_a_worker_that_reports_no_capacity_still_gets_jobs_and_timeouts(enter, monkeypatch):
-    monkeypatch.setattr(server.Provider, "offers", property(lambda self: Offers(tuple(self._services))))
+    monkeypatch.setattr(Provider, "offers", property(lambda self: Offers(tuple(self._services))))
     boss, worker = await enter("boss"), await enter("worker")
     async with worker.serve("work", lambda _: asyncio.Event().wait()):
         found = await results(boss.map("work", range(2), timeout=0.05))
@@ -257,7 +261,7 @@ async def test_a_worker_that_reports_no_capacity_still_gets_jobs_and_timeouts(en
 
 async def test_a_job_with_a_timeout_does_not_wait_at_a_silent_worker(enter, monkeypatch):
     boss, silent, other = await enter("boss"), await enter("silent"), await enter("other")
-    async with silent.serve("work", lambda _: asyncio.Event().wait(), limit=1) as serving:
+    async with silent.serve("work", lambda _: asyncio.Event().wait(), limit=1, drain=0) as serving:
         await boss.wait_for_service("work", timeout=60)
         occupying = asyncio.create_task(boss.call("work", timeout=None))
         await until(lambda: serving.tasks)
@@ -273,7 +277,7 @@ async def test_a_job_with_a_timeout_does_not_wait_at_a_silent_worker(enter, monk
 async def test_without_retry_a_job_that_a_silent_worker_never_starts_fails(enter, monkeypatch, caplog):
     monkeypatch.setattr(jobs_module, "_LONG_SILENCE", 0.0)
     boss, silent = await enter("boss"), await enter("silent")
-    async with silent.serve("work", lambda _: asyncio.Event().wait(), limit=1) as serving:
+    async with silent.serve("work", lambda _: asyncio.Event().wait(), limit=1, drain=0) as serving:
         occupying = asyncio.create_task(results(boss.map("work", [0])))
         await until(lambda: serving.tasks)
         working = asyncio.create_task(results(boss.map("work", [1], timeout=0.05)))
@@ -290,7 +294,7 @@ async def test_without_retry_a_job_that_a_silent_worker_never_starts_fails(enter
 async def test_losing_the_last_worker_is_logged(enter, monkeypatch, caplog):
     boss, worker = await enter("boss"), await enter("worker")
     async with boss.map("work", [1], retry=True) as jobs:
-        async with worker.serve("work", lambda _: asyncio.Event().wait()) as serving:
+        async with worker.serve("work", lambda _: asyncio.Event().wait(), drain=0) as serving:
             working = asyncio.create_task(results(jobs))
             await until(lambda: serving.tasks)
             monkeypatch.setattr(jobs_module, "_WARN_AFTER", 0.01)
@@ -300,21 +304,21 @@ async def test_losing_the_last_worker_is_logged(enter, monkeypatch, caplog):
 
 
 async def test_only_a_long_run_of_short_calls_lets_jobs_queue_at_a_worker(enter, monkeypatch):
-    monkeypatch.setattr(server, "_SHORT_CALL_TIME", 60)
+    monkeypatch.setattr(runner, "_SHORT_CALL_TIME", 60)
     boss, worker = await enter("boss"), await enter("worker")
     async with worker.serve("double", double) as serving:
         await results(boss.map("double", range(3)))
         assert serving.capacity(allow_queue=True) == 1
         await results(boss.map("double", range(150)))
         assert (serving.capacity(allow_queue=True), serving.capacity()) == (16, 1)
-        monkeypatch.setattr(server, "_SHORT_CALL_TIME", 0)
+        monkeypatch.setattr(runner, "_SHORT_CALL_TIME", 0)
         await boss.call("double", 1)
         assert serving.capacity(allow_queue=True) == 1
 
 
 async def test_the_first_worker_to_report_does_not_get_all_jobs(enter, monkeypatch):
     monkeypatch.setattr(jobs_module, "_RAMP_UP", 60)
-    monkeypatch.setattr(jobs_module, "_OFFERS_TIMEOUT", 60)
+    monkeypatch.setattr(client, "_OFFERS_TIMEOUT", 60)
     boss, early, late = await enter("boss"), await enter("early"), await enter("late")
     capacities = boss._running.start_services().caller.providers.capacities
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -17,7 +18,9 @@ from covey.mesh.services.messages import (
     ServiceMessage,
     Started,
     decode,
+    decode_bundle,
     encode,
+    encode_bundle,
 )
 
 texts = st.text(max_size=60)
@@ -105,3 +108,34 @@ def test_capacities_and_tracking_follow_the_fields_that_older_nodes_read() -> No
     assert encode(offers)[1] == encode(Offers(("a", "b")))[1] + bytes.fromhex("01 0001 0010")
     assert encode(question)[1] == encode(Request(1, "echo", 30.0, b"hi"))[1] + b"\1"
     assert [decode(encode(message)) for message in (offers, question)] == [offers, question]
+
+
+def test_recalls_and_bundles_are_flags_after_the_fields_that_older_nodes_read() -> None:
+    recall, offers = Forget(1, is_recall=True), Offers(("a",), (1,), accepts_bundles=True)
+    assert encode(recall)[1] == encode(Forget(1))[1] + b"\1"
+    assert encode(offers)[1].hex() == "0100010161" + "03" + "0001"
+    assert [decode(encode(message)) for message in (recall, offers)] == [recall, offers]
+
+
+@given(st.lists(said.filter(lambda message: not isinstance(message, Offers | Failure)), max_size=5))
+def test_a_bundle_holds_the_same_messages_as_single_whispers(messages: list[ServiceMessage]) -> None:
+    assert decode_bundle(encode_bundle(messages)) == [decode(encode(message)) for message in messages]
+    assert [decode_bundle(encode(message)) for message in messages] == [None] * len(messages)
+
+
+@pytest.mark.parametrize(
+    "messages",
+    [
+        [[6, 1]] * 257,
+        [[6, -1]],
+        [[4, 1, 4, "a failure"]],
+        [[2, 1, "x" * 256, 0.0, b"", 0, False]],
+        [[2, 1, "x", float("nan"), b"", 0, False]],
+        [[2, 1, "x", 0.0, b"", 256, False]],
+        [[3, 1, b"", 0, 1 << 16]],
+        {},
+    ],
+)
+def test_a_bundle_has_the_limits_of_single_whispers(messages: object) -> None:
+    with pytest.raises(ProtocolError):
+        decode_bundle([SERVICE_PREFIX, b"\7" + msgspec.msgpack.encode(messages)])

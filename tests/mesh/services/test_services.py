@@ -122,6 +122,10 @@ async def test_calling_a_service_that_nobody_offers_raises(enter: Factory) -> No
             b.serve(wrong, echo)
     with pytest.raises(OptionError, match="limit"):
         b.serve("x", echo, limit=0)
+    with pytest.raises(OptionError, match="drain"):
+        b.serve("x", echo, drain=-1)
+    with pytest.raises(OptionError, match="encoding"):
+        b.map("x", [], encoding="xml")
     with pytest.raises(TypeError, match="handler"):
         b.serve("x", None)
     with pytest.raises(TypeError, match="cannot be published"):
@@ -206,7 +210,7 @@ async def test_a_cancelled_call_cancels_its_handler(enter: Factory) -> None:
 
 async def test_callers_learn_that_the_provider_left_or_withdrew(enter: Factory) -> None:
     a, b, stuck = await enter("a"), await enter("b"), Stuck()
-    async with b.serve("stuck", stuck):
+    async with b.serve("stuck", stuck, drain=0):
         calling = asyncio.create_task(a.call("stuck", timeout=60))
         async with asyncio.timeout(60):
             await stuck.called.wait()
@@ -214,12 +218,12 @@ async def test_callers_learn_that_the_provider_left_or_withdrew(enter: Factory) 
         await calling
     stuck = Stuck()
     async with AsyncExitStack() as stack:
-        serving = await stack.enter_async_context(b.serve("stuck", stuck))
+        serving = await stack.enter_async_context(b.serve("stuck", stuck, drain=0))
         calling = asyncio.create_task(a.call("stuck", timeout=60))
         async with asyncio.timeout(60):
             await stuck.called.wait()
         await b.__aexit__(None, None, None)
-        with pytest.raises(ProviderGone, match="left before it answered"):
+        with pytest.raises(ProviderGone, match="withdrawn"):
             await calling
         assert serving.failed == 1
     assert a.services() == {}
@@ -340,7 +344,7 @@ async def test_services_per_peer_are_bounded(enter: Factory) -> None:
 
 async def test_a_duplicate_call_runs_once(enter: Factory) -> None:
     a, b, stuck = await enter("a"), await enter("b"), Stuck()
-    async with b.serve("stuck", stuck) as serving:
+    async with b.serve("stuck", stuck, drain=0) as serving:
         await a.wait_for_peers(1, timeout=60)
         for _ in range(2):
             await a.whisper("b", encode(Request(1, "stuck", 0.0, b"")))

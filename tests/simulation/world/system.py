@@ -13,6 +13,7 @@ import socket
 import ssl  # noqa: F401 - It subclasses the real socket.
 import threading
 import time
+from types import SimpleNamespace
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from nacl.bindings import crypto_scalarmult_base
@@ -207,7 +208,11 @@ def _replace_threads(patches, loop):
             raise StopAsyncIteration
         return item
 
+    def new_thread(cache, _name):
+        return SimpleNamespace(put=lambda work: work and loop.start_thread(work))
+
     patches.set(threading.Thread, "start", start)
+    patches.set(threads.ThreadCache, "_new_thread", new_thread)
     patches.set(threads.ThreadedIterator, "__anext__", next_item)
     patches.replace(acceleration, "load_numpy", lambda: None)
 

@@ -1,0 +1,46 @@
+"""Finds the peer that a caller has named."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from uuid import UUID
+
+from ..peer import Peer
+from ..trust_mode import Trust
+
+
+def name_of(peer: Peer, authority: Trust | None) -> str:
+    """Return the name under which a peer's answers are reported. A certificate overrides the chosen name."""
+    return peer.name if authority is None else authority.name_of(peer.public_key or b"") or peer.uuid.hex
+
+
+def matching(peers: Sequence[Peer], name: str, service: str, authority: Trust | None) -> list[Peer]:
+    """Return the peers that a name or uuid stands for; of several, those that offer the service.
+
+    `cellar` also finds `cellar-1234`, a name with a process id. A certified name takes precedence over chosen ones.
+    """
+    if authority is not None and (member := [peer for peer in peers if name_of(peer, authority) == name]):
+        offering = [peer for peer in member if service in peer.services] or member
+        return [peer for peer in offering if peer.name == name] or offering
+    found = [peer for peer in peers if _is_id_of(peer.uuid, name)] or [
+        peer for peer in peers if peer.name == name
+    ]
+    found = found or [peer for peer in peers if re.fullmatch(rf"{re.escape(name)}-\d+", peer.name)]
+    return [peer for peer in found if service in peer.services] or found
+
+
+def why_not_found(peers: Sequence[Peer], name: str, found: Sequence[Peer]) -> str:
+    """Return why `matching` did not find exactly one peer."""
+    if found:
+        names = sorted({peer.name for peer in found})
+        choices = names if len(names) == len(found) else [str(peer.uuid) for peer in found]
+        return f"{len(found)} nodes have the name {name!r}; choose one of {', '.join(choices)}"
+    import difflib
+
+    close = difflib.get_close_matches(name, [peer.name for peer in peers], 1, 0.5)
+    return f"no node has the name {name!r}" + (f"; did you mean {close[0]!r}?" if close else "")
+
+
+def _is_id_of(uuid: UUID, text: str) -> bool:
+    return len(text) >= 32 and text in (str(uuid), uuid.hex)
