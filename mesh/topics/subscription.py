@@ -8,6 +8,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import count
 from types import TracebackType
 from typing import Any, Generic, Self
@@ -23,7 +24,7 @@ from .ledger import Ledger
 from .losses import Losses
 from .message import Messages, T, TopicMessage, overhead_of, size_of
 from .pattern import PrefixWarnings, TopicPattern
-from .values import decode_value, decoder
+from .values import MSGPACK, decode_value, decoder
 from .wire import WANTS_HISTORY, WANTS_KEPT
 
 _log = logging.getLogger(__name__)
@@ -374,7 +375,7 @@ class Subscription(Generic[T]):
         try:
             taken = [*(batch if is_reported or not self._lost_before_queued else self._report_dropped(batch))]
             if self._kind is not Any:
-                taken = [typed for message in taken if (typed := self._read(message)) is not None]
+                taken = self._read_all(taken)
             if self.drain_callbacks:
                 self._notify_drained()
         except BaseException:
@@ -399,6 +400,15 @@ class Subscription(Generic[T]):
         self._waiting -= len(taken)
         self._bytes -= size
         return taken
+
+    def _read_all(self, messages: list[TopicMessage[T]]) -> list[TopicMessage[T]]:
+        """Return the messages whose values have the expected type, with those values."""
+        decode, replace = decoder(self._kind).decode, msgspec.structs.replace
+        with suppress(Exception):  # `_read` finds the message, and reports why.
+            typed = [replace(one, _value=decode(one.data)) for one in messages if one.encoding == MSGPACK]
+            if len(typed) == len(messages):
+                return typed
+        return [read for message in messages if (read := self._read(message)) is not None]
 
     def _read(self, message: TopicMessage[T]) -> TopicMessage[T] | None:
         """Decode a message's value as the expected type. If that fails, count and log it, and return None."""

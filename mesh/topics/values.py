@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from math import prod
-from typing import Any, Literal, TypeAlias, cast, get_args, get_origin
+from typing import Any, Final, Literal, TypeAlias, cast, get_args, get_origin
 
 import msgspec
 
@@ -31,6 +31,11 @@ _ELEMENTS = re.compile(r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,
 """Accepted array element types: numbers, strings, times and bytes of a fixed size, no Python objects.
 
 A time unit of length zero would crash the process, because numpy divides by it."""
+_CACHE_SIZE = 256
+_Codec: TypeAlias = tuple[int, Callable[[Any], bytes]]
+_codecs: dict[type, _Codec] = {}
+_headers: dict[tuple[Any, ...], bytes] = {}
+"""The headers of plain arrays, by class, dtype and shape."""
 _PLAIN = (bool, int, float, str, bytes)
 _CONVERSIONS: tuple[tuple[type, Callable[[Any], object]], ...] = (
     *((kind, kind) for kind in _PLAIN),
@@ -53,6 +58,8 @@ class Encoding(enum.IntEnum):
     """Detected by the receiver: JSON if it is valid, else text, else bytes."""
 
 
+MSGPACK: Final = Encoding.MSGPACK.value
+"""The same as a plain integer, which is several times faster to look up and compare."""
 _BY_NAME = {encoding.name: encoding.value for encoding in Encoding}
 
 
@@ -72,18 +79,32 @@ def encode_value(value: object, encoding: str | None = None) -> tuple[int, bytes
         if number is None:
             raise OptionError("encoding", f"must be bytes, text, json, msgpack or any, not {encoding!r}")
         return number, value.encode() if isinstance(value, str) else cast("bytes", value)
-    if isinstance(value, (bytes, bytearray, memoryview)):
-        return 0, bytes(value)
+    number, encode = _codecs.get(type(value)) or _choose_codec(type(value))
     try:
-        if isinstance(value, str) and type(value) is str:
-            return 1, value.encode()
-        if hasattr(value, "__array__") and getattr(value, "nbytes", 0) > _LARGE:
-            code, header, elements = _array_content(value)
-            head = struct.pack("!BIb", 0xC9, len(header) + len(elements), code)
-            return 3, b"".join((head, header, elements))
-        return 3, _encoder.encode(value)
+        return number, encode(value)
     except (ValueError, OverflowError, RecursionError) as error:
         raise TypeError(f"this {type(value).__name__} cannot be published: {error}") from error
+
+
+def _choose_codec(kind: type) -> _Codec:
+    """Return the encoding and the encoder for a type, and remember them."""
+    codec: _Codec = MSGPACK, _encoder.encode
+    if issubclass(kind, (bytes, bytearray, memoryview)):
+        codec = Encoding.BYTES.value, bytes
+    elif kind is str:
+        codec = Encoding.TEXT.value, str.encode
+    elif hasattr(kind, "__array__"):
+        codec = MSGPACK, _encode_array
+    if len(_codecs) < _CACHE_SIZE:
+        _codecs[kind] = codec
+    return codec
+
+
+def _encode_array(value: Any) -> bytes:
+    if getattr(value, "nbytes", 0) > _LARGE:
+        code, header, elements = _array_content(value)
+        return b"".join((struct.pack("!BIb", 0xC9, len(header) + len(elements), code), header, elements))
+    return _encoder.encode(value)
 
 
 def text_encoding(text: bytes) -> EncodingName:
@@ -109,8 +130,8 @@ def decode_value(encoding: int, data: bytes, kind: Any = Any) -> Any:
         InvalidValue: the data is invalid, or the value has another type.
     """
     try:
-        if encoding == Encoding.MSGPACK:
-            return decoder(kind).decode(data)
+        if encoding == MSGPACK:
+            return _decode(data) if kind is Any else decoder(kind).decode(data)
         if encoding == Encoding.JSON:
             return msgspec.json.decode(data, type=kind)
         if encoding == Encoding.ANY:
@@ -137,6 +158,10 @@ def _decode_any(data: bytes, kind: Any) -> Any:
 def _encode_other(value: Any) -> object:
     """Convert a value that msgspec does not support to one that it does."""
     if hasattr(value, "__array__"):
+        if type(value).__name__ == "ndarray" and (
+            header := _headers.get((type(value), value.dtype, value.shape))
+        ):
+            return msgspec.msgpack.Ext(_ARRAY, header + value.tobytes())
         import numpy
 
         if isinstance(value, numpy.generic) and value.dtype.kind not in "mM":
@@ -169,34 +194,46 @@ def _array_content(value: Any) -> tuple[int, bytes, memoryview]:
         return _STRUCTURES, struct.pack("!I", len(header)) + header, elements
     name = dtype.str.encode()
     header = struct.pack(f"!B{len(name)}sB{len(shape)}Q", len(name), name, len(shape), *shape)
+    if type(value) is numpy.ndarray and len(_headers) < _CACHE_SIZE:
+        _headers[type(value), dtype, shape] = header
     return _ARRAY, header, elements
 
 
 def _decode_extension(code: int, data: memoryview) -> Any:
-    descr: Any
     if code == _ARRAY:
-        length = data[0]
-        descr = bytes(data[1 : 1 + length]).decode("ascii")
-        dimensions = data[1 + length]
-        shape = struct.unpack_from(f"!{dimensions}Q", data, 2 + length)
-        elements = data[2 + length + 8 * dimensions :]
+        end = 2 + data[0] + 8 * data[1 + data[0]]
+        make, shape, dtype = _plain_layout(data[:end].tobytes(), len(data) - end)
     elif code == _STRUCTURES:
         end = 4 + int.from_bytes(data[:4])
         descr, shape = msgspec.msgpack.decode(data[4:end], type=tuple[Any, tuple[int, ...]])
-        elements = data[end:]
+        make, shape, dtype = _checked_layout(descr, shape, max(0, len(data) - end))
     else:
         raise ValueError(f"a MessagePack extension of unknown type {code}")
+    array = make(data, dtype, -1, end)
+    return array if len(shape) == 1 else array.reshape(shape)
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _plain_layout(header: bytes, size: int) -> tuple[Any, tuple[int, ...], Any]:
+    """Read the header of an array without fields. A topic usually repeats it in every message."""
+    length = header[0]
+    shape = struct.unpack_from(f"!{header[1 + length]}Q", header, 2 + length)
+    return _checked_layout(header[1 : 1 + length].decode("ascii"), shape, size)
+
+
+def _checked_layout(descr: Any, shape: tuple[int, ...], size: int) -> tuple[Any, tuple[int, ...], Any]:
+    """Return `numpy.frombuffer`, the shape and the dtype of an array whose elements have `size` bytes."""
     descr = _validate_dtype(descr)
     try:
         import numpy
     except ImportError:
         raise ValueError("the value is an array; install numpy to read it") from None
     dtype = numpy.lib.format.descr_to_dtype(descr)
-    if prod(shape) * dtype.itemsize != len(elements):
-        raise ValueError(f"an array of shape {shape} cannot have {len(elements)} bytes")
-    if array_items(shape, dtype) > _MAX_EMPTY_ITEMS + _MAX_DIMENSIONS * len(elements):
+    if prod(shape) * dtype.itemsize != size:
+        raise ValueError(f"an array of shape {shape} cannot have {size} bytes")
+    if array_items(shape, dtype) > _MAX_EMPTY_ITEMS + _MAX_DIMENSIONS * size:
         raise ValueError(f"an array of shape {shape} has too many empty parts")
-    return numpy.frombuffer(elements, dtype).reshape(shape)
+    return numpy.frombuffer, shape, dtype
 
 
 def array_items(shape: tuple[int, ...], dtype: Any) -> int:
@@ -240,3 +277,4 @@ def decoder(kind: Any) -> msgspec.msgpack.Decoder[Any]:
 
 
 _encoder = msgspec.msgpack.Encoder(enc_hook=_encode_other)
+_decode = decoder(Any).decode

@@ -10,6 +10,7 @@ Kinds from 48 on belong to multicast (`multicast/wire.py`).
     MESSAGE    2  length(2) topic time(8) encoding(1) data      data of 16 KiB or more is a second frame
     BLOCK     12  length(2) topic encoding(1) begin(8) size(4)  consecutive messages of one size; times are
                   times(8 each) data                            nanoseconds since `begin`
+    BUNDLE    40  count(4) MessagePack                          small messages of any topics (`bundle.py`)
     KEPT       3  subscription(4) MESSAGE                       a kept value
     RECENT    10  subscription(4) MESSAGE or BLOCK              from the replay buffer
     WILL       7  MESSAGE                                       to be delivered if the publisher is lost
@@ -80,6 +81,8 @@ FLAGS_PROPERTY: Final = "X-Covey-Topic-Flags"
 """Handshake property of subscribers that understand the flags in the encoding byte (`properties.py`)."""
 ACKS_PROPERTY: Final = "X-Covey-Topic-Acks"
 """Handshake property of nodes that support acknowledgements, per-subscription backpressure and conflation."""
+BUNDLES_PROPERTY: Final = "X-Covey-Topic-Bundles"
+"""Handshake property of subscribers that read BUNDLE frames."""
 MULTICAST_PROPERTY: Final = "X-Covey-Multicast"
 """Handshake property of subscribers that accept the offer of a multicast feed. With "1", they do not know MOVE."""
 MAX_SUBSCRIPTIONS: Final = 10_000
@@ -138,6 +141,7 @@ class Kind(enum.IntEnum):
     END = 36
     OVERTAKEN = 37
     GAP = 38
+    BUNDLE = 40
     EXACT = 46
     SYNCHRONIZED = 47
     OFFER = 48
@@ -264,11 +268,11 @@ def read_block(frame: bytes | memoryview, end: int) -> Block:
 
 
 def published_in(frame: Message) -> tuple[bytes, int]:
-    """Return the topic of a MESSAGE or BLOCK frame and its number of messages. Any other frame has none."""
+    """Return the topic of a MESSAGE or BLOCK frame and its number of messages. A BUNDLE has only the number."""
     is_in_pieces = isinstance(frame, list) and not frame[0]  # See `TopicBatch.block`.
     head = frame if isinstance(frame, bytes) else frame[is_in_pieces]
     if head[0] not in (Kind.MESSAGE, Kind.BLOCK):
-        return b"", 0
+        return b"", WITH_NUMBER.unpack_from(head)[1] if head[0] == Kind.BUNDLE else 0
     end = HEAD.size + HEAD.unpack_from(head)[1]
     if is_in_pieces:
         return head[HEAD.size : end], len(frame) - 2

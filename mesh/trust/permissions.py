@@ -62,6 +62,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     # Topics, from publishers: `topics/wire.py` defines the topic's position in each frame.
     Kind.MESSAGE: Action.PUBLISH,
     Kind.BLOCK: Action.PUBLISH,
+    Kind.BUNDLE: Action.PUBLISH,
     Kind.KEPT: Action.PUBLISH,
     Kind.RECENT: Action.PUBLISH,
     Kind.WILL: Action.PUBLISH,
@@ -98,6 +99,8 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.ASK_CLOCK: None,
     Kind.HAS_MEMORY: None,
     Kind.LATEST: None,
+    Kind.SYNCHRONIZED: None,
+    Kind.EXACT: None,
     Kind.OVERTAKEN: None,
     Kind.ACK: None,
     Kind.PAUSE: None,

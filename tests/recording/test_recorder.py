@@ -66,7 +66,7 @@ async def test_a_recorder_that_fails_ends_its_block() -> None:
             pass
 
     subscription: Subscription[object] = Subscription("a", lambda _: None, lambda _: None)
-    node = SimpleNamespace(subscribe=lambda _pattern: subscription)
+    node = SimpleNamespace(subscribe=lambda _pattern, exact: subscription)
 
     async def record() -> None:
         async with Recorder(node, ["a"], Full()):  # type: ignore[arg-type]

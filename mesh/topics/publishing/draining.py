@@ -12,6 +12,7 @@ from covey.messaging.socket import Socket
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
 
+from ..bundle import read_bundle
 from ..multicast.wire import messages_in, rest_as_missed
 from ..wire import WITH_NUMBER, Kind, published_in
 from .lag import delivered_by
@@ -186,6 +187,9 @@ def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber) -> int:
             replacement, count = rest_as_missed(frame)
             pipe.write(replacement)
             lost_from_feed += count
+        elif head and head[0] == Kind.BUNDLE:
+            topics, indices, times, *_ = read_bundle(head)
+            lost.update(map(topics.__getitem__, indices or [0] * len(times)))
         elif (published := published_in(frame))[1]:
             lost[published[0]] += published[1]
         elif head[0] not in _DISCARDABLE:

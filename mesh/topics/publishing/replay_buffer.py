@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
-from itertools import takewhile
+from itertools import chain, takewhile
 from operator import itemgetter
+from typing import Any
 
 from covey.transports.link import Message
 
+from ..properties import KEEP
+from .bundle import Bundle
 from .topic import Topic
 
 ReplayEntry = tuple[int, Topic, Message, int, bool]
@@ -30,13 +33,13 @@ class ReplayBuffer:
 
     Args:
         now: returns the current timestamp.
-
-    Attributes:
-        frames: the entries, oldest first.
     """
 
     def __init__(self, now: Callable[[], int]) -> None:
-        self.frames: deque[ReplayEntry] = deque()
+        self._entries: deque[Any] = deque()
+        """A `ReplayEntry` for each frame. That of a bundle has None as its topic, and the `Bundle` as its frame."""
+        self._bundled = 0
+        """The number of messages in bundles, minus the number of bundles."""
         self._now = now
         self._loop = asyncio.get_running_loop()
         self._release: asyncio.TimerHandle | None = None
@@ -45,12 +48,32 @@ class ReplayBuffer:
         self._indexed_until = 0
         self._index_expiry: asyncio.TimerHandle | None = None
 
-    def add(self, frames: Iterable[ReplayEntry], size: int) -> None:
+    @property
+    def frames(self) -> deque[ReplayEntry]:
+        """The entries, oldest first. Most are never read, so only now do bundled messages get frames."""
+        if self._bundled:
+            self._entries, self._bundled = deque(chain.from_iterable(map(_unbundle, self._entries))), 0
+            self._bytes = sum(map(itemgetter(3), self._entries))
+        return self._entries
+
+    def add_bundle(self, bundle: Bundle, size: int) -> None:
+        """Append the messages of a bundle whose frame has `size` bytes."""
+        entries = [(bundle.times[-1], None, bundle, size, False)]
+        if len(bundle) == 1:
+            self.add(single := _unbundle(entries[0]), single[0][3])
+        else:
+            self._bundled += len(bundle) - 1
+            self.add(entries, size)
+
+    def add(self, frames: Iterable[Any], size: int) -> None:
         """Append frames whose total size is `size`, and evict the oldest ones that no longer fit."""
-        held, size = self.frames, self._bytes + size
+        held, size = self._entries, self._bytes + size
         held.extend(frames)
-        while size > self._max_bytes or len(held) > _MAX_FRAMES:
-            size -= held.popleft()[3]
+        while size > self._max_bytes or len(held) + self._bundled > _MAX_FRAMES:
+            _, topic, frame, freed, _ = held.popleft()
+            size -= freed
+            if topic is None:
+                self._bundled -= len(frame) - 1
         self._bytes = size
         if self._release is None:
             self._release = self._loop.call_later(_MAX_AGE, self._release_old)
@@ -75,7 +98,10 @@ class ReplayBuffer:
 
     def is_filling(self, size: int) -> bool:
         """Return whether `size` more bytes would exceed half the size limit, or half the frame limit is exceeded."""
-        return 2 * (self._bytes + size) > self._max_bytes or 2 * len(self.frames) > _MAX_FRAMES
+        return (
+            2 * (self._bytes + size) > self._max_bytes
+            or 2 * (len(self._entries) + self._bundled) > _MAX_FRAMES
+        )
 
     def expand(self) -> None:
         """Raise the size limit for a while, because a subscriber is connecting or not responding."""
@@ -94,8 +120,15 @@ class ReplayBuffer:
 
     def close(self) -> None:
         """Release all frames."""
-        self.frames.clear()
+        self._entries.clear()
         self._drop_index()
-        self._bytes = 0
+        self._bytes = self._bundled = 0
         if self._release is not None:
             self._release.cancel()
+
+
+def _unbundle(entry: Any) -> list[ReplayEntry]:
+    if entry[1] is not None:
+        return [entry]
+    frames = entry[2].frames()
+    return [(at, topic, frame, len(frame), bool(encoding & KEEP)) for at, topic, frame, encoding in frames]

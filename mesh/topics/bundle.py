@@ -1,0 +1,56 @@
+"""The BUNDLE frame, which carries small messages of any topics and sizes as MessagePack columns."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated, Final, NamedTuple
+
+import msgspec
+
+from .wire import MAX_TIME, WITH_NUMBER, Kind
+
+MAX_BUNDLE_BYTES: Final = 1 << 20
+"""Receivers refuse a larger frame, because each of its messages becomes several objects."""
+
+
+class Columns(NamedTuple):
+    """The messages of a BUNDLE frame.
+
+    Attributes:
+        topics: the distinct topics.
+        indices: for each message, the index of its topic; empty if there is only one topic.
+        times, encodings, contents: one item for each message.
+    """
+
+    topics: Sequence[bytes]
+    indices: Sequence[Annotated[int, msgspec.Meta(ge=0)]]
+    times: Sequence[Annotated[int, msgspec.Meta(ge=0, le=MAX_TIME)]]
+    encodings: bytes
+    contents: Sequence[bytes]
+
+
+_encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(Columns).decode
+
+
+def encode_bundle(columns: Columns) -> bytes:
+    """Return a BUNDLE frame."""
+    return WITH_NUMBER.pack(Kind.BUNDLE, len(columns.times)) + _encode(columns)
+
+
+def read_bundle(frame: bytes) -> Columns:
+    """Return the messages of a BUNDLE frame.
+
+    Raises:
+        ValueError: it is invalid.
+    """
+    if len(frame) > MAX_BUNDLE_BYTES:
+        raise ValueError(f"a bundle of {len(frame)} bytes; the limit is {MAX_BUNDLE_BYTES}")
+    try:
+        topics, indices, times, encodings, contents = columns = _decode(memoryview(frame)[WITH_NUMBER.size :])
+    except msgspec.MsgspecError as error:
+        raise ValueError(f"an invalid bundle: {error}") from error
+    count = WITH_NUMBER.unpack_from(frame)[1]
+    has_topics = len(indices) == count and max(indices) < len(topics) if indices else len(topics) == 1
+    if not (has_topics and 0 < count == len(times) == len(encodings) == len(contents)):
+        raise ValueError("the columns of a bundle do not match")
+    return columns
