@@ -11,7 +11,7 @@ from covey.mesh.topics.publishing import draining
 @pytest.fixture(autouse=True)
 def connections_always_progress(monkeypatch):
     delivered = count()
-    monkeypatch.setattr(draining, "_delivered_bytes", lambda pipe: next(delivered))
+    monkeypatch.setattr(draining, "delivered_by", lambda pipe: next(delivered))
     monkeypatch.setattr(draining, "_has_unsent", lambda pipe: True)
 
 
