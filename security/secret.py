@@ -222,8 +222,10 @@ class Secret:
         return state_path("secrets", self.derive("state file", "")[:16].hex())
 
     @scrub_traceback
-    def save_rotation(self) -> None:
+    def save_rotation(self) -> str:
         """Write the secret and its successor to its file or, if this user may not, to the user's state folder.
+
+        Return the path that was written.
 
         Raises:
             KeyFileError: it has no file, or neither place can be written.
@@ -240,6 +242,8 @@ class Secret:
             except (KeyFileError, OSError):
                 advice = f"set {STATE_VARIABLE} to a writable folder that is kept after the program ends"
                 raise KeyFileError(error.path, error.reason, advice) from error
+            return path
+        return self.path
 
     @classmethod
     @scrub_traceback

@@ -193,10 +193,19 @@ class SecretTrust(MeshTrust, Trust):
             _log.warning("%s has a different secret now; restart this node to use it", self._secret.path)
             return
         try:
-            self._secret.save_rotation()
+            path = self._secret.save_rotation()
         except KeyFileError as error:
             _log.warning(
                 "the next secret of mesh %r cannot be saved (%s); copy the new file here before the old secret expires",
                 self._mesh,
                 error,
+            )
+            return
+        if path != self._secret.path:
+            _log.warning(
+                "the next secret of mesh %r was saved only for this user, in %s; for other users, update %s before the "
+                "old secret expires: copy the new file there, or run a node as its owner (sudo covey peers)",
+                self._mesh,
+                path,
+                self._secret.path,
             )
