@@ -1,0 +1,68 @@
+"""The units of docs/deployment.md are valid, and their commands run and stop as the page says."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import covey.blocking as covey
+from covey.security.member_files import make_folder, system_store
+from covey.tools.main import VERBS
+from tests.conftest import missing
+from tests.test_documentation import unknown_words
+
+DOCS = Path(__file__).parents[1] / "docs"
+PAGE = (DOCS / "deployment.md").read_text(encoding="utf-8")
+FILES = dict(re.findall(r"```(?:ini|python)\n# (\S+)\n(.*?)```", PAGE, re.S))
+UNITS = [path for path in FILES if path.endswith(".service")]
+
+
+def setting(unit, name):
+    return re.search(rf"^{name}=(.*)$", unit, re.M)[1]
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("path", UNITS)
+def test_systemd_accepts_the_unit(tmp_path, path):
+    if shutil.which("systemd-analyze") is None:
+        missing("needs systemd-analyze")
+    unit = tmp_path / Path(path).name
+    unit.write_text(re.sub(r"=(/opt|%h)/covey/bin/\w+", f"={sys.executable}", FILES[path]))
+    done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
+    assert (done.returncode, unit.name in done.stdout + done.stderr) == (0, False), done.stderr
+    assert path.startswith("~") or setting(FILES[path], "DynamicUser") == "yes"
+
+
+def test_the_commands_with_a_path_exist():
+    lines = re.findall(r"/bin/(covey .*)", PAGE)
+    assert len(lines) >= 5
+    assert [word for line in lines for word in unknown_words(line)] == []
+
+
+@pytest.mark.integration
+def test_the_program_uses_the_machines_membership_and_stops_as_its_unit_expects(covey_network, monkeypatch):
+    unit = FILES["/etc/systemd/system/thermometer.service"]
+    monkeypatch.setenv(*setting(unit, "Environment").split("="))
+    command = [sys.executable, "-c", FILES[shlex.split(setting(unit, "ExecStart"))[-1]]]
+    assert "has not joined" in subprocess.run(command, capture_output=True, text=True, check=False).stderr
+    covey.Secret.generate().save(f"{make_folder('covey', system_store())}/secret")
+    with covey.Node() as node, node.subscribe("temp/") as readings, subprocess.Popen(command) as program:
+        try:
+            assert readings.next(timeout=60).value == 21.5
+            program.send_signal(signal.SIGTERM)
+            assert program.wait(60) == int(setting(unit, "SuccessExitStatus"))
+        finally:
+            program.kill()
+
+
+def test_the_reference_lists_every_command():
+    assert set(re.findall(r"`covey ([a-z]+)", (DOCS / "commands.md").read_text(encoding="utf-8"))) == set(
+        VERBS
+    )
