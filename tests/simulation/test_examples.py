@@ -88,7 +88,7 @@ async def test_a_busy_topic_is_multicast(world):
 async def test_a_handler_that_sleeps_in_its_thread_answers_a_node_on_the_same_host(world):
     host = world.host("machine", world.link())
     server, client = await host.start_node("server"), await host.start_node("client")
-    await server.enter(server.node.serve("slow", lambda call: time.sleep(3) or call.value))
+    await server.enter(server.node.serve("slow", lambda call: time.sleep(3) or call.value, thread=True))
     started = world.now
     assert await client.run(client.node.call("slow", 7, timeout=10)) == 7
     assert 3 < world.now - started < 4

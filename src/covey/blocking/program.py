@@ -96,8 +96,8 @@ class Program(Loop):
     async def _close_all(self) -> None:
         deadline = self.time() + _EXIT_TIMEOUT
         for opened in reversed(list(self._open.values())):
-            # A node waits for readers of `wait=True` messages, and gives up by itself if they make no progress.
-            may_drain = type(opened).__name__ == "Node" and not _was_interrupted()
+            # These have limits of their own, for running calls and for readers of `wait=True` messages.
+            may_drain = type(opened).__name__ in ("Node", "Serving") and not _was_interrupted()
             try:
                 async with asyncio.timeout_at(None if may_drain else deadline):
                     await _close(opened)

@@ -13,7 +13,6 @@ import socket
 import ssl  # noqa: F401 - It subclasses the real socket.
 import threading
 import time
-from types import SimpleNamespace
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from nacl.bindings import crypto_scalarmult_base
@@ -208,11 +207,14 @@ def _replace_threads(patches, loop):
             raise StopAsyncIteration
         return item
 
-    def new_thread(cache, _name):
-        return SimpleNamespace(put=lambda work: work and loop.start_thread(work))
+    def run_cached(_cache, function, _name, on_done):
+        def finish(done):
+            on_done(None if done.exception() else done.result(), done.exception())
+
+        loop.run_in_executor(None, function).add_done_callback(finish)
 
     patches.set(threading.Thread, "start", start)
-    patches.set(threads.ThreadCache, "_new_thread", new_thread)
+    patches.set(threads.ThreadCache, "run", run_cached)
     patches.set(threads.ThreadedIterator, "__anext__", next_item)
     patches.replace(acceleration, "load_numpy", lambda: None)
 

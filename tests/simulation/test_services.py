@@ -1,0 +1,205 @@
+"""Calls and jobs under faults, limits and restarts."""
+
+import asyncio
+import random
+import time
+from collections import Counter
+
+import pytest
+
+import covey
+from tests.simulation import simulated
+from tests.waiting import until
+
+
+async def collect(node, jobs, results=None, **options):
+    results = [] if results is None else results
+    async for result in node.map("work", jobs, **options):
+        results.append(result)
+    return results
+
+
+async def start_worker(host, runs, *, thread=False, **options):
+    """Start a worker whose jobs are [number, seconds]."""
+
+    async def work(call):
+        runs[call.value[0]] += 1
+        await asyncio.sleep(call.value[1])
+        return call.value[0]
+
+    def work_in_thread(call):
+        runs[call.value[0]] += 1
+        time.sleep(call.value[1])
+        return call.value[0]
+
+    worker = await host.start_node()
+    await worker.enter(
+        worker.node.serve("work", work_in_thread if thread else work, thread=thread, **options)
+    )
+    return worker
+
+
+@pytest.mark.parametrize("seed", range(6))
+@simulated
+async def test_every_job_ends_with_one_result_or_one_error(world, seed):
+    chance, lan, runs = random.Random(seed), world.link(), Counter()
+    timeout, retry = chance.choice([None, 2]), chance.random() < 0.6
+    durations = [0, 0, 0.01, 0.3, 1.5, 4, *([10_000] if timeout else [])]
+    jobs = [[number, chance.choice(durations)] for number in range(120)]
+
+    def start(host):
+        limit, drain = chance.choice([1, 2, 16, 5000]), chance.choice([0, 1, 10])
+        return start_worker(host, runs, thread=chance.random() < 0.4, limit=limit, drain=drain)
+
+    hosts = [world.host(f"worker{number}", lan) for number in range(3)]
+    workers = [await start(host) for host in hosts]
+    boss = await world.host("boss", lan).start_node()
+    source = paced(jobs, chance)
+    working = boss.run(collect(boss.node, source, timeout=timeout, retry=retry))
+    for _ in range(8):
+        await asyncio.sleep(chance.expovariate(0.5))
+        index, pause = chance.randrange(3), chance.choice([0.1, 3, 12, 40])
+        worker, host = workers[index], hosts[index]
+        match chance.choice(["restart", "kill", "suspend", "unplug", "unplug boss", "suspend boss", "loss"]):
+            case "restart":
+                await worker.exit()
+                workers[index] = await start(host)
+            case "kill":
+                worker.kill()
+                workers[index] = await start(host)
+            case "suspend" | "suspend boss" as fault:
+                (process := worker if fault == "suspend" else boss).stop()
+                await asyncio.sleep(pause)
+                process.resume()
+            case "unplug" | "unplug boss" as fault:
+                (machine := host if fault == "unplug" else boss.host).unplug()
+                await asyncio.sleep(pause)
+                machine.plug()
+            case "loss":
+                lan.loss = 0.2
+                await asyncio.sleep(pause)
+                lan.loss = 0
+    async with asyncio.timeout(600):
+        results = await working
+    assert sorted(result.job for result in results) == jobs
+    for result in results:
+        assert result.value == result.job[0] or isinstance(result.error, covey.CallFailed)
+        assert runs[result.job[0]] <= 1 or retry
+
+
+async def paced(jobs, chance):
+    for job in jobs:
+        await asyncio.sleep(chance.choice([0, 0, 0, 2]))
+        yield job
+
+
+@pytest.mark.parametrize("latency", [0.0002, 0.04])
+@simulated
+async def test_a_rolling_restart_under_load_loses_no_call_and_repeats_none(world, latency):
+    chance, lan, runs = random.Random(1), world.link(latency=latency), Counter()
+    hosts = [world.host(f"worker{number}", lan) for number in range(3)]
+    workers = [await start_worker(host, runs, limit=2) for host in hosts]
+    caller, numbers, is_over = await world.host("caller", lan).start_node(), iter(range(10**9)), False
+
+    async def call():
+        while not is_over:
+            number = next(numbers)
+            assert await caller.node.call("work", [number, chance.choice([0, 0.01, 0.2])]) == number
+
+    def jobs():
+        while not is_over:
+            yield [next(numbers), 0.05]
+
+    await caller.run(caller.node.wait_for_service("work", 3))
+    load = [caller.run(call()) for _ in range(8)]
+    working = caller.run(collect(caller.node, jobs()))
+    for index in [0, 1, 2] * 2:
+        await asyncio.sleep(0.5)
+        await workers[index].exit()
+        workers[index] = await start_worker(hosts[index], runs, limit=2)
+    is_over = True
+    await asyncio.gather(*load)
+    assert [result.error for result in await working if result.error] == []
+    assert set(runs.values()) == {1}
+
+
+@pytest.mark.parametrize("is_connected", [True, False])
+@simulated
+async def test_a_call_that_crosses_the_goodbye_of_its_provider_moves_on(world, is_connected):
+    lan, runs = world.link(latency=0.05), Counter()
+    workers = [await start_worker(world.host(name, lan), runs) for name in "ab"]
+    caller = await world.host("caller", lan).start_node()
+    await caller.run(caller.node.wait_for_service("work", 2))
+    await asyncio.sleep(5)
+    for number in range(2 * is_connected):
+        await caller.run(caller.node.call("work", [-1 - number, 0]))
+    leaving = asyncio.ensure_future(workers[0].exit())
+    assert await asyncio.gather(*(caller.run(caller.node.call("work", [n, 0])) for n in range(2))) == [0, 1]
+    await leaving
+    assert set(runs.values()) == {1}
+
+
+@simulated
+async def test_orderly_restarts_cost_no_attempt(world):
+    lan, runs = world.link(), Counter()
+    host, boss = world.host("worker", lan), await world.host("boss", lan).start_node()
+    working = boss.run(collect(boss.node, [[0, 60]], attempts=2))
+    for _ in range(4):
+        worker = await start_worker(host, runs, drain=1)
+        await asyncio.sleep(5)
+        await worker.exit()
+    await start_worker(host, runs)
+    assert ([result.error for result in await working], runs[0]) == ([None], 5)
+
+
+@pytest.mark.parametrize("timeout", [None, 1])
+@simulated
+async def test_jobs_move_away_from_an_occupied_worker(world, timeout):
+    lan, runs = world.link(), Counter()
+    stuck, _ = [await start_worker(world.host(name, lan), runs, limit=1, thread=True) for name in "ab"]
+    boss = await world.host("boss", lan).start_node()
+    with pytest.raises(covey.CallTimeout):
+        await boss.run(boss.node.call("work", [-1, 10_000], peer=stuck.node.name, timeout=1))
+    async with asyncio.timeout(10):
+        results = await boss.run(collect(boss.node, [[n, 0.1] for n in range(10)], timeout=timeout))
+    assert (sorted(result.value for result in results), set(runs.values())) == (list(range(10)), {1})
+
+
+@simulated
+async def test_jobs_with_a_timeout_fail_if_no_worker_ever_starts_them(world):
+    lan, runs = world.link(), Counter()
+    await start_worker(world.host("worker", lan), runs, limit=1, thread=True)
+    boss = await world.host("boss", lan).start_node()
+    for first in (10_000, 0):  # The slot is held by a job of this map, and then by one of an earlier map.
+        async with asyncio.timeout(70):
+            results = await boss.run(collect(boss.node, [[0, first]] + [[1, 0]] * 50, timeout=1))
+        assert [type(result.error) for result in results] == [covey.CallTimeout] * 51
+    assert runs == {0: 1}
+
+
+@simulated
+async def test_jobs_wait_for_room_on_the_way_to_a_worker_with_a_high_limit(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.links.outgoing.QUEUE_LIMIT", 10)
+    monkeypatch.setattr("covey.mesh.links.outgoing._HARD_LIMIT", 20)
+    lan, runs = world.link(bandwidth=2e6), Counter()
+    await start_worker(world.host("worker", lan), runs, limit=10_000)
+    boss = await world.host("boss", lan).start_node()
+    results = await boss.run(collect(boss.node, [[n, 0, bytes(40_000)] for n in range(300)]))
+    assert sorted(result.value for result in results) == list(range(300))
+
+
+@simulated
+async def test_a_new_node_calls_a_peer_by_name(world):
+    lan = world.link()
+    for name in ("scope-12", "twin", "twin"):
+        server = await world.host(f"host{len(lan.interfaces)}", lan).start_node(name)
+        await server.enter(server.node.serve("who", lambda _, name=name: name))
+    await asyncio.sleep(5)
+    host = world.host("caller", lan)
+    for peer in ("scope", "scope-12"):
+        caller = await host.start_node()
+        assert await caller.run(caller.node.call("who", peer=peer)) == "scope-12"
+    await until(lambda: len(caller.node.services()["who"]) == 3)
+    for peer, reason in (("twin", "2 nodes have the name 'twin'"), ("twim", "did you mean 'twin'")):
+        with pytest.raises(covey.NoRoute, match=reason):
+            await caller.run(caller.node.call("who", peer=peer))
