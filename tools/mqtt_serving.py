@@ -106,7 +106,11 @@ def access_of(node: Node, options: MeshOptions, former_passwords: float | None =
         certificate = node.certificate_of(Peer(_NOBODY, "", "", public_key=key))
         return None if certificate is None else certificate.permissions
 
-    return CertifiedGuests(permissions_of)
+    def name_of(key: bytes) -> str:
+        certificate = node.certificate_of(Peer(_NOBODY, "", "", public_key=key))
+        return "" if certificate is None else certificate.name
+
+    return CertifiedGuests(permissions_of, name_of)
 
 
 @asynccontextmanager

@@ -38,6 +38,7 @@ class Client:
         port,
         name="",
         *,
+        host="127.0.0.1",
         version=4,
         clean=True,
         expiry=0,
@@ -47,7 +48,7 @@ class Client:
         will=None,
         properties=None,
     ):
-        """Connect to a port of this machine, or by a connected socket; `will` is (topic, payload, qos, retain)."""
+        """Connect to a port of a host, or by a connected socket; `will` is (topic, payload, qos, retain)."""
         flags = 2 * clean + (128 if user is not None else 0) + (64 if password is not None else 0)
         own = b""
         if will is not None:
@@ -58,7 +59,7 @@ class Client:
         if version == 5:
             head += encode_properties(({0x11: expiry} if expiry else {}) | (properties or {}))
         last = b"".join(field(text) for text in (user, password) if text is not None)
-        where = {"host": "127.0.0.1", "port": port} if isinstance(port, int) else {"sock": port}
+        where = {"host": host, "port": port} if isinstance(port, int) else {"sock": port}
         reader, writer = await asyncio.open_connection(**where)
         client = cls(reader, writer, version)
         client.send(packet(0x10, head + field(name) + own + last))
@@ -69,9 +70,9 @@ class Client:
     def send(self, data):
         self.writer.write(data)
 
-    async def read(self):
+    async def read(self, timeout=TIMEOUT):
         """Return first byte and content of the next packet."""
-        async with asyncio.timeout(TIMEOUT):
+        async with asyncio.timeout(timeout):
             head = await self.reader.readexactly(2)
             while head[-1] > 127:
                 head += await self.reader.readexactly(1)

@@ -159,12 +159,11 @@ async def test_brokers_take_over_the_retained_messages_of_a_lost_one_in_turn(ser
                 await knows(port, connect, "lamp")
                 await serve.stops[last]()
             last = node
-            expected = [(b"on", node.uuid)]
-            async with asyncio.timeout(20):
-                while [
-                    (message.data, message.sender.uuid) for message in await program.get("lamp")
-                ] != expected:
-                    pass
+
+            async def is_kept(expected=((b"on", node.uuid),)):
+                return tuple((one.data, one.sender.uuid) for one in await program.get("lamp")) == expected
+
+            await until(is_kept)
 
 
 async def test_a_session_moves_while_its_former_connection_is_open(brokers, connect):

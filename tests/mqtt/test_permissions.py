@@ -238,6 +238,7 @@ async def test_revocation_ends_everything_that_a_guest_has_open(site):
     absent = await site.client("lamp", "absent", clean=False, expiry=100)
     await absent.subscribe("$serve/lamp/dim/+")
     await absent.leave()
+    await clients[0].subscribe("$serve/lamp/dim/+")
     await member.wait_for_service("lamp/dim")
     async with site.request("GET", "/topics/lamp/", "lamp", {"Accept": "text/event-stream"}) as events:
         del site.guests[key("lamp")]

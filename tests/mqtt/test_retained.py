@@ -10,6 +10,7 @@ import pytest
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.messages import Batch
 from covey.mqtt.retained import RetainedMessages
+from tests.waiting import until
 
 HERE = UUID(int=1)
 
@@ -27,8 +28,8 @@ def test_an_update_wins_over_its_predecessor_even_with_a_wrong_clock():
 async def test_the_will_of_a_client_whose_broker_died_stays_as_long_as_other_messages(serve):
     _, node = await serve(limits=ClientLimits(retain_for=100.0))
     exchange = serve.brokers[node].exchange
-    exchange.presume_will(Batch("state", [b"offline"], retain=True), UUID(int=2))
-    exchange.stand_in([])
+    exchange.presume_will(Batch("state", [b"offline"], retain=True), UUID(int=2), time.time())
+    exchange.adopt_orphans()
     assert [retained.batch.payloads for retained in exchange.retained.within("#")] == [[b"offline"]]
     assert [message.data for message in await node.get("state")] == [b"offline"]
 
@@ -41,8 +42,11 @@ async def test_retained_messages_end_after_their_lifetime_in_the_mesh_as_well(se
     await client.read()
     await client.subscribe("t")
     assert await client.message() == ("t", b"x", True)
-    while await node.get("t"):
-        pass
+
+    async def is_forgotten():
+        return not await node.get("t")
+
+    await until(is_forgotten)
     await client.subscribe("t", "u")
     client.publish("u", b"nothing retained came before")
     assert (await client.message())[0] == "u"

@@ -31,7 +31,7 @@ class Guest(Value):
     """A client that has authenticated."""
 
     name: str
-    """The user name; empty if no password was required."""
+    """The name that its password proves; empty if no password was required."""
     permissions: Permissions = UNRESTRICTED
     key: bytes = b""
     """The public key derived from its password, if it has a certificate."""
@@ -58,6 +58,10 @@ class Guest(Value):
         if topic.startswith(SERVE):
             return self._may_offer(topic.removeprefix(SERVE).rpartition("/")[0])
         return topic.startswith((ANSWER, ERROR, STATUS))
+
+    def may_read_from_mesh(self, topic: str) -> bool:
+        """Like `may_read`, for a message that a member has published. Only the broker speaks on reserved topics."""
+        return not topic.startswith(RESERVED) and self.may_read(topic)
 
     def _may_offer(self, service: str) -> bool:
         return not service.startswith(INTERNAL) and self.permissions.offer.allows(service)
@@ -148,16 +152,27 @@ class CertifiedGuests:
     Args:
         permissions_of: looks up a guest's permissions by its 32-byte public key; returns None if there is no
             such guest.
+        name_of: looks up the name in a guest's certificate. The user name that a client sends proves nothing.
     """
 
-    def __init__(self, permissions_of: Callable[[bytes], Permissions | None]) -> None:
+    def __init__(
+        self,
+        permissions_of: Callable[[bytes], Permissions | None],
+        name_of: Callable[[bytes], str] = lambda key: key[:4].hex(),
+    ) -> None:
         self._permissions_of = permissions_of
+        self._name_of = name_of
 
     def admit(self, name: str, password: bytes) -> Guest | str:
         """Check a name and password; return the authenticated client, or the reason to refuse it."""
+        del name
         key = public_key_of(key_of(password))
         permissions = self._permissions_of(key)
-        return "no guest has its password" if permissions is None else Guest(name, permissions, key)
+        return (
+            "no guest has its password"
+            if permissions is None
+            else Guest(self._name_of(key), permissions, key)
+        )
 
     def still_admits(self, guest: Guest) -> bool:
         """Whether the guest's certificate is still valid, with the same permissions."""

@@ -86,6 +86,7 @@ class Broker:
         report: counts and reports refusals in a protected mesh.
 
     Attributes:
+        uuid: that of its node.
         connections: all open connections.
         throttled: the connections that are not read until the mesh has caught up.
     """
@@ -93,6 +94,7 @@ class Broker:
     def __init__(
         self, node: Node, access: Access, limits: ClientLimits, report: Report | None = None
     ) -> None:
+        self.uuid = node.uuid
         self.access = access
         self.limits = limits
         self.accounts = Accounts()

@@ -5,6 +5,9 @@ then on receives its changes: what clients retain, their wills, who connects, an
 members. Each such change is called a statement. If two statements conflict, the newer one wins, so brokers
 converge after a network partition.
 
+Each retained message has a *keeper*, the broker that tells the others about it and keeps it in the mesh. A broker that
+holds a message whose keeper is gone adopts it. If several do, the one with the smallest uuid stays its keeper.
+
 This state includes the messages of all topics. In a mesh with an authority it is therefore exchanged only among
 members that may publish and subscribe to everything anyway. A broker with a narrower certificate works on its own.
 """
@@ -30,8 +33,10 @@ from covey.unexpected import contained, keep_running, run_until_one_ends
 
 from . import wire
 from .exchange import Exchange
+from .filters import RESERVED
 from .messages import Batch
 from .properties import is_well_formed
+from .router import Groups
 from .session import ClientSession, session_tag
 from .sessions import MAX_SESSIONS, Sessions
 from .wire import ClientConnected, LastWill, Retained, Shares, Statement, statement_size
@@ -41,7 +46,6 @@ if TYPE_CHECKING:
     from covey.mesh.peer import Peer
     from covey.mesh.services.server import Call
     from covey.security.trust.certificate import Certificate
-    from covey.security.trust.patterns import Patterns
 
 _log = logging.getLogger(__name__)
 _PAGE_BYTES = 4 << 20
@@ -56,6 +60,9 @@ _SCAN_INTERVAL = 0.2
 _RETRY_INTERVAL = 1.0
 _CLAIM_GRACE = 15.0
 """Seconds for which a session is kept after its client connects elsewhere, as a claim may still be in flight."""
+_ADOPTION_DELAY = 1.0
+"""Seconds for which brokers leave the messages of a departed one to the broker with the smallest uuid, so that they do
+not all adopt and announce them."""
 _LAST_WORDS_DELAY = 0.2
 """Seconds within which subscribers get the last words of a broker that was lost."""
 
@@ -66,6 +73,7 @@ class OtherBroker:
     Attributes:
         peer: its node.
         groups: the shared subscriptions for which it has clients, with what those clients may read.
+        connected: the same for its connected clients; None if it does not say.
         wills: the wills to retain if it dies, keyed by topic.
         shift: seconds to add to its clock. The estimate errs on the early side, so that a client's connection there
             never seems newer than a later one here.
@@ -75,7 +83,8 @@ class OtherBroker:
 
     def __init__(self, peer: Peer) -> None:
         self.peer = peer
-        self.groups: dict[tuple[str, str], list[Patterns]] = {}
+        self.groups: Groups = {}
+        self.connected: Groups | None = None
         self.wills: dict[str, Retained] = {}
         self.shift = 0.0
         self.lock = asyncio.Lock()
@@ -142,7 +151,8 @@ class Cluster:
         self._lost: BoundedTable[UUID, bool] = BoundedTable(1000)
         self._locations: BoundedTable[str, tuple[UUID, float]] = BoundedTable(MAX_SESSIONS)
         """For each session tag, the broker that the client last connected to, and the Unix time."""
-        exchange.on_retained = self._retained
+        self._adoption_due = math.inf
+        exchange.on_retained = self._broadcast
         exchange.on_will = self._will_changed
         exchange.on_groups_changed = self._groups_changed
         exchange.router.serves = self._serves
@@ -209,6 +219,9 @@ class Cluster:
     async def _scan_regularly(self) -> None:
         while True:
             self._scan()
+            if time.monotonic() >= self._adoption_due:
+                self._adoption_due = math.inf
+                self._exchange.adopt_orphans()
             await asyncio.sleep(_SCAN_INTERVAL)
 
     async def _watch_events(self) -> None:
@@ -217,7 +230,7 @@ class Cluster:
             if isinstance(event, Offered) and event.service == wire.TELL:
                 self._scan()
             elif isinstance(event, Exited):
-                self._remove_broker(event.peer.uuid)
+                self._remove_broker(event.peer.uuid, event.peer.last_seen)
 
     def _add_broker(self, peer: Peer) -> None:
         other = self.others[peer.uuid] = OtherBroker(peer)
@@ -230,7 +243,7 @@ class Cluster:
             for work in (lambda: self._send_changes(other), lambda: self._catch_up(other))
         ]
 
-    def _remove_broker(self, uuid: UUID) -> None:
+    def _remove_broker(self, uuid: UUID, last_seen: float = 0.0) -> None:
         """Take over the wills and retained messages of a broker that is gone."""
         other = self.others.pop(uuid, None)
         if other is None:
@@ -239,17 +252,23 @@ class Cluster:
         other.is_up_to_date.set()
         for task in other.tasks:
             task.cancel()
+        last_seen = last_seen or time.time()
         for will in other.wills.values() if self._trusts(other.peer) else ():
             known = self._exchange.retained.get(will.topic)
             if will.will_of:
                 if not self._has_moved_from(will.will_of, uuid):
-                    self._exchange.presume_will(will.batch(), uuid)
+                    self._exchange.presume_will(will.batch(), uuid, last_seen)
             elif known is None or known.keeper == uuid:
-                self._exchange.presume_will(will.batch(), uuid)
+                self._exchange.presume_will(will.batch(), uuid, last_seen)
             else:  # Without a tag, the feed cannot hold the last words back.
                 asyncio.get_running_loop().call_later(_LAST_WORDS_DELAY, self._route_retained, will.topic)
+        self._expect_orphans()
+
+    def _expect_orphans(self) -> None:
         if all(self._node.uuid < other_id for other_id in self.others):
-            self._exchange.stand_in(self.others)
+            self._exchange.adopt_orphans()
+        else:
+            self._adoption_due = min(self._adoption_due, time.monotonic() + _ADOPTION_DELAY)
 
     def _route_retained(self, topic: str) -> None:
         known = self._exchange.retained.get(topic)
@@ -279,10 +298,6 @@ class Cluster:
         for other in self.others.values():
             other.enqueue(statement)
 
-    def _retained(self, batch: Batch, at: float) -> None:
-        if self.others:
-            self._broadcast(Retained.of(batch, at))
-
     def _will_changed(self, topic: str, will: Batch | None) -> None:
         if self.others:
             self._broadcast(LastWill.of(topic, will))
@@ -297,7 +312,7 @@ class Cluster:
             await other.has_news.wait()
             statements, has_gap = other.next_page(), other.has_gap
             if other.groups_changed:
-                statements.append(Shares.of(self._exchange.router.groups()))
+                statements.append(self._shares())
             other.has_gap = other.groups_changed = False
             try:
                 if wire.UPDATE in other.peer.services:
@@ -333,22 +348,22 @@ class Cluster:
             other.snapshot, end = [], 0
         return encode(wire.StatementPage(time.time(), statements, end))
 
+    def _shares(self) -> Shares:
+        router = self._exchange.router
+        return Shares.of(router.groups(), router.groups(only_connected=True))
+
     def _state(self) -> list[Statement]:
         retained = self._exchange.retained
         return [
-            Shares.of(self._exchange.router.groups()),
+            self._shares(),
             *(
                 ClientConnected(session.key, session.connected_at)
                 for session in self._sessions
                 if session.outlet is not None
             ),
             *(LastWill.of(will.topic, will) for will in self._exchange.retained_wills()),
-            *(
-                Retained.of(message.batch, message.at)
-                for message in retained.all()
-                if message.keeper == self._node.uuid
-            ),
-            *(Retained(topic, b"", 0, b"", at) for topic, at in retained.cleared.items()),
+            *(Retained.repeating(message) for message in retained.all() if message.keeper == self._node.uuid),
+            *(Retained.tombstone(topic, at) for topic, at in retained.cleared.items()),
         ]
 
     # -- receiving
@@ -404,11 +419,13 @@ class Cluster:
             other.shift = asked - page.now
             await self._apply(other, page.statements, is_news=False)
             if page.next <= position:
-                return
+                break
             position = page.next
+        self._exchange.withdraw_wills(other.peer.uuid)
+        self._exchange.write()
 
     async def _apply(self, other: OtherBroker, statements: Iterable[Statement], *, is_news: bool) -> None:
-        """Apply statements. `is_news` means that their messages also arrive through the feed."""
+        """Apply statements. `is_news` means that they are changes, and not part of the whole state."""
         for number, statement in enumerate(statements, 1):
             if not number % _STATEMENTS_PER_STEP:
                 self._exchange.write()
@@ -420,15 +437,19 @@ class Cluster:
                     self._apply_connected(other, statement.client, statement.at + other.shift)
                 elif isinstance(statement, Shares):
                     other.groups = statement.by_group()
+                    other.connected = statement.connected and statement.connected.by_group()
                 elif statement.message is None or (
                     statement.message.topic == statement.topic and is_well_formed(statement.message.batch())
                 ):
                     other.set_will(statement.topic, statement.message)
+        if other.peer.uuid not in self.others:  # It has left in the meantime.
+            self._expect_orphans()
         self._exchange.write()
 
     def _apply_retained(self, other: OtherBroker, statement: Retained, *, is_news: bool) -> None:
         batch, own = statement.batch(), self._node.uuid
-        if not is_well_formed(batch):
+        dead = statement.presumed_dead
+        if not is_well_formed(batch) or dead == own or dead in self.others:
             return
         if statement.will_of:
             # A broker that was stalled or cut off publishes the will of a client that reconnected here long ago.
@@ -443,8 +464,12 @@ class Cluster:
                 self._exchange.repeat_retained(batch.topic, statement.at)
                 return
         age = time.time() - statement.at - other.shift
-        published = time.perf_counter() - age if is_news else -math.inf
-        self._exchange.merge_retained(batch, statement.at, other.peer.uuid, published)
+        published = time.perf_counter() - age if is_news and not statement.is_repeated else -math.inf
+        is_outranked = not self._exchange.merge_retained(statement, other.peer.uuid, published)
+        # A broker that adopts a message may have missed a later change, or that this one has adopted it too.
+        needs_correction = is_outranked and is_news and statement.is_repeated and not dead
+        if needs_correction and (correction := self._exchange.own_statement(batch.topic)):
+            other.enqueue(correction)
 
     def _apply_connected(self, other: OtherBroker, key: str, at: float) -> None:
         self.note_location(key, other.peer.uuid, at)
@@ -456,24 +481,33 @@ class Cluster:
 
     # -- shared subscriptions
 
-    def _serves(self, group: str, name: str, batch: Batch) -> bool:
+    def _serves(self, key: tuple[str, str], batch: Batch, is_connected: bool) -> bool:  # noqa: FBT001
         """Whether this broker gives a message to its members of a shared subscription.
 
-        A client's message is served by its own broker if that broker has members that may read it. Otherwise
-        the choice is derived from the publisher and the publication time, which all brokers know.
+        Brokers with connected members come first. Among equals, a client's message is served by its own broker, which
+        marks it as served. Otherwise the choice is derived from the publisher and the publication time, which all
+        brokers know.
         """
-        if batch.origin is None:
+        own, topic = self._node.uuid, batch.topic
+        rivals = {uuid: other for uuid, other in self.others.items() if _has_reader(other.groups, key, topic)}
+        if not rivals or topic.startswith(RESERVED):
             return True
-        publisher, published = batch.origin
-        candidates = [
-            uuid
-            for uuid, other in self.others.items()
-            if any(patterns.allows(batch.topic) for patterns in other.groups.get((group, name), ()))
-        ]
-        if publisher in candidates:
+        # Older brokers ignore presence, and all brokers must apply the same rule.
+        ignores_presence = any(other.connected is None for other in rivals.values())
+        source = None if batch.origin is None else rivals.pop(batch.origin[0], None)
+        if source is not None and source.connected is None:  # It serves its members, and does not say so.
             return False
-        candidates = sorted([*candidates, self._node.uuid])
-        return candidates[(publisher.int ^ published) % len(candidates)] == self._node.uuid
+        connected = [uuid for uuid, other in rivals.items() if _has_reader(other.connected or {}, key, topic)]
+        connected += [own] * is_connected
+        candidates = sorted(connected if connected and not ignores_presence else [*rivals, own])
+        if batch.origin is None:
+            return own in candidates
+        publisher, published = batch.origin
+        return candidates[(publisher.int ^ published) % len(candidates)] == own
+
+
+def _has_reader(groups: Groups, key: tuple[str, str], topic: str) -> bool:
+    return any(patterns.allows(topic) for patterns in groups.get(key, ()))
 
 
 def _permits_cluster(certificate: Certificate) -> bool:

@@ -9,11 +9,12 @@ import time
 from collections import deque
 from collections.abc import Coroutine, Iterator
 from contextlib import suppress
+from itertools import chain
 from typing import Any
 
 from msgspec.structs import replace
 
-from covey.unexpected import note
+from covey.unexpected import contained, note
 
 from .access import Guest
 from .aliases import TopicAliases
@@ -53,6 +54,7 @@ from .packets import (
     UNSUBACK,
     UNSUBSCRIBE,
     UNSUPPORTED_VERSION,
+    USER,
     PacketRefused,
     encode_ack,
     encode_properties,
@@ -61,6 +63,7 @@ from .packets import (
 )
 from .reader import Acknowledged, OtherPacket, PacketReader, Published
 from .requests import (
+    NODE_PROPERTY,
     ConnectRequest,
     read_connect,
     read_disconnect,
@@ -132,9 +135,11 @@ class ClientConnection(asyncio.Protocol):
         self._input: deque[bytes] = deque()
         self._packets: Iterator[Published | Acknowledged | OtherPacket] = iter(())
         self._task: asyncio.Task[None] | None = None
-        """Fetches the session from other brokers, or yields to other clients; the client's packets wait meanwhile."""
+        """Fetches the session or kept values, or yields to other clients; the client's packets wait meanwhile."""
         self._replays: deque[Subscription] = deque()
         """New subscriptions that have not received their retained messages yet."""
+        self._deferred: deque[Subscription] = deque()
+        """Those that first get the values that programs keep, because these may be newer."""
         self._output: list[bytes] = []
         self._output_size = self._unread_replies = 0
         self._is_paused = self._is_throttled = self._input_ended = self._is_lost = self._is_closed = False
@@ -305,6 +310,7 @@ class ClientConnection(asyncio.Protocol):
         self.fail_handshake()
         self._input.clear()
         self._replays.clear()
+        self._deferred.clear()
         self._reader, self._packets = PacketReader(), iter(())
         self._broker.throttled.discard(self)
         if self._task is not None:
@@ -366,14 +372,7 @@ class ClientConnection(asyncio.Protocol):
     def _process(self) -> None:
         try:
             while self._task is None and not self._is_closed:
-                if self._replays:
-                    self._broker.replay(self._replays.popleft())
-                elif (incoming := next(self._packets, None)) is not None:
-                    self._handle(incoming)
-                elif self._input:
-                    self._packets = self._reader.read(self._input.popleft())
-                    continue
-                else:
+                if not self._step():
                     break
                 if time.monotonic() > self._heard_at + _MAX_TURN and not (self._task or self._is_closed):
                     self._wait_for(self._next_turn())
@@ -393,6 +392,45 @@ class ClientConnection(asyncio.Protocol):
             self._broker.throttled.add(self)
             self._update_reading()
         self._broker.write()
+
+    def _step(self) -> bool:
+        """Handle the next replay or packet; return False if there is none."""
+        if self._replays:
+            self._replay(self._replays.popleft())
+            return True
+        incoming = next(self._packets, None)
+        if incoming is None and self._input:
+            self._packets = self._reader.read(self._input.popleft())
+        elif self._deferred and not (isinstance(incoming, OtherPacket) and incoming.first >> 4 == SUBSCRIBE):
+            # Consecutive SUBSCRIBE packets share one lookup.
+            self._packets = chain([incoming] if incoming else [], self._packets)
+            self._wait_for(self._replay_deferred())
+        elif incoming is not None:
+            self._handle(incoming)
+        else:
+            return False
+        return True
+
+    def _replay(self, subscription: Subscription) -> None:
+        if self._broker.exchange.may_be_superseded(subscription):
+            subscription.session.awaits_replay = True
+            self._deferred.append(subscription)
+        else:
+            self._broker.replay(subscription)
+
+    async def _replay_deferred(self) -> None:
+        session = self._deferred[0].session
+        await self._broker.exchange.feed.wait_for_kept()
+        turn_ends = time.monotonic() + _MAX_TURN
+        while self._deferred:
+            with contained("retained messages for an MQTT client"):
+                self._broker.replay(self._deferred.popleft())
+            if time.monotonic() > turn_ends:
+                await asyncio.sleep(0)
+                turn_ends = time.monotonic() + _MAX_TURN
+        session.awaits_replay = False
+        session.flush()
+        self._continue()
 
     def _wait_for(self, work: Coroutine[Any, Any, None]) -> None:
         """Stop handling packets until `work` calls `_continue`."""
@@ -498,6 +536,8 @@ class ClientConnection(asyncio.Protocol):
         client, keep_alive = request.client, request.keep_alive
         if not client:
             client = granted[ASSIGNED_ID] = f"covey-{os.urandom(8).hex()}"
+        if request.asks_for_node:
+            granted[USER] = [(NODE_PROPERTY, broker.uuid.hex)]
         if request.version == 5 and limits.keep_alive and not 0 < keep_alive <= limits.keep_alive:
             keep_alive = granted[SERVER_KEEP_ALIVE] = limits.keep_alive
         self.session, existed = broker.sessions.open(request, client, guest, moved)

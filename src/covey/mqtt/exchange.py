@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import logging
+import math
 import random
-import time
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -18,10 +18,11 @@ from .messages import Batch
 from .packets import QUOTA, PacketRefused
 from .properties import is_well_formed
 from .requests import FilterRequest
-from .retained import HALF_TICK, RetainedMessages
+from .retained import HALF_TICK, RetainedMessage, RetainedMessages
 from .router import Router
 from .services import Services
 from .session import ClientSession, Route, Subscription
+from .wire import Retained
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -40,9 +41,9 @@ class Exchange:
         write: flushes the pending packets.
 
     Attributes:
-        on_retained: called when a client retains a message or clears a topic, with the time of the change.
+        on_retained: called with each change to the retained messages that other brokers must learn of.
         on_will: called with a topic and the will to retain on it if this broker dies, or None.
-        on_groups_changed: called when shared subscriptions change.
+        on_groups_changed: called when shared subscriptions change, or their members connect or disconnect.
     """
 
     def __init__(
@@ -55,7 +56,7 @@ class Exchange:
         self.mesh = MeshLink(node, accounts)
         self.feed = Feed(node, self.router, self.retained, accounts, write)
         self.services = Services(node, self.router, write)
-        self.on_retained: Callable[[Batch, float], None] = lambda _batch, _at: None
+        self.on_retained: Callable[[Retained], None] = lambda _change: None
         self.on_will: Callable[[str, Batch | None], None] = lambda _topic, _will: None
         self.on_groups_changed: Callable[[], None] = lambda: None
         self._uuid = node.uuid
@@ -81,31 +82,46 @@ class Exchange:
         if options.group and is_new:
             self.on_groups_changed()
         if name.startswith(RESERVED):
-            self.services.filter_added(name)
+            self.services.subscribers_changed(name)
         elif not (is_new_filter and self.feed.add(name)) and wants_retained:
             self.feed.look_up(name)
         return subscription if wants_retained else None
 
     def replay(self, subscription: Subscription) -> None:
-        """Send the matching retained messages to a new subscription."""
+        """Send the matching retained messages to a new subscription, except where it has a newer value already."""
         route = Route.of([subscription])
         for message in self.retained.within(subscription.filter):
-            subscription.session.deliver(message.batch, route, is_replay=True)
-            message.batch.clear_cache()
+            if not self.router.has_seen(subscription, message.batch.topic, message.at):
+                subscription.session.deliver(message.batch, route, is_replay=True)
+                message.batch.clear_cache()
+
+    def may_be_superseded(self, subscription: Subscription) -> bool:
+        """Whether programs may keep newer values than `replay` would send; `Feed.wait_for_kept` delivers those."""
+        return self.retained.has_any_within(subscription.filter) and self.feed.has_programs()
 
     def unsubscribe(self, session: ClientSession, name: str) -> bool:
         """Remove a subscription; return whether it existed."""
         subscription = session.subscriptions.get(name)
         if subscription is None:
             return False
-        if self.router.remove(name, subscription):
-            if subscription.filter.startswith(RESERVED):
-                self.services.filter_removed(subscription.filter)
-            else:
-                self.feed.remove(subscription.filter)
+        was_last = self.router.remove(name, subscription)
+        if subscription.filter.startswith(RESERVED):
+            self.services.subscribers_changed(subscription.filter)
+        elif was_last:
+            self.feed.remove(subscription.filter)
         if subscription.options.group:
             self.on_groups_changed()
         return True
+
+    def presence_changed(self, session: ClientSession) -> None:
+        """Handle the start or end of a connection: only connected clients get calls, and groups prefer them."""
+        if session.outlet is None:
+            self.services.client_left(session)
+        for subscription in session.subscriptions.values():
+            if subscription.filter.startswith(RESERVED):
+                self.services.subscribers_changed(subscription.filter)
+            if subscription.options.group:
+                self.on_groups_changed()
 
     # -- messages that have passed the gate
 
@@ -135,8 +151,8 @@ class Exchange:
                 self.retained.put(batch, at, self._uuid, is_own=True)
             else:
                 raise PacketRefused(QUOTA, "there is no room for more retained messages")
-            self.router.mark_replaced(topic)
-            self.on_retained(batch, at)
+            self.router.mark_seen(batch, at)
+            self.on_retained(Retained.of(batch, at))
         self.router.route(batch)
 
     def _forget(self, topic: str) -> None:
@@ -190,36 +206,49 @@ class Exchange:
                 self.retained.put(batch, at, self._uuid, is_own=True)
                 self.mesh.keep(batch, at)
 
-    def merge_retained(self, batch: Batch, at: float, broker: UUID, published: float) -> None:
-        """Apply another broker's change to a retained message, unless something newer is known.
+    def merge_retained(self, change: Retained, broker: UUID, published: float) -> bool:
+        """Apply another broker's change to a retained message; return False if something that outranks it is known.
 
         Args:
-            batch: one message; without a payload, the topic was cleared.
-            at: the time of the change, from `RetainedMessages.now`.
-            broker: the broker that keeps it in the mesh.
-            published: subscriptions older than this, by `time.perf_counter`, get it through the feed.
+            change: a well-formed statement.
+            broker: its sender, which keeps the message in the mesh.
+            published: subscriptions older than this, by `time.perf_counter`, get the message through the feed.
         """
-        topic = batch.topic
+        topic, at, batch = change.topic, change.at, change.batch()
         known, known_at = self.retained.get(topic), self.retained.known_at(topic)
+        # A presumed will is slightly older than the state that it replaces; see `presume_will`.
+        head_start = HALF_TICK if change.presumed_dead and not (known and known.presumed_dead) else 0.0
+        if at < known_at - head_start:
+            return False
+        if at == known_at and (known is None or known.keeper == broker):
+            return True
         # If two brokers keep the same message, the one with the smaller uuid wins.
-        if at < known_at or (at == known_at and (known is None or known.keeper <= broker)):
-            return
+        if at == known_at and known and known.keeper < broker and self._is_present(known.keeper):
+            return False
         if known is not None and known.keeper == self._uuid:
             self._forget(topic)
-        if not batch.payloads[0]:
+        if not change.payload:
             self.retained.clear(topic, at)
         elif self.retained.has_room(batch):
-            self.retained.put(batch, at, broker)
+            self.retained.put(batch, at, broker, presumed_dead=change.presumed_dead)
         else:
             self.retained.remove(topic)
             self.accounts.drop(1, "there is no room for the retained messages of another broker")
         if at == known_at:
-            return
-        if known is not None and known.is_presumed:  # Subscribers got the will, so they need the correction.
-            self.router.route(batch)
-            self.router.mark_seen(batch, at)
-        elif batch.payloads[0]:
-            self.router.offer(batch, at, published)
+            return True
+        if known is not None and known.presumed_dead and not change.presumed_dead:
+            self._correct_will(batch, at)
+        elif change.payload:
+            self.router.offer(batch, max(at, known_at), published)
+        return True
+
+    def own_statement(self, topic: str) -> Retained | None:
+        """Return the state of a topic, unless it is for another broker to tell."""
+        known = self.retained.get(topic)
+        if known is not None:
+            return Retained.repeating(known) if known.keeper == self._uuid else None
+        at = self.retained.known_at(topic)
+        return Retained.tombstone(topic, at) if at else None
 
     def repeat_retained(self, topic: str, after: float) -> None:
         """Publish this broker's retained message again, so that it outranks a change at another broker."""
@@ -228,30 +257,70 @@ class Exchange:
             self.retained.put(known.batch, after, self._uuid, is_own=True)
             self.publish(known.batch.with_payloads(known.batch.payloads))
 
-    def presume_will(self, will: Batch, broker: UUID) -> None:
+    # -- brokers that leave and return
+
+    def adopt_orphans(self) -> None:
+        """Become the keeper of the retained messages whose broker is gone."""
+        for message in [known for known in self.retained.all() if not self._is_present(known.keeper)]:
+            self._adopt(message)
+
+    def _is_present(self, broker: UUID) -> bool:
+        return broker == self._uuid or self.feed.is_broker(broker)
+
+    def _adopt(self, message: RetainedMessage) -> None:
+        batch, at, dead = message.batch, message.at, message.presumed_dead
+        adopted = self.retained.put(batch, at, self._uuid, is_own=True, presumed_dead=dead)
+        self.mesh.keep(batch, at)
+        self.on_retained(Retained.repeating(adopted))
+
+    def presume_will(self, will: Batch, broker: UUID, last_seen: float) -> None:
         """Retain the will of a client whose broker is gone. Subscribers get it from the mesh, as last words.
 
-        It counts as slightly older than the message it replaces, so that message comes back if the broker was
-        only cut off.
-        """
-        known_at = self.retained.known_at(will.topic)
-        at = known_at - HALF_TICK if known_at else time.time()
-        self.router.mark_replaced(will.topic)
-        if not will.payloads[0]:
-            self.retained.clear(will.topic, at)
-        elif self.retained.has_room(will):
-            self.retained.put(will, at, broker, is_presumed=True)
-        else:
-            self.accounts.drop(1, "there is no room for the retained messages of another broker")
+        It counts as slightly older than the message that it replaces, so that it never outranks what the broker
+        retains if it was only cut off.
 
-    def stand_in(self, brokers: Iterable[UUID]) -> None:
-        """Take over the kept values of departed brokers; `brokers` are those that remain."""
-        present = {self._uuid, *brokers}
-        for message in [retained for retained in self.retained.all() if retained.keeper not in present]:
-            self.retained.put(
-                message.batch, message.at, self._uuid, is_own=True, is_presumed=message.is_presumed
-            )
-            self.mesh.keep(message.batch, message.at)
+        Args:
+            will: one message.
+            broker: the client's broker.
+            last_seen: the Unix time at which that broker was last heard from.
+        """
+        topic = will.topic
+        known, known_at = self.retained.get(topic), self.retained.known_at(topic)
+        if known is not None and (
+            known.presumed_dead == broker or (known.keeper != broker and known.at > last_seen)
+        ):
+            return
+        if will.payloads[0] and not self.retained.has_room(will):
+            self.accounts.drop(1, "there is no room for the retained messages of another broker")
+            return
+        at = (known_at or last_seen) - HALF_TICK
+        if known is not None and known.keeper == self._uuid:
+            self._forget(topic)
+        self.router.mark_seen(will, at)
+        if will.payloads[0]:
+            self.retained.put(will, at, broker, presumed_dead=broker)
+        else:
+            self.retained.clear(topic, at)
+
+    def withdraw_wills(self, broker: UUID) -> None:
+        """Restore what the wills of a broker's clients have replaced, because that broker is alive."""
+        for will in [known for known in self.retained.all() if known.presumed_dead == broker]:
+            topic = will.batch.topic
+            if will.keeper == self._uuid:
+                self._forget(topic)
+            if will.displaced is not None:
+                self._adopt(will.displaced)
+                self._correct_will(will.displaced.batch, will.displaced.at)
+            else:
+                tombstone = Retained.tombstone(topic, math.nextafter(will.at, math.inf))
+                self.retained.clear(topic, tombstone.at)
+                self.on_retained(tombstone)
+                self._correct_will(tombstone.batch(), tombstone.at)
+
+    def _correct_will(self, batch: Batch, at: float) -> None:
+        """Send the true state of a topic to the subscribers that have received a presumed will."""
+        self.router.route(batch.with_payloads(batch.payloads))
+        self.router.mark_seen(batch, at)
 
     def expire_retained(self) -> None:
         """Delete expired retained messages."""
@@ -263,4 +332,4 @@ class Exchange:
             at = self.retained.now(topic)
             self.retained.clear(topic, at)
             self._forget(topic)
-            self.on_retained(Batch(topic, [b""], retain=True), at)
+            self.on_retained(Retained.tombstone(topic, at))

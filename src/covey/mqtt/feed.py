@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import combinations
@@ -21,6 +22,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
+from covey.bounded import BoundedTable
 from covey.errors import PermissionDenied
 from covey.mesh.internal import ping_publishers
 from covey.mesh.topics.json_values import to_payload
@@ -30,6 +32,7 @@ from covey.unexpected import contained, note
 
 from .accounting import Accounts
 from .filters import INTERNAL, RESERVED, Levels, check_topic, generalize, includes, pattern_of
+from .messages import Batch
 from .packets import PacketRefused
 from .properties import batch_from_mesh
 from .retained import RetainedMessages
@@ -50,15 +53,19 @@ _MAX_REASSIGNED = 1000
 _FEW_FILTERS = 4
 _MAX_BATCH, _MAX_BATCH_BYTES = 1000, 1 << 20
 _MAX_CACHED_OWNERS, _MAX_CACHED_TOPIC = 10_000, 256
+_MAX_LAST_WORDS = 100_000
 _MAX_LOOKUPS = 200
 """If more filters than this are added at once, their covers are looked up instead."""
 _LOOKUP_TIMEOUT = 2.0
 """Seconds to wait for the kept values of other members."""
 _LOOKUP_PAUSE = 0.02
 """Seconds between lookups, so that clients that subscribe at about the same time share one."""
+_CORRECTION_DELAY = 1.0
+"""Seconds within which another broker's statement about a retained message follows the message."""
 _SYNC_TIMEOUT = 0.8
 """Seconds for which a migrating session waits for a publisher that may be dead."""
-_NO_TOPIC = f"{INTERNAL}mqtt/none"
+NO_TOPIC = f"{INTERNAL}mqtt/none"
+"""A topic without messages, for round trips to publishers."""
 
 _Message = TopicMessage[Any]
 
@@ -118,6 +125,15 @@ class Feed:
         self._tasks: set[asyncio.Task[None]] = set()
         self._to_look_up: set[str] = set()
         self._wake = asyncio.Event()
+        self._is_awaited = asyncio.Event()
+        self._next_lookup = asyncio.Event()
+        """Set when the lookup that has not begun yet is complete."""
+        self._overtaken: set[str] = set()
+        """Topics whose subscribers may have received retained messages out of order."""
+        self._lost: set[UUID] = set()
+        """Publishers that have died since the covers were last drained."""
+        self._last_words: BoundedTable[int, UUID] = BoundedTable(_MAX_LAST_WORDS)
+        """The publishers whose last words are the latest value of a topic, by the hash of that topic."""
 
     # -- filters
 
@@ -171,6 +187,7 @@ class Feed:
             with suppress(PermissionDenied):  # The certificate has just expired.
                 cover.subscription = aiter(self._node.subscribe(pattern))
         if cover.subscription is not None:
+            cover.subscription.publisher_lost = self._publisher_lost
             cover.task = asyncio.create_task(self._follow(cover, cover.subscription), name="MQTT feed")
             self._track(cover.task)
         self._open.append(cover)
@@ -248,7 +265,7 @@ class Feed:
                     cover.lost = lost
                 kept += [message for message in messages if message.kept]
                 # A new node also gets messages from shortly before it subscribed, which MQTT clients must not see.
-                began = subscription.began
+                began = subscription.began if subscription.lookback else -math.inf
                 messages = [message for message in messages if not message.kept and message.sent >= began]
                 if len(self._open) > 1:  # A pattern also brings topics that its cover does not include.
                     messages = [message for message in messages if self._owner(message.topic) is cover]
@@ -258,7 +275,14 @@ class Feed:
                 self._offer(kept)
             if streams:
                 self._route(streams[0] if len(streams) == 1 else _merge(streams))
+        self._lost.clear()
         self._write()
+
+    def _publisher_lost(self, publisher: UUID) -> None:
+        """Note that the queued messages of a publisher end with its last words."""
+        if not self._lost:
+            asyncio.get_running_loop().call_soon(self._drain)
+        self._lost.add(publisher)
 
     async def synchronize(self, timeout: float | None = None) -> frozenset[UUID]:
         """Wait until all publishers know the current covers, and route what they had published before.
@@ -266,7 +290,7 @@ class Feed:
         Returns:
             The publishers that have not answered within `timeout` seconds, or a short default.
         """
-        stalled = await ping_publishers(self._node, _NO_TOPIC, timeout or _SYNC_TIMEOUT)
+        stalled = await ping_publishers(self._node, NO_TOPIC, timeout or _SYNC_TIMEOUT)
         self._drain()
         return stalled
 
@@ -306,8 +330,37 @@ class Feed:
         if batch.will_of and self.is_outdated_will(batch.will_of, head.sender.uuid):
             return
         self._router.route(batch)
-        if head.keep:
+        if batch.retain:
             self._router.mark_seen(batch, head.sent)
+            self._check_order(head)
+            self._last_words.pop(hash(head.topic), None)
+        elif self._lost and head.sender.uuid in self._lost and not batch.will_of:
+            self._router.mark_seen(batch, 0.0)
+            self._last_words[hash(head.topic)] = head.sender.uuid
+
+    def _check_order(self, message: _Message) -> None:
+        """Notice a retained message that arrives after a newer one from elsewhere, such as after a partition."""
+        topic, known = message.topic, self._retained.get(message.topic)
+        if self._retained.known_at(topic) <= message.sent or (known and known.keeper == message.sender.uuid):
+            return
+        if not self._overtaken:
+            asyncio.get_running_loop().call_later(_CORRECTION_DELAY, self._correct_order)
+        self._overtaken.add(topic)
+
+    def _correct_order(self) -> None:
+        """Repeat the newest retained messages where subscribers would otherwise be left with older ones."""
+        overtaken, self._overtaken = self._overtaken, set()
+        for topic in overtaken:
+            known, at = self._retained.get(topic), self._retained.known_at(topic)
+            batch = (
+                known.batch.with_payloads(known.batch.payloads)
+                if known
+                else Batch(topic, [b""], 1, retain=True)
+            )
+            if self._router.is_behind(topic, batch.payloads[0], at):
+                self._router.route(batch)
+                self._router.mark_seen(batch, at)
+        self._write()
 
     # -- kept values
 
@@ -316,6 +369,18 @@ class Feed:
         if self._node.peers():  # The kept values of members that join later arrive through the covers.
             self._to_look_up.add(name)
             self._wake.set()
+
+    def has_programs(self) -> bool:
+        """Whether the mesh has members whose kept values are not among the retained messages."""
+        return not all(self.is_broker(peer.uuid) for peer in self._node.peers())
+
+    async def wait_for_kept(self) -> None:
+        """Wait, for a short time at most, until new subscriptions have received what other members keep."""
+        self._is_awaited.set()
+        self._wake.set()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_SYNC_TIMEOUT):
+                await self._next_lookup.wait()
 
     async def run(self) -> None:
         """Look up kept values, until cancelled."""
@@ -327,8 +392,15 @@ class Feed:
                 wanted = {self._cover_of[name].levels for name in names}
             else:
                 wanted = set(map(_shortened, names))
-            await asyncio.gather(*map(self._fetch, wanted))
-            await asyncio.sleep(_LOOKUP_PAUSE)
+            done, self._next_lookup = self._next_lookup, asyncio.Event()
+            # New covers get their kept values ahead of the answer to a round trip.
+            round_trips = [self.synchronize()] if self._is_awaited.is_set() else []
+            self._is_awaited.clear()
+            await asyncio.gather(*map(self._fetch, wanted), *round_trips)
+            done.set()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_LOOKUP_PAUSE):
+                    await self._is_awaited.wait()
 
     async def _fetch(self, levels: Levels) -> None:
         with contained("kept values for MQTT clients"), suppress(PermissionDenied):
@@ -351,7 +423,14 @@ class Feed:
                 continue
             with contained("a kept value for MQTT clients"):
                 batch = batch_from_mesh(value, [to_payload(value.encoding, value.data)])
-                if not batch.has_expired():
+                if batch.has_expired():
+                    continue
+                if self._last_words.get(hash(topic)) == value.sender.uuid and not value.stored:
+                    # Its publisher is back, so all who got its last words need the value again.
+                    del self._last_words[hash(topic)]
+                    self._router.route(batch)
+                    self._router.mark_seen(batch, value.sent)
+                else:
                     self._router.offer(batch, value.sent)
 
     def _is_superseded(self, message: _Message) -> bool:

@@ -39,6 +39,7 @@ class Batch:
     Attributes:
         payload_size: total size of the payloads in bytes.
         holders: number of queues that refer to the batch.
+        served: the tags of the shared subscriptions in which a member has received the messages.
     """
 
     __slots__ = (
@@ -54,6 +55,7 @@ class Batch:
         "qos",
         "retain",
         "sender",
+        "served",
         "topic",
         "uid",
         "will_of",
@@ -84,6 +86,7 @@ class Batch:
         self.uid = uid
         self.will_of = will_of
         self.holders = 0
+        self.served: tuple[str, ...] = ()
         self._heads: dict[tuple[bool, int, tuple[int, ...], int], tuple[bytes, bytes]] = {}
         self._encoded: dict[tuple[bool, int, tuple[int, ...]], bytes] = {}
         size = len(payloads[0])

@@ -44,9 +44,13 @@ _EXPIRY: Final = "message-expiry"
 """Seconds after publication."""
 _ENCODED: Final = "mqtt"
 """All properties in MQTT's encoding, as base64, if a name is repeated or means something else here."""
-_QOS, _UID, _WILL_OF = "$covey/qos", "$covey/id", "$covey/will"
-"""Properties that brokers add for each other: a QoS other than 1, `Batch.uid` and `Batch.will_of`. Only brokers see
-them."""
+_QOS, _UID, _WILL_OF, _SERVED = "$covey/qos", "$covey/id", "$covey/will", "$covey/served"
+"""Properties that brokers add for each other: a QoS other than 1, `Batch.uid`, `Batch.will_of` and `Batch.served`. Only
+brokers see them."""
+_RETAIN = "$covey/retain"
+"""Marks messages with the retain flag that the mesh does not keep: wills, and those that clear a topic."""
+_MAX_SERVED = 12
+"""The number of tags for which the mesh has room. Further shared subscriptions may get a message at two brokers."""
 _OWN: Final = {*_NAMES, _EXPIRY, _ENCODED}
 _FORWARDED: Final = OF_PUBLISH - {ALIAS, EXPIRY}
 MAX_PROPERTIES: Final = 4096
@@ -96,6 +100,10 @@ def for_brokers(batch: Batch) -> dict[str, str]:
         texts[_UID] = str(batch.uid)
     if batch.will_of:
         texts[_WILL_OF] = batch.will_of
+    if batch.retain and (batch.will_of or not batch.payloads[0]):
+        texts[_RETAIN] = "1"
+    if batch.served:
+        texts[_SERVED] = " ".join(batch.served[:_MAX_SERVED])
     return texts
 
 
@@ -106,17 +114,19 @@ def batch_from_mesh(message: TopicMessage[Any], payloads: list[bytes]) -> Batch:
         return Batch(message.topic, payloads, 1, retain=message.keep, origin=origin)
     properties, expires = from_mesh(texts, message.sent)
     uid = texts.get(_UID, "")[:19]
-    return Batch(
+    batch = Batch(
         message.topic,
         payloads,
         {"0": 0, "2": 2}.get(texts.get(_QOS, ""), 1),
-        retain=message.keep,
+        retain=message.keep or _RETAIN in texts,
         properties=properties,
         expires=expires,
         origin=origin,
         uid=int(uid) if uid.isdecimal() else 0,
         will_of=texts.get(_WILL_OF, ""),
     )
+    batch.served = tuple(texts.get(_SERVED, "").split())
+    return batch
 
 
 def is_well_formed(batch: Batch) -> bool:

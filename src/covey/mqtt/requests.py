@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 from msgspec import Meta
 
@@ -31,6 +31,7 @@ from .packets import (
     SESSION_EXPIRY,
     SUBSCRIPTION_ID,
     UNSUPPORTED_VERSION,
+    USER,
     WILL_DELAY,
     PacketRefused,
     read_field,
@@ -38,6 +39,8 @@ from .packets import (
     read_text,
 )
 
+NODE_PROPERTY: Final = "covey-node"
+"""A user property with which a bridge asks for the uuid of the broker's node in CONNECT, and gets it in CONNACK."""
 WINDOW = 1000
 """Maximum QoS 1 and 2 messages in flight to an MQTT 3.1.1 client, and from any client."""
 MAX_FILTERS = 200_000
@@ -85,6 +88,8 @@ class ConnectRequest(Value):
     method: str
     """The enhanced authentication method; empty for none."""
     is_bridge: bool
+    asks_for_node: bool = False
+    """Whether it has the user property `NODE_PROPERTY`."""
 
 
 def read_version(content: bytes) -> int:
@@ -153,6 +158,7 @@ def read_connect(content: bytes, default_expiry: float) -> ConnectRequest:
         will,
         found.get(AUTH_METHOD, ""),
         is_bridge,
+        any(name == NODE_PROPERTY for name, _ in found.get(USER, ())),
     )
 
 

@@ -36,8 +36,15 @@ class RetainedMessage(NamedTuple):
     """The broker that keeps it in the mesh."""
     ends: float
     """Monotonic time after which it is deleted; infinite for never."""
-    is_presumed: bool = False
-    """Whether it is the will of a client whose broker is unreachable. The client may still be connected there."""
+    presumed_dead: UUID | None = None
+    """For the will of a client whose broker is unreachable, that broker. The client may still be connected there."""
+    displaced: RetainedMessage | None = None
+    """The message that such a will has replaced, which is restored if the broker returns."""
+
+    @property
+    def memory(self) -> int:
+        """Approximate memory usage in bytes, without the levels of its topic."""
+        return _memory(self.batch) + (self.displaced.memory if self.displaced else 0)
 
 
 class RetainedMessages:
@@ -106,22 +113,26 @@ class RetainedMessages:
         former = self._by_topic.get(batch.topic)
         if former is None and len(self._by_topic) >= MAX_RETAINED:
             return False
-        growth = _memory(batch) + (
-            self._tree.growth(batch.topic) if former is None else -_memory(former.batch)
-        )
+        growth = _memory(batch) + (self._tree.growth(batch.topic) if former is None else -former.memory)
         return growth <= 0 or self._memory + growth <= MAX_RETAINED_BYTES
 
     def put(
-        self, batch: Batch, at: float, keeper: UUID, *, is_own: bool = False, is_presumed: bool = False
-    ) -> None:
-        """Retain the last message of a batch, regardless of `has_room`.
+        self,
+        batch: Batch,
+        at: float,
+        keeper: UUID,
+        *,
+        is_own: bool = False,
+        presumed_dead: UUID | None = None,
+    ) -> RetainedMessage:
+        """Retain the last message of a batch, regardless of `has_room`, and return its entry.
 
         Args:
             batch: messages of one topic.
             at: from `now` of the broker whose client published it.
             keeper: the broker that keeps it in the mesh.
             is_own: whether the keeper is this broker.
-            is_presumed: see `RetainedMessage`.
+            presumed_dead: see `RetainedMessage`.
         """
         topic, ends = batch.topic, batch.expires or math.inf
         if is_own:
@@ -130,20 +141,22 @@ class RetainedMessages:
         stored = batch.with_payloads(batch.payloads[-1:])
         stored.sender, stored.uid = None, 0
         former = self._by_topic.get(topic)
-        self._memory += _memory(stored) + (
-            self._tree.growth(topic) if former is None else -_memory(former.batch)
-        )
-        self._by_topic[topic] = message = RetainedMessage(stored, at, keeper, ends, is_presumed)
+        displaced = None
+        if presumed_dead and former:
+            displaced = former.displaced if former.presumed_dead else former
+        self._by_topic[topic] = message = RetainedMessage(stored, at, keeper, ends, presumed_dead, displaced)
+        self._memory += message.memory + (self._tree.growth(topic) if former is None else -former.memory)
         self._tree.add(topic, message)
         self._forget_cleared(topic)
         self._earliest_expiry = min(self._earliest_expiry, ends)
         self._note_change(topic)
+        return message
 
     def remove(self, topic: str) -> None:
         """Delete the message of a topic, if there is one."""
         former = self._by_topic.pop(topic, None)
         if former is not None:
-            self._memory -= _memory(former.batch) + self._tree.remove(topic)
+            self._memory -= former.memory + self._tree.remove(topic)
             self._note_change(topic)
 
     def _note_change(self, topic: str) -> None:
@@ -154,6 +167,10 @@ class RetainedMessages:
         """Return the messages of all topics that match a filter."""
         now = time.monotonic()
         return [message for message in self._tree.within(name) if message.ends > now]
+
+    def has_any_within(self, name: str) -> bool:
+        """Whether a topic that matches a filter has a message."""
+        return any(self._tree.within(name))
 
     def ended(self) -> list[RetainedMessage]:
         """Return the messages that have expired."""

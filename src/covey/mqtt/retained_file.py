@@ -39,6 +39,7 @@ class RetainedFile:
         self._retained = retained
         self._database: sqlite3.Connection
         self._is_failing = False
+        self._writing: asyncio.Task[None] | None = None
 
     async def open(self) -> list[tuple[Batch, float]]:
         """Return the messages in the file, each with the time of its change. An empty payload clears a topic.
@@ -95,10 +96,15 @@ class RetainedFile:
         """Write changes periodically, until cancelled."""
         while True:
             await asyncio.sleep(_PAUSE)
-            await self._write()
+            if self._retained.changed:
+                # The thread cannot be cancelled, so `close` must be able to wait for it.
+                self._writing = asyncio.create_task(self._write(), name="write of retained MQTT messages")
+                await asyncio.shield(self._writing)
 
     async def close(self) -> None:
-        """Write the last changes."""
+        """Write the last changes. `run` must have ended."""
+        if self._writing is not None:
+            await asyncio.wait([self._writing])
         await self._write()
         await asyncio.to_thread(self._database.close)
 

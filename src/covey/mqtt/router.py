@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections import Counter
+import zlib
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
@@ -31,6 +31,8 @@ _MAX_OFFERS = 200_000
 
 _Subscribers = dict[tuple[ClientSession, str], Subscription]
 """The subscriptions to one filter, keyed by session and share group, oldest first."""
+Groups = dict[tuple[str, str], list[Patterns]]
+"""What the members of each shared subscription may read, by group and filter."""
 
 
 class _Routes(NamedTuple):
@@ -51,12 +53,17 @@ class _Offer(NamedTuple):
 
 
 class _Group:
-    """A shared subscription, with its members counted by the topics that they may read."""
+    """A shared subscription.
 
-    __slots__ = ("members", "turn")
+    Attributes:
+        tag: a short name for it, which is the same at all brokers.
+    """
 
-    def __init__(self) -> None:
-        self.members = Counter[Patterns]()
+    __slots__ = ("members", "tag", "turn")
+
+    def __init__(self, group: str, name: str) -> None:
+        self.members: set[ClientSession] = set()
+        self.tag = format(zlib.crc32(f"{group}/{name}".encode()), "08x")
         self.turn = 0
 
 
@@ -64,12 +71,12 @@ class Router:
     """The subscriptions of all sessions.
 
     Attributes:
-        serves: given the group and filter of a shared subscription, which may have members at other brokers
-            too, returns whether this broker delivers a message.
+        serves: returns whether this broker delivers a message to a shared subscription, which may have members at
+            other brokers too. It gets the group and filter, the message, and whether a member is connected here.
     """
 
     def __init__(self, accounts: Accounts) -> None:
-        self.serves: Callable[[str, str, Batch], bool] = lambda _group, _name, _batch: True
+        self.serves: Callable[[tuple[str, str], Batch, bool], bool] = lambda _key, _batch, _is_connected: True
         self._accounts = accounts
         self._tree: LevelTree[_Subscribers] = LevelTree()
         self._groups: dict[tuple[str, str], _Group] = {}
@@ -106,9 +113,8 @@ class Router:
             session.memory += subscription.memory + levels
             if group:
                 self._group_bytes += group_memory
-                self._groups.setdefault((group, subscription.filter), _Group()).members[
-                    session.guest.permissions.subscribe
-                ] += 1
+                key = group, subscription.filter
+                self._groups.setdefault(key, _Group(*key)).members.add(session)
         is_new = subscribers is None
         if subscribers is None:
             subscribers = {}
@@ -129,7 +135,7 @@ class Router:
         session.memory = max(0, session.memory - freed)
         if group:
             shared = self._groups[group, subscription.filter]
-            shared.members -= Counter([session.guest.permissions.subscribe])
+            shared.members.remove(session)
             if not shared.members:
                 del self._groups[group, subscription.filter]
                 self._group_bytes -= _group_size(name)
@@ -140,9 +146,14 @@ class Router:
         """Return the subscriptions to exactly this filter."""
         return (self._tree.get(name) or {}).values()
 
-    def groups(self) -> dict[tuple[str, str], list[Patterns]]:
-        """Return what the members of each shared subscription may read, by group and filter."""
-        return {key: list(group.members) for key, group in self._groups.items()}
+    def groups(self, *, only_connected: bool = False) -> Groups:
+        """Return the shared subscriptions that have members here."""
+        found: Groups = {}
+        for key, group in self._groups.items():
+            members = [member for member in group.members if member.outlet is not None or not only_connected]
+            if members:
+                found[key] = list({member.guest.permissions.subscribe for member in members})
+        return found
 
     def is_shared(self, topic: str) -> bool:
         """Whether a topic has shared subscriptions."""
@@ -161,8 +172,7 @@ class Router:
             if not (route.no_local and route.session.key == batch.sender):
                 route.session.deliver(batch, route)
         for key, routes in shared.items():
-            if self.serves(*key, batch):
-                self._share(self._groups[key], routes, batch)
+            self._share(key, routes, batch)
         if batch.holders:
             batch.clear_cache()
 
@@ -176,12 +186,17 @@ class Router:
         if matching:
             session.deliver(batch, Route.of(matching))
 
-    def _share(self, group: _Group, routes: list[Route], batch: Batch) -> None:
+    def _share(self, key: tuple[str, str], routes: list[Route], batch: Batch) -> None:
         """Distribute messages round-robin within a group; to offline members only if none is connected."""
-        present = [member for member in routes if member.session.outlet is not None] or routes
+        group = self._groups.get(key)  # An earlier delivery may have ended its last member's connection.
+        connected = [member for member in routes if member.session.outlet is not None]
+        if group is None or group.tag in batch.served or not self.serves(key, batch, bool(connected)):
+            return
+        batch.served += (group.tag,)
+        candidates = connected or routes
         for payload in batch.payloads:
             group.turn += 1
-            route = present[group.turn % len(present)]
+            route = candidates[group.turn % len(candidates)]
             single = batch.with_payloads([payload])
             route.session.deliver(single, route)
 
@@ -246,9 +261,15 @@ class Router:
         """Record that all current subscribers have received a retained value."""
         self._offers[hash(batch.topic)] = _Offer(hash(batch.payloads[-1]), sent, time.perf_counter())
 
-    def mark_replaced(self, topic: str) -> None:
-        """Record that subscribers have received a value from a client of this broker since the last offer."""
-        self._offers.pop(hash(topic), None)
+    def is_behind(self, topic: str, payload: bytes, sent: float) -> bool:
+        """Whether the last retained value that subscribers have received is older than this one, and differs."""
+        known = self._offers.get(hash(topic))
+        return known is not None and known.sent < sent and known.payload_hash != hash(payload)
+
+    def has_seen(self, subscription: Subscription, topic: str, sent: float) -> bool:
+        """Whether a subscription has received a retained value of a topic that is at least this new."""
+        known = self._offers.get(hash(topic))
+        return known is not None and known.until > subscription.since and known.sent >= sent
 
 
 def _group_size(name: str) -> int:

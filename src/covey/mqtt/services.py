@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import CoveyError, InvalidValue, ServiceError
+from covey.mesh.services.messages import MAX_SERVICES
 from covey.mesh.topics.json_values import to_payload, value_payload
 from covey.mesh.topics.values import EncodingName, decode_value, encode_value
 from covey.unexpected import contained
@@ -45,8 +46,6 @@ _log = logging.getLogger(__name__)
 MAX_CALLS = 1000
 MAX_CALL_BYTES = 64 << 20
 """Maximum number of pending calls across all clients, and the memory limit for their requests."""
-MAX_OFFERED = 1000
-"""Maximum number of services that clients may offer."""
 _ANSWER_TIMEOUT = 30.0
 """Seconds that a client has to answer a call."""
 _ERROR_MARK = encode_property(USER, ("error", "true"))
@@ -69,7 +68,7 @@ class Services:
         """Pending calls, with the caller and the size of the request."""
         self._call_bytes = 0
         self._offers: dict[str, tuple[asyncio.Task[None], asyncio.Event]] = {}
-        """For each offered service, its task and an event that is set when the last provider has gone."""
+        """For each offered service, its task and an event that is set when its providers change."""
         self._asked: dict[ClientSession, dict[str, asyncio.Future[Batch]]] = {}
         """The calls that each provider has to answer, keyed by the last level of their topic."""
 
@@ -137,31 +136,40 @@ class Services:
     # -- clients as providers
 
     def check_room(self, name: str) -> None:
-        """Raise PacketRefused if a filter would offer one service too many."""
+        """Raise PacketRefused if a filter names a service that the node could not offer."""
         service = _offered_service(name)
-        if service and service not in self._offers and len(self._offers) >= MAX_OFFERED:
-            raise PacketRefused(QUOTA, f"clients already offer {MAX_OFFERED} services")
+        if not service or service in self._offers:
+            return
+        own = self._node.own_services
+        if service in own:
+            raise PacketRefused(QUOTA, f"the broker's node already offers {service[:80]!r}")
+        if len(own.union(self._offers)) >= MAX_SERVICES:
+            raise PacketRefused(QUOTA, f"the broker's node already offers {MAX_SERVICES} services")
 
-    def filter_added(self, name: str) -> None:
-        """Offer a service in the mesh if the filter is `$serve/NAME/+`."""
+    def subscribers_changed(self, name: str) -> None:
+        """Offer the service of a filter `$serve/NAME/+` in the mesh for as long as a subscriber is connected."""
         service = _offered_service(name)
-        if service and service not in self._offers:
-            withdrawn = asyncio.Event()
-            task = asyncio.create_task(self._offer(service, withdrawn), name="service of MQTT clients")
-            self._offers[service] = task, withdrawn
+        if service in self._offers:
+            self._offers[service][1].set()
+        elif service and self._router.subscribers(name):
+            changed = asyncio.Event()
+            task = asyncio.create_task(self._offer(service, changed), name="service of MQTT clients")
+            self._offers[service] = task, changed
 
-    def filter_removed(self, name: str) -> None:
-        """Withdraw a service that no client offers any more."""
-        offer = self._offers.get(_offered_service(name))
-        if offer is not None:
-            offer[1].set()
+    async def _offer(self, service: str, changed: asyncio.Event) -> None:
+        async def next_change() -> None:
+            await changed.wait()
+            changed.clear()
 
-    async def _offer(self, service: str, withdrawn: asyncio.Event) -> None:
         try:
-            while self._router.subscribers(f"{SERVE}{service}/+"):  # A provider may come back at any point.
-                withdrawn.clear()
+            # An offline provider keeps its place among the node's services, so that it can return.
+            while self._router.subscribers(f"{SERVE}{service}/+"):
+                if not self._providers(service):
+                    await next_change()
+                    continue
                 async with self._node.serve(service, partial(self._handle_call, service)):
-                    await withdrawn.wait()
+                    while self._providers(service):
+                        await next_change()
         except CoveyError as error:
             _log.warning("the service %r of an MQTT client cannot be offered: %s", service[:80], error)
         finally:

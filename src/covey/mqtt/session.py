@@ -172,6 +172,7 @@ class ClientSession:
         memory: bytes charged for the session, including its will and subscriptions.
         window: maximum QoS 1 and 2 messages in flight to the client.
         received: identifiers of QoS 2 messages that the client has not released yet.
+        awaits_replay: whether live messages wait, because retained ones must precede them. Call `flush` afterwards.
     """
 
     def __init__(self, client: str, guest: Guest, accounts: Accounts) -> None:
@@ -186,6 +187,7 @@ class ClientSession:
         self.memory = 0
         self.window = WINDOW
         self.received: set[int] = set()
+        self.awaits_replay = False
         self._accounts = accounts
         self._replay = _Queue()
         """Retained messages. They are sent first, as fast as the client reads."""
@@ -246,7 +248,7 @@ class ClientSession:
         if (
             not qos
             and outlet is not None
-            and not (self._queued_qos0 or self._replay.count)
+            and not (self._queued_qos0 or self._replay.count or self.awaits_replay)
             and outlet.has_room(batch.payload_size)
         ):
             self._send_qos0(outlet, batch, first, route.ids)
@@ -340,7 +342,7 @@ class ClientSession:
         """Send as many queued messages as the client accepts."""
         outlet = self.outlet
         while outlet is not None:
-            queue = self._replay if self._replay.count else self._live
+            queue = self._replay if self._replay.count or self.awaits_replay else self._live
             if not queue.count:
                 return
             delivery = queue.deliveries[0]

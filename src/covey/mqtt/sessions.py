@@ -116,8 +116,9 @@ class Sessions:
 
     def attach(self, session: ClientSession, outlet: Outlet) -> None:
         """Give a session its connection, after CONNACK has been sent."""
-        session.outlet = outlet
+        session.outlet, session.awaits_replay = outlet, False
         self._unpark(session)
+        self._exchange.presence_changed(session)
         session.resume()
 
     def _take_over(self, session: ClientSession, *, publishes_will: bool) -> None:
@@ -153,14 +154,14 @@ class Sessions:
 
     def _disconnect(self, session: ClientSession, reason: int) -> None:
         outlet, session.outlet = session.outlet, None
-        self._exchange.services.client_left(session)
+        self._exchange.presence_changed(session)
         if outlet is not None:
             outlet.close(reason)
 
     def detach(self, session: ClientSession) -> None:
         """Handle the end of a session's connection."""
         session.outlet = None
-        self._exchange.services.client_left(session)
+        self._exchange.presence_changed(session)
         if not (session.is_persistent and self._park(session)):
             self.end(session)
             return

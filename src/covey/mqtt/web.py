@@ -7,8 +7,9 @@ import os
 import time
 import zlib
 from base64 import b64decode, urlsafe_b64decode, urlsafe_b64encode
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
@@ -17,12 +18,15 @@ import msgspec
 from aiohttp import web
 
 from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, PermissionDenied
+from covey.mesh.internal import ping_publishers
 from covey.mesh.topics.json_values import to_json, to_payload, value_payload
+from covey.mesh.topics.message import size_of
 from covey.mesh.topics.values import Encoding, EncodingName
 from covey.security.sodium import AeadKey
 
 from .access import Guest
 from .content_types import decode_content, detect_encoding
+from .feed import NO_TOPIC
 from .http_listener import admit
 from .packets import BAD_PASSWORD, NOT_AUTHORIZED, QUOTA, TOO_LARGE, PacketRefused
 from .websocket import serve_websocket
@@ -47,6 +51,8 @@ MAX_BODY_BYTES = 64 << 20
 _SMALL_BODY = 64 << 10
 _MAX_LOOKUPS = 8
 """Maximum number of concurrent lookups of kept values, whose size is not known in advance."""
+_CATCH_UP_TIMEOUT = 1.0
+"""Seconds for which a new event stream waits for the kept values of a publisher that may be dead."""
 _MEMORY_POLL_INTERVAL = 0.05
 TOKEN_LIFETIME = 86_400
 _IO_TIMEOUT = 30.0
@@ -84,7 +90,8 @@ class WebApi:
         self._token_key = AeadKey(os.urandom(32))
         self._lookups = asyncio.Semaphore(_MAX_LOOKUPS)
         self._streams: list[Subscription[Any]] = []
-        self._requests = self._body_bytes = 0
+        """The subscriptions of the event streams that have taken their kept values."""
+        self._requests = self._stream_count = self._body_bytes = 0
 
     def add_to(self, application: web.Application) -> None:
         """Add the routes `/mqtt`, `/topics/TOPIC`, `/services/NAME` and `/token`."""
@@ -245,7 +252,8 @@ class WebApi:
         if "text/event-stream" in request.headers.get("Accept", ""):
             return await self._follow(request, guest, pattern)
         async with self._lookups:
-            found = [message for message in await self._node.get(pattern) if guest.may_read(message.topic)]
+            found = await self._node.get(pattern)
+        found = [message for message in found if guest.may_read_from_mesh(message.topic)]
         if exact := [message for message in found if message.topic == pattern]:
             found = [max(exact, key=lambda message: message.sent)]
         elif pattern and "*" not in pattern and not pattern.endswith("/"):
@@ -261,7 +269,7 @@ class WebApi:
             async with _Output(request, _CONTENT_TYPES["json"]) as output:
                 await output.add(b"[")
                 for index, message in enumerate(found):
-                    with self._holding(len(entry := _message_json(message))):
+                    with self._holding(len(entry := _message_json(message, message.missed))):
                         await output.add(b"," * (index > 0), entry)
                 await output.add(b"]")
             return output.response
@@ -281,21 +289,38 @@ class WebApi:
         finally:
             self._body_bytes -= size
 
-    async def _send_event(self, output: _Output, message: TopicMessage[Any]) -> None:
+    async def _send_event(self, output: _Output, message: TopicMessage[Any], missed: int) -> None:
         # Slow readers free their share when they finish or are disconnected, so this wait ends.
         while len(message.data) > _SMALL_BODY and self._body_bytes > MAX_BODY_BYTES:  # noqa: ASYNC110
             await asyncio.sleep(_MEMORY_POLL_INTERVAL)
-        with self._holding(len(event := _message_json(message))):
+        with self._holding(len(event := _message_json(message, missed))):
             await output.add(b"data: ", event, b"\n\n")
 
     async def _follow(self, request: web.Request, guest: Guest, pattern: str) -> web.StreamResponse:
         """Send messages as server-sent events."""
-        if len(self._streams) >= MAX_STREAMS:
+        if self._stream_count >= MAX_STREAMS:
             raise _busy(f"There are {MAX_STREAMS} event streams already.")
-        self._streams.append(messages := self._node.subscribe(pattern, own=True))
-        self._share_backlog()
+        messages, reported = self._node.subscribe(pattern, own=True), 0
+
+        async def send(batch: list[TopicMessage[Any]]) -> None:
+            # A message's own count covers only its topic, which may never have another message.
+            nonlocal reported
+            lost = messages.missed + messages.dropped
+            for message in batch:
+                if guest.may_read_from_mesh(message.topic):
+                    await self._send_event(output, message, lost - reported)
+                    reported = lost
+            await output.flush()
+
+        self._stream_count += 1
         try:
-            async with messages, _Output(request, "text/event-stream") as output:
+            async with AsyncExitStack() as stack:
+                batch = await self._open_stream(messages, stack)
+                output = _Output(request, "text/event-stream")
+                with self._holding(size_of(batch)):
+                    await stack.enter_async_context(output)
+                    await send(batch)
+                del batch
                 while True:
                     try:
                         async with asyncio.timeout(_HEARTBEAT):
@@ -305,14 +330,28 @@ class WebApi:
                         await output.add(b":\n\n")
                     except StopAsyncIteration:
                         break
-                    for message in batch:
-                        if guest.may_read(message.topic):
-                            await self._send_event(output, message)
-                    await output.flush()
+                    await send(batch)
             return output.response
         finally:
-            self._streams.remove(messages)
-            self._share_backlog()
+            self._stream_count -= 1
+
+    async def _open_stream(
+        self, messages: Subscription[Any], stack: AsyncExitStack
+    ) -> list[TopicMessage[Any]]:
+        """Subscribe, and return the kept values. Like a list of them, they count as a body and not as backlog."""
+        async with self._lookups:
+            await stack.enter_async_context(messages)
+            await ping_publishers(self._node, NO_TOPIC, _CATCH_UP_TIMEOUT)
+        self._streams.append(messages)
+        stack.callback(self._share_backlog)
+        stack.callback(self._streams.remove, messages)
+        self._share_backlog()
+        kept = deque(messages.take_all())
+        excess = size_of([*kept]) - messages.max_bytes if self._body_bytes > MAX_BODY_BYTES else 0
+        while excess > 0 and len(kept) > 1:
+            excess -= len(kept.popleft().data)
+            messages.dropped += 1
+        return list(kept)
 
     def _share_backlog(self) -> None:
         for stream in self._streams:
@@ -424,7 +463,7 @@ def _kind_of(message: TopicMessage[Any]) -> str:
     return kinds.get(message.encoding, "bytes")
 
 
-def _message_json(message: TopicMessage[Any]) -> bytes:
+def _message_json(message: TopicMessage[Any], missed: int) -> bytes:
     """Return a message as one line of JSON; binary data is in `base64` instead of `value`."""
     value = to_json(message.encoding, message.data)
     fields: dict[str, object] = {"base64": message.data} if value is None else {"value": msgspec.Raw(value)}
@@ -436,6 +475,6 @@ def _message_json(message: TopicMessage[Any]) -> bytes:
     }
     if properties := message.properties:
         fields["properties"] = properties
-    if message.missed:
-        fields["missed"] = message.missed
+    if missed:
+        fields["missed"] = missed
     return msgspec.json.encode(fields)

@@ -6,9 +6,11 @@ Unknown fields are ignored and new ones have defaults, so brokers of different v
 from __future__ import annotations
 
 from typing import Annotated, Final
+from uuid import UUID
 
 from msgspec import Meta, field
 from msgspec.msgpack import Decoder
+from msgspec.structs import replace
 
 from covey.security.trust.patterns import EVERYTHING, MAX_PATTERNS, Patterns
 from covey.values import Value
@@ -18,6 +20,8 @@ from .messages import SERVICE, Batch, deadline
 from .packets import NEVER, PUBLISH
 from .properties import is_well_formed
 from .requests import MAX_SUBSCRIPTION_ID, Options
+from .retained import RetainedMessage
+from .router import Groups
 from .session import ClientSession, Pending
 
 UPDATE: Final = "$covey/mqtt/update"
@@ -49,12 +53,27 @@ class Retained(Value, tag="retained"):
     expires_in: _Lifetime = 0.0
     will_of: str = ""
     """For a will, the tag of its client's session."""
+    is_repeated: bool = False
+    """Whether it restates an earlier change. Otherwise, its message is also being published in the mesh."""
+    presumed_dead: UUID | None = None
+    """See `RetainedMessage`."""
 
     @classmethod
     def of(cls, batch: Batch, at: float) -> Retained:
         """Return the statement for the last message of a batch."""
         lifetime = min(batch.expires_in, NEVER)
         return cls(batch.topic, batch.payloads[-1], batch.qos, batch.properties, at, lifetime, batch.will_of)
+
+    @classmethod
+    def repeating(cls, message: RetainedMessage) -> Retained:
+        """Return the statement for a message that was retained earlier."""
+        statement = cls.of(message.batch, message.at)
+        return replace(statement, is_repeated=True, presumed_dead=message.presumed_dead)
+
+    @classmethod
+    def tombstone(cls, topic: str, at: float) -> Retained:
+        """Return the statement for a topic that was cleared earlier."""
+        return cls(topic, b"", 0, b"", at, is_repeated=True)
 
     def batch(self) -> Batch:
         """Return the message."""
@@ -101,24 +120,27 @@ class Shares(Value, tag="shares"):
     Attributes:
         permissions: the distinct lists of patterns that members of these groups may read.
         readers: maps the index of each group whose members are all restricted to indices into `permissions`.
+        connected: the same for only those clients that are connected. A broker that sends None does not prefer them,
+            and does not mark the messages that it has served.
     """
 
     groups: list[tuple[str, str]]
     permissions: list[Annotated[tuple[str, ...], Meta(max_length=MAX_PATTERNS)]] = field(default_factory=list)
     readers: dict[int, list[int]] = field(default_factory=dict)
+    connected: Shares | None = None
 
     @classmethod
-    def of(cls, groups: dict[tuple[str, str], list[Patterns]]) -> Shares:
-        """Return the statement for the result of `Router.groups`."""
+    def of(cls, groups: Groups, connected: Groups | None = None) -> Shares:
+        """Return the statement for the results of `Router.groups`."""
         positions: dict[tuple[str, ...], int] = {}
         readers = {
             at: [positions.setdefault(member.given or (), len(positions)) for member in members]
             for at, members in enumerate(groups.values())
             if EVERYTHING not in members
         }
-        return cls(list(groups), list(positions), readers)
+        return cls(list(groups), list(positions), readers, None if connected is None else cls.of(connected))
 
-    def by_group(self) -> dict[tuple[str, str], list[Patterns]]:
+    def by_group(self) -> Groups:
         """Reverse `of`. Raises IndexError if the statement is invalid."""
         permissions = [Patterns(given) for given in self.permissions]
         return {

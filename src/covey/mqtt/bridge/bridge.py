@@ -11,14 +11,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from covey.errors import CoveyError
+from covey.errors import CoveyError, OptionError
 from covey.unexpected import contained, run_until_one_ends
 
 from .client import BrokerClient
 from .kept import MAX_BYTES
 from .losses import LossLog
 from .route import Route, digest, machine_id
-from .session import BridgeState, Session, is_mqtt_topic
+from .session import BridgeState, Session, is_mqtt_topic, marks_of
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -80,6 +80,7 @@ class Bridge:
 
         Raises:
             PermissionDenied: the node may not subscribe to an outward pattern.
+            OptionError: the broker is a member of this mesh.
         """
         try:
             await self._node.get(
@@ -132,6 +133,7 @@ class Bridge:
                 self._stay_connected(state),
                 self._watch_members(state),
                 state.unflagged.run(partial(self._handle_kept, state)),
+                state.successors.run(partial(self._handle_kept, state), state.mark_stale),
                 *(forwarder() for forwarder in forwarders),
             )
         # A spare would offer these values long after the broker's clients have changed them.
@@ -140,6 +142,8 @@ class Bridge:
     async def _watch_members(self, state: BridgeState) -> None:
         while self._active_peer() is None:
             state.update_members()
+            if self._session is not None:  # Its node may have entered since the bridge connected.
+                self._session.check_broker()
             self._losses.report_if_due()
             await asyncio.sleep(_POLL_INTERVAL)
 
@@ -158,6 +162,8 @@ class Bridge:
             session = Session(state, partial(BrokerClient, address, self._client_id, self._tls), on_ready)
             try:
                 await session.run()
+            except OptionError:
+                raise
             except (OSError, CoveyError) as error:
                 if (reason := _explain(error)) != last_reason:
                     _log.warning("no connection to the MQTT broker %s: %s; trying again", address, reason)
@@ -185,7 +191,7 @@ class Bridge:
         if message.kept:
             self._handle_kept(state, message)
             return
-        if not self._is_outward(message):
+        if not self._is_outward(state, message):
             return
         session = await self._writable_session()
         is_kept = state.unflagged.is_kept(message) and self._keep(state, message)
@@ -198,7 +204,7 @@ class Bridge:
 
     def _handle_kept(self, state: BridgeState, message: TopicMessage[Any]) -> None:
         """Record a value that was kept earlier. Unlike a live one, it does not replace what a client retained."""
-        if self._is_outward(message) and state.unflagged.is_kept(message):
+        if self._is_outward(state, message) and state.unflagged.is_kept(message):
             self._keep(state, message)
             state.mark_stale([message.topic])
 
@@ -215,9 +221,11 @@ class Bridge:
                 return session
             await asyncio.sleep(_POLL_INTERVAL)
 
-    def _is_outward(self, message: TopicMessage[Any]) -> bool:
+    def _is_outward(self, state: BridgeState, message: TopicMessage[Any]) -> bool:
         """Whether a message is for the broker: it did not come from there, and its publisher is present."""
         if message.stored or message.topic.startswith("$") or self._route.has_same_broker(message.sender):
+            return False
+        if any(map(state.is_own, marks_of(message))):  # It has returned by another path.
             return False
         if not is_mqtt_topic(message.topic):
             self._losses.add("MQTT does not allow the topic", message.topic)
@@ -239,6 +247,7 @@ class Bridge:
         had_value = state.kept.newest(topic) is not None
         state.kept.forget(topic, node, until)
         if had_value:
+            state.successors.expect(node, [topic])
             state.mark_stale([topic])
 
 

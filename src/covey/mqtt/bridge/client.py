@@ -17,6 +17,7 @@ from paho.mqtt.properties import Properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
 from ..packets import varint
+from ..requests import NODE_PROPERTY
 from .address import BrokerAddress
 
 _KEEP_ALIVE = 30
@@ -98,6 +99,7 @@ class BrokerClient:
     Attributes:
         can_retain: whether the broker supports retained messages.
         max_packet: the largest packet that it accepts, in bytes.
+        node: the uuid of its node in hex, if it is a covey broker; otherwise empty.
         in_flight: messages that it has not acknowledged, oldest first, by packet identifier.
     """
 
@@ -110,6 +112,7 @@ class BrokerClient:
         on_puback: Callable[[Outgoing, str], None],
     ) -> None:
         self.can_retain = True
+        self.node = ""
         self.max_packet = _MAX_PACKET
         self.in_flight: dict[int, Outgoing] = {}
         self._address, self._client_id, self._tls = address, client_id, tls
@@ -227,6 +230,7 @@ class BrokerClient:
         self._window = min(_MAX_IN_FLIGHT, getattr(limits, "ReceiveMaximum", _MAX_IN_FLIGHT))
         self._has_wildcards = bool(getattr(limits, "WildcardSubscriptionAvailable", True))
         self._server_keep_alive = getattr(limits, "ServerKeepAlive", 0) or _KEEP_ALIVE
+        self.node = dict(getattr(limits, "UserProperty", ())).get(NODE_PROPERTY, "")
         self._connected.set()
 
     def _handle_reply(self, identifier: int, reasons: list[Any]) -> None:
@@ -271,6 +275,7 @@ class BrokerClient:
         client.on_end = self._post_end
         properties: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]
         properties.ReceiveMaximum = _RECEIVE_MAXIMUM
+        properties.UserProperty = (NODE_PROPERTY, "")
         client.connect(self._address.host, self._address.port, _KEEP_ALIVE, properties=properties)
         client.loop_start()
         if self._is_closed:

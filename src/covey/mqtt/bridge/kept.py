@@ -55,14 +55,13 @@ class KeptValues:
         if known is not None and known.published <= until:
             self._remove(topic, node)
 
-    def remove_absent(self, present: Container[UUID]) -> set[str]:
-        """Drop the values of nodes that are gone; return their topics."""
-        topics: set[str] = set()
-        for node in [uuid for uuid in self._by_node if uuid not in present]:
-            for topic in self._by_node.pop(node):
+    def remove_absent(self, present: Container[UUID]) -> dict[UUID, set[str]]:
+        """Drop the values of nodes that are gone; return the topics of each."""
+        absent = {node: self._by_node.pop(node) for node in list(self._by_node) if node not in present}
+        for node, topics in absent.items():
+            for topic in topics:
                 self._remove(topic, node)
-                topics.add(topic)
-        return topics
+        return absent
 
     def _remove(self, topic: str, node: UUID) -> None:
         values = self._by_topic.get(topic, {})

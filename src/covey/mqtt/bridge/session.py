@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Any
 
 from covey.bounded import BoundedTable
-from covey.errors import CoveyError, PermissionDenied
+from covey.errors import CoveyError, OptionError, PermissionDenied
 from covey.mesh.topics.json_values import to_payload
 from covey.unexpected import run_until_one_ends
 
@@ -29,11 +29,12 @@ from ..packets import (
     read_properties,
     read_text,
 )
-from ..properties import from_mesh, to_mesh
+from ..properties import decode_properties, from_mesh, to_mesh
 from .client import BrokerClient, Outgoing
 from .kept import KeptValues
 from .marks import RELAYED, Mark, read_marks
 from .route import HEADER
+from .successors import FAILOVER_TIME, Successors
 from .unflagged import UnflaggedValues
 
 if TYPE_CHECKING:
@@ -73,6 +74,7 @@ class BridgeState:
         self.node, self.route, self.site, self.losses = node, route, site, losses
         self.kept = KeptValues()
         self.unflagged = UnflaggedValues(node, route)
+        self.successors = Successors(node, route)
         self.imported: set[str] = set()
         self.stale: set[str] = set()
         self.has_stale = asyncio.Event()
@@ -87,10 +89,18 @@ class BridgeState:
 
     def update_members(self) -> None:
         """Remember the current members, and drop the values of those that are gone."""
-        present = {self.node.uuid, *(peer.uuid for peer in self.node.peers())}
+        peers = self.node.peers()
+        present = {self.node.uuid, *(peer.uuid for peer in peers)}
+        self.successors.update(peers)
         for uuid in present:
             self.members[uuid.hex] = None
-        self.mark_stale(self.kept.remove_absent(present))
+        for node, topics in self.kept.remove_absent(present).items():
+            self.successors.expect(node, topics, FAILOVER_TIME)
+            self.mark_stale(topics)
+
+    def is_own(self, mark: Mark) -> bool:
+        """Whether a known bridge of this mesh made a mark."""
+        return mark.mesh == self.node.mesh and mark.bridge in self.members
 
     async def forget_imported(self, topics: Iterable[str]) -> None:
         """Remove the broker's retained messages on these topics from the mesh."""
@@ -136,7 +146,8 @@ class Session:
     @property
     def is_synchronized(self) -> bool:
         """Whether the broker has acknowledged all pending changes to retained messages."""
-        return not (self._is_syncing or self._state.stale or self.client.in_flight)
+        state = self._state
+        return not (self._is_syncing or state.stale or state.successors.pending or self.client.in_flight)
 
     async def run(self) -> None:
         """Connect, and forward messages.
@@ -148,6 +159,18 @@ class Session:
             await run_until_one_ends(self.client.run(), self.client.keep_alive(), self._synchronize())
         finally:
             self._count_unacknowledged()
+
+    def check_broker(self) -> None:
+        """Refuse a broker of this mesh, at which every message would circle for ever.
+
+        Raises:
+            OptionError: it is one.
+        """
+        if self.client.node in self._state.members:
+            raise OptionError(
+                "broker",
+                f"{self._route.address} is a member of this mesh, so its clients share the topics without a bridge",
+            )
 
     def _count_unacknowledged(self) -> None:
         messages = list(self.client.in_flight.values())
@@ -161,6 +184,7 @@ class Session:
 
     async def _synchronize(self) -> None:
         await self.client.wait_connected()
+        self.check_broker()
         if not self.client.can_retain:
             _log.warning("the MQTT broker %s does not support retained messages", self._route.address)
         await self._look_up(self._route.unwatched_filters())
@@ -255,6 +279,8 @@ class Session:
         if value is not None:
             if mark is None or self._is_outdated(mark, value):
                 self.send(value, retain=True)
+        elif topic in self._state.successors.pending:
+            return
         elif mark is not None and mark.bridge in self._state.members:
             # A value from another broker stays valid when the bridge to that broker stops.
             is_obsolete = not mark.is_relayed or topic in self._withdrawn
@@ -351,7 +377,7 @@ class Session:
         is_predecessor = is_retained and self._is_starting and mark.site == state.site
         if is_predecessor or mark.node in state.members:
             state.members[mark.bridge] = None
-        return mark.bridge in state.members
+        return state.is_own(mark)
 
     def _observe(self, topic: str, mark: Mark, *, is_cleared: bool) -> None:
         """Record what the broker retains now."""
@@ -383,6 +409,12 @@ def _origin(message: TopicMessage[Any]) -> tuple[str, str]:
         message.sender.uuid.hex,
         f"{RELAYED if HEADER in message.sender.headers else ''}{message.published}",
     )
+
+
+def marks_of(message: TopicMessage[Any]) -> list[Mark]:
+    """Return the marks of the bridges that a message from the mesh has passed."""
+    texts = message.properties
+    return read_marks(decode_properties(from_mesh(texts, message.sent)[0]).get(USER, ())) if texts else []
 
 
 def is_mqtt_topic(topic: str) -> bool:

@@ -1,0 +1,89 @@
+"""Finds the values that one of the mesh's own MQTT brokers has taken over from another.
+
+Retained messages outlive their broker, but its successor keeps them without publishing them again, so subscriptions
+do not hear of it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from covey.bounded import BoundedTable
+
+from ..filters import pattern_of
+from ..wire import TELL
+
+if TYPE_CHECKING:
+    from covey.mesh.node import Node
+    from covey.mesh.peer import Peer
+    from covey.mesh.topics.message import TopicMessage
+
+    from .route import Route
+
+FAILOVER_TIME = 10.0
+"""Seconds for which the other brokers may lag behind the bridge in noticing that a broker is gone."""
+_MAX_BROKERS = 1000
+_MAX_SINGLE_LOOKUPS = 50
+"""For more topics than this, the outward patterns are looked up instead."""
+_LOOKUP_INTERVAL = 0.2
+
+
+class Successors:
+    """Looks up the topics that a broker has stopped keeping, before they count as deleted.
+
+    Attributes:
+        pending: those topics, each with the monotonic time until which a successor may appear.
+    """
+
+    def __init__(self, node: Node, route: Route) -> None:
+        self.pending: dict[str, float] = {}
+        self._node, self._route = node, route
+        self._brokers: BoundedTable[UUID, None] = BoundedTable(_MAX_BROKERS)
+        self._present: set[UUID] = set()
+        self._has_pending = asyncio.Event()
+
+    def update(self, peers: Iterable[Peer]) -> None:
+        """Note which members are brokers."""
+        self._present = {peer.uuid for peer in peers if TELL in peer.services}
+        for uuid in self._present:
+            self._brokers[uuid] = None
+
+    def expect(self, former: UUID, topics: Iterable[str], within: float = 0.0) -> None:
+        """Look up topics that a node no longer keeps, if it is a broker and there is another one."""
+        if former in self._brokers and self._present - {former}:
+            self.pending |= dict.fromkeys(topics, time.monotonic() + within)
+            self._has_pending.set()
+
+    async def run(
+        self, found: Callable[[TopicMessage[Any]], None], settled: Callable[[list[str]], None]
+    ) -> None:
+        """Call `found` with the successors' values, and `settled` with topics that are no longer pending."""
+        while True:
+            await self._has_pending.wait()
+            started, asked = time.monotonic(), dict(self.pending)
+            if len(asked) > _MAX_SINGLE_LOOKUPS:
+                patterns = [pattern.text for pattern in self._route.outward]
+            else:
+                patterns = list(map(pattern_of, asked))
+            kept: set[str] = set()
+            for messages in await asyncio.gather(*map(self._node.get, patterns)):
+                for message in messages:
+                    if message.topic in asked and not message.stored:
+                        kept.add(message.topic)
+                        found(message)
+            done = [
+                topic
+                for topic, deadline in asked.items()
+                if self.pending[topic] == deadline and (topic in kept or deadline <= started)
+            ]
+            for topic in done:
+                del self.pending[topic]
+            settled(done)
+            if not self.pending:
+                self._has_pending.clear()
+            # A lookup is slow if the mesh keeps many values.
+            await asyncio.sleep(max(_LOOKUP_INTERVAL, 2 * (time.monotonic() - started)))
