@@ -98,8 +98,10 @@ def choose_given(host: str, details: Details, route: Route, answers: Verdict) ->
 
 
 def _is_behind_nat(details: Details, route: Route) -> bool:
-    # The address that a seed once reported may be outdated, so the node's own word counts too.
-    return bool(route.seen) and route.seen not in details.hosts and not (details.direct or route.is_on_link)
+    if details.direct or route.is_on_link:
+        return False
+    # A seed may pass on the private address of a node, so only an address that packets come from is evidence.
+    return not route.is_heard or (bool(route.seen) and route.seen not in details.hosts)
 
 
 def _rank(host: str, details: Details, route: Route, networks: Networks) -> int | None:
@@ -117,6 +119,7 @@ def _rank(host: str, details: Details, route: Route, networks: Networks) -> int 
             home = networks.containing(route.seen) if route.is_heard and route.seen else None
             if home is None or home.interface != own.interface:
                 return None
-    if own is not None:
+    # Behind a firewall, a probe cannot ask who answers, and the node's home network may only look like this one.
+    if own is not None and (is_heard or route.port or route.is_on_link):
         return _IN_TUNNEL if own.is_tunnel else _ON_LINK
     return _ROUTE_OF_MESH if host == route.seen else _ROUTED

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable
+from functools import reduce
 from itertools import groupby
 from operator import attrgetter
 from typing import get_args
@@ -20,6 +21,7 @@ KEEP_LOST = 600.0
 MAX_LOST = 4096
 _MAX_LOST_TAGS = 16
 """Maximum number of tags kept for a lost port. With `MAX_LOST`, this bounds their memory to about 25 MB."""
+_PLACE = attrgetter("name", "machine", "address", "port")
 _RANKS = {state: rank for rank, state in enumerate(get_args(State))}
 
 
@@ -109,18 +111,16 @@ class InstanceIndex:
 
 def _merged(instances: Iterable[Instance]) -> list[Instance]:
     """Sort instances, and merge those that several nodes of one machine report; the healthiest state wins."""
-    merged: dict[tuple[str, str, str, int], Instance] = {}
-    for entry in sorted(
-        instances, key=lambda instance: (_RANKS[instance.state], instance.node.int, instance.tags)
-    ):
-        key = entry.name, entry.machine, entry.address, entry.port
-        first = merged.setdefault(key, entry)
-        if first is not entry:
-            merged[key] = _joined(first, entry)
-    found = [merged[key] for key in sorted(merged)]
+    found = []
+    for _, (first, *others) in groupby(sorted(instances, key=_PLACE), _PLACE):
+        found.append(reduce(_joined, sorted((first, *others), key=_precedence)) if others else first)
     if not found or found[0].port:
         return found
     return [machine for _, twins in groupby(found, attrgetter("machine")) for machine in _machines(twins)]
+
+
+def _precedence(instance: Instance) -> tuple[int, UUID, tuple[str, ...]]:
+    return _RANKS[instance.state], instance.node, instance.tags
 
 
 def _machines(namesakes: Iterable[Instance]) -> list[Instance]:

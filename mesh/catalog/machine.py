@@ -214,7 +214,8 @@ class OwnMachine:
     def _poll(self) -> None:
         name = _host_name() if self._follows_name else self._name
         seen = [place.rpartition(":")[0].strip("[]") for place in self._links.seen_at]
-        is_direct = any(host in self.hosts for host in seen) if seen else self._is_direct
+        seen = [host for host in seen if not wire.is_loopback(host)]
+        is_direct = all(host in self.hosts for host in seen) if seen else self._is_direct
         if (name, is_direct) != (self._name, self._is_direct):
             self._name, self._is_direct = name, is_direct
             self._handle_change()

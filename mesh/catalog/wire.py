@@ -64,7 +64,7 @@ class Details(Value, omit_defaults=True):
     inner: tuple[str, ...] = ()
     """Its addresses on bridges for containers and virtual machines, which other machines may have too."""
     direct: bool = False
-    """Whether a seed sees it at one of these addresses, and so without NAT."""
+    """Whether all its seeds see it at one of these addresses, and so without NAT."""
     ports: dict[str, PortDetails] = msgspec.field(default_factory=dict)
     """By `port_key`."""
 

@@ -50,6 +50,7 @@ def address_kind(address: str) -> int:
     return rdatatype.AAAA if ":" in address else rdatatype.A
 
 
+@lru_cache(maxsize=4096)
 def address_data(address: str) -> bytes:
     """Return the data of an A or AAAA record."""
     return socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
@@ -60,6 +61,7 @@ def address_label(address: str) -> str:
     return address_data(address).hex("-", 2) if ":" in address else address.replace(".", "-")
 
 
+@lru_cache(maxsize=4096)
 def service_data(address: str, port: int, suffix: bytes) -> bytes:
     """Return the data of an SRV record, whose target is the label of the address followed by an encoded name."""
     label = address_label(address).encode()
@@ -74,6 +76,12 @@ def record(owner: bytes, kind: int, data: bytes) -> bytes:
 @lru_cache(maxsize=256)
 def _record_head(kind: int, size: int) -> bytes:
     return _RECORD.pack(kind, rdataclass.IN, TTL, size)
+
+
+@lru_cache(maxsize=4096)
+def _address_record(address: str) -> bytes:
+    """Return an A or AAAA record without its owner."""
+    return record(b"", address_kind(address), address_data(address))
 
 
 def render(
@@ -114,7 +122,7 @@ def _append_answers(message: bytearray, result: Result, rotation: int, limit: in
     """Append the records that fit, and return the offsets of their data."""
     offsets, kind = [], int(result.kind)
     for data in result.records[rotation:] + result.records[:rotation]:
-        answer = record(_QUESTION_NAME, kind, data)
+        answer = _QUESTION_NAME + _record_head(kind, len(data)) + data
         if len(message) + len(answer) > limit:
             break
         message += answer
@@ -129,7 +137,7 @@ def _append_targets(message: bytearray, result: Result, offsets: Sequence[int], 
         if address not in written:
             target = offset + _SERVICE.size
             owner = (_POINTER | target).to_bytes(2) if target <= _MAX_OFFSET else data[_SERVICE.size :]
-            additional = record(owner, address_kind(address), address_data(address))
+            additional = owner + _address_record(address)
             if len(message) + len(additional) > limit:
                 break
             message += additional

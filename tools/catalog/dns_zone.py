@@ -49,7 +49,7 @@ _COOKIE = b"\x00\x0c\x00\x0a\x00\x08"
 _TRANSFERS = (rdatatype.AXFR, rdatatype.IXFR)
 _PROTOCOLS = ("_tcp", "_udp")
 
-_Key = tuple[bytes, bytes, bytes, bool, View | None]
+_Key = tuple[bytes, bool, View | None]
 
 
 class _Question(Value):
@@ -64,7 +64,7 @@ class _Question(Value):
 
 
 class _CacheEntry:
-    """The responses to one query, each as the parts before and after the name that was asked for, without the id."""
+    """The responses to one query, without their ids."""
 
     __slots__ = ("question", "responses", "result", "turn", "version")
 
@@ -72,7 +72,7 @@ class _CacheEntry:
         self.question, self.result, self.version = question, result, version
         rotates = result.kind in (rdatatype.A, rdatatype.AAAA) and result.records
         count = min(len(result.records), _MAX_ROTATIONS) if rotates else 1
-        self.responses: list[tuple[bytes, bytes] | None] = [None] * count
+        self.responses = [b""] * count
         self.turn = 0
 
 
@@ -105,12 +105,14 @@ class Zone:
             source: the address of the client.
             admit: decides whether a message without a cached response is parsed.
         """
-        # Some resolvers randomize the name's letter case, and dig and BIND send a random cookie.
-        end = wire.find(0, HEADER_SIZE)
-        name, view = wire[HEADER_SIZE:end], None if is_loopback(source) else self._view_of(source)
-        rest = wire[end:-8] + bytes(8) if wire[-14:-8] == _COOKIE else wire[end:]
-        key = wire[2:HEADER_SIZE], name.lower(), rest, is_datagram, view
-        entry = self._cache.get(key)
+        view = None if source == "127.0.0.1" else self._view_of(source)
+        # dig and BIND send a random cookie, which has no effect on the response.
+        key = wire[2:-8] + bytes(8) if wire[-14:-8] == _COOKIE else wire[2:], is_datagram, view
+        name = b""
+        if (entry := self._cache.get(key)) is None:
+            # Some resolvers randomize the letter case of the name. The cache has it in lower case.
+            name = wire[HEADER_SIZE : wire.find(0, HEADER_SIZE)]
+            entry = self._cache.get(key := (_with_name(key[0], name.lower()), is_datagram, view))
         if entry is not None and entry.version != self._catalog.version:
             entry.version = self._catalog.version
             if self._resolve(entry.question) != entry.result:
@@ -118,10 +120,15 @@ class Zone:
                 entry = None
         if entry is not None:
             entry.turn = (entry.turn + 1) % len(entry.responses)
-            if parts := entry.responses[entry.turn]:
-                return wire[:2] + parts[0] + name + parts[1]
+            if response := entry.responses[entry.turn]:
+                return wire[:2] + (_with_name(response, name) if name else response)
         elif not admit():
             return b""
+        return self._build(wire, key, entry)
+
+    def _build(self, wire: bytes, key: _Key, entry: _CacheEntry | None) -> bytes | None:
+        """Parse a query, and return and cache its response."""
+        _, is_datagram, view = key
         if (query := _parse(wire)) is None:
             return None
         if (code := _refusal(query)) is not None:
@@ -134,19 +141,22 @@ class Zone:
         authority = self._denial if is_denial and entry.question.labels is not None else b""
         rotation = entry.turn * len(result.records) // len(entry.responses)
         response = dns_wire.render(query, result, rotation, authority, is_datagram=is_datagram)
-        if result.code != rcode.SERVFAIL and response[HEADER_SIZE:end] == name:
-            entry.responses[entry.turn] = response[2:HEADER_SIZE], response[end:]
+        asked = wire[HEADER_SIZE : wire.find(0, HEADER_SIZE)]
+        if result.code != rcode.SERVFAIL and response.startswith(asked, HEADER_SIZE):
+            entry.responses[entry.turn] = _with_name(response[2:], asked.lower())
             self._store(key, entry, len(response))
         return response
 
     def _view_of(self, source: str) -> View | None:
+        if is_loopback(source):
+            return None
         if self._views.networks is not self._catalog.networks:
             self._views = Views(self._catalog.networks)
         return self._views.of(source)
 
     def _store(self, key: _Key, entry: _CacheEntry, size: int) -> None:
         if self._cache.get(key) is not entry:
-            size += _ENTRY_SIZE + len(key[1]) + len(key[2]) + _RECORD_SIZE * len(entry.result.records)
+            size += _ENTRY_SIZE + len(key[0]) + _RECORD_SIZE * len(entry.result.records)
         if self._cache_size + size > MAX_CACHE:
             self._cache, self._cache_size = {}, 0
         self._cache[key] = entry
@@ -230,7 +240,7 @@ class Zone:
         if kind != rdatatype.SRV:
             return _addresses([] if question.labels and question.labels[-1] in _PROTOCOLS else choices, kind)
         pairs = zip(instances, choices, strict=True)
-        ports = sorted({(addresses[0], entry.port) for entry, addresses in pairs if addresses and entry.port})
+        ports = dict.fromkeys([(found[0], entry.port) for entry, found in pairs if found and entry.port])
         suffix = name_data(f"addr.{self.domain}")
         records = tuple([dns_wire.service_data(address, port, suffix) for address, port in ports])
         return Result(rcode.NOERROR, kind, records, tuple([address for address, _ in ports]))
@@ -256,6 +266,11 @@ class Zone:
             name_data(f"{name}.{self.domain}") for name in names if question.kind == rdatatype.PTR
         )
         return Result(rcode.NOERROR, rdatatype.PTR, records)
+
+
+def _with_name(message: bytes, name: bytes) -> bytes:
+    """Replace the name in a message without its id by another spelling."""
+    return message[: HEADER_SIZE - 2] + name + message[HEADER_SIZE - 2 + len(name) :]
 
 
 def _parse(wire: bytes) -> dns.message.Message | None:
