@@ -6,6 +6,7 @@ and passes through the subscription's `Ledger`: a publisher's catch-up, a keeper
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -155,15 +156,20 @@ class Ledger:
 
     def note_kept(self, message: TopicMessage[Any]) -> None:
         """Record a message that its publisher keeps."""
-        publisher, key = message.sender.uuid, hash(message.topic)
-        state = self._states.get(key)
+        self.note_all_kept([message])
+
+    def note_all_kept(self, messages: Sequence[TopicMessage[Any]]) -> None:
+        """Record one or more messages that one publisher keeps."""
+        publisher, states = messages[0].sender.uuid, self._states
         self._present.add(publisher)
-        if state is not None and state.publisher is publisher and state.is_kept:
-            state.published, state.sent = message.published, message.sent
-        elif state is not None and self._is_taken_over(state, message) and message.sent < state.sent:
-            state.predecessors = _with(state.predecessors, publisher)
-        else:
-            self._states[key] = _replacing(state, message, is_kept=True)
+        for message in messages:
+            state = states.get(key := hash(message.topic))
+            if state is not None and state.publisher is publisher and state.is_kept:
+                state.published, state.sent = message.published, (message.published + message.shift) / 1e9
+            elif state is not None and self._is_taken_over(state, message) and message.sent < state.sent:
+                state.predecessors = _with(state.predecessors, publisher)
+            else:
+                states[key] = _replacing(state, message, is_kept=True)
 
     def note_gap_known(self, topic: str, publisher: UUID) -> None:
         """Record that a publisher has counted the losses that follow the message delivered by a keeper."""
