@@ -26,6 +26,8 @@ from tests.lan.host import environment
 from tests.ports import free_port
 from tests.waiting import until
 
+from .helpers import meet
+
 pytestmark = pytest.mark.integration
 FILTERS = pytest.mark.parametrize("inward", ["#", "cmd/#"])
 """The bridge sees retained messages through its inward subscription, or else has to look them up."""
@@ -124,8 +126,10 @@ async def bridges(loopback):
     """Return a function that starts a bridge with its `node`; `stop()` ends both."""
     async with AsyncExitStack() as stack:
 
-        async def start(address, inward=("#",), outward=("",), *, node=None, wait=True, **options):
-            route = await asyncio.to_thread(Route, address, inward, outward)
+        async def start(
+            address, inward=("#",), outward=("",), *, node=None, wait=True, exact=False, **options
+        ):
+            route = await asyncio.to_thread(Route, address, inward, outward, exact=exact)
             own = await stack.enter_async_context(AsyncExitStack())
             member = covey.Node("bridge", interface=loopback, headers=route.headers, **node or {})
             await own.enter_async_context(member)
@@ -482,3 +486,40 @@ async def test_a_bridge_stops_although_its_broker_no_longer_reads(bridges, robot
         await asyncio.wait_for(bridge.stop(), 60)
         assert bridge.dropped == 1
         writers[0].transport.abort()
+
+
+async def test_a_retained_message_stays_while_any_broker_of_the_mesh_has_it(
+    mosquitto, bridges, serve, connect, monkeypatch
+):
+    monkeypatch.setattr(session, "FAILOVER_TIME", 600.0)
+    (first, one), (second, other) = await serve("one"), await serve("other")
+    await meet(serve, one, other)
+    await (await connect(second, "bell")).ack("bell", b"ring")  # The bridge now reads both brokers.
+    await bridges(mosquitto)
+    await (await connect(first, "heater")).ack("heater", b"21", retain=True)
+    await becomes_retained(mosquitto, {"heater": b"21"})
+    async with client(mosquitto, "heater") as watcher:
+        await serve.stops[one]()
+        await until(lambda: len(watcher.heard) > 1)
+        assert [payload for _, payload, _ in watcher.heard] == [b"21", b"21"]
+    await (await connect(second, "panel")).ack("heater", b"", retain=True)
+    await becomes_retained(mosquitto, {})
+
+
+async def test_a_broker_of_the_same_mesh_is_refused(serve, loopback):
+    port, _ = await serve()
+    route = await asyncio.to_thread(Route, BrokerAddress("127.0.0.1", port), ["#"], [""])
+    async with covey.Node("bridge", interface=loopback, headers=route.headers) as node:
+        with pytest.raises(OptionError, match="is a member of this mesh"):
+            await (await asyncio.to_thread(Bridge, node, route)).run()
+
+
+async def test_only_exact_topics_leave_and_none_that_has_left_before(mosquitto, bridges, robot):
+    bridge = await bridges(mosquitto, ["none"], ["motor/1"], exact=True)
+    mark = {"covey-mesh": robot.mesh, "covey-bridge": f"site {bridge.node.uuid.hex} node 1"}
+    async with client(mosquitto) as watcher:
+        await robot.wait_subscribed("motor/1", timeout=60)
+        await robot.publish("motor/10", b"other")
+        await robot.publish("motor/1", b"returned", properties=mark)
+        await robot.publish("motor/1", b"new")
+        assert await until(lambda: watcher.heard) == [("motor/1", b"new", False)]

@@ -299,3 +299,16 @@ async def test_a_broker_with_a_limited_certificate_serves_its_topics_and_refuses
         await sensor.publish("temp/kitchen", 21.5)
         assert await client.message() == ("temp/kitchen", b"21.5", False)
     assert node.statistics().offences["permission"] == 2
+
+
+@pytest.mark.parametrize("accept", ["application/json", "text/event-stream"])
+async def test_the_brokers_own_prefixes_give_no_access_to_topics_of_the_mesh(site, accept):
+    for topic in ("$SYS/plant", "$error/plant", "$answer/plant", "$serve/lamp/1", ALLOWED):
+        await site.node.publish(topic, "x", keep=True)
+    async with site.request("GET", "/topics/", "lamp", {"Accept": accept}) as answer:
+        assert b"$" not in await answer.content.readuntil(ALLOWED.encode())
+
+
+def test_a_guest_has_the_name_of_its_certificate():
+    access = CertifiedGuests({key("thermo"): ONLY_LAMPS}.get, {key("thermo"): "thermo"}.get)
+    assert access.admit("doorbell", b"thermo").name == "thermo"

@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
+import threading
+import time
+from uuid import UUID
 
 import pytest
 
 from covey.errors import ResourceError
+from covey.mqtt import retained_file
+from covey.mqtt.messages import Batch
+from covey.mqtt.retained import RetainedMessages
+from covey.mqtt.retained_file import RetainedFile
+from covey.unexpected import stop_task
+from tests.waiting import until
 
 
 async def say(client, topic, payload, **options):
@@ -45,3 +55,30 @@ async def test_a_file_serves_one_broker_and_nothing_else(serve, tmp_path):
     database.close()
     with pytest.raises(ResourceError, match="is not a file of"):
         await serve("third", store=other)
+
+
+async def test_closing_stores_all_changes_although_a_write_is_in_progress(tmp_path, monkeypatch):
+    monkeypatch.setattr(retained_file, "_PAUSE", 0.0)
+    path, retained = str(tmp_path / "retained.db"), RetainedMessages()
+    file, has_begun, may_end = RetainedFile(path, retained), threading.Event(), threading.Event()
+    await file.open()
+    store = file._store
+
+    def slow_store(rows):
+        if not has_begun.is_set():
+            has_begun.set()
+            may_end.wait()
+        store(rows)
+
+    file._store = slow_store
+    writing = asyncio.create_task(file.run())
+    retained.put(Batch("a", [b"old"]), time.time(), UUID(int=1))
+    retained.put(Batch("b", [b"old"]), time.time(), UUID(int=1))
+    await until(has_begun.is_set)
+    retained.put(Batch("a", [b"new"]), time.time(), UUID(int=1))
+    await stop_task(writing)
+    asyncio.get_running_loop().call_later(0.05, may_end.set)
+    await file.close()
+    file = RetainedFile(path, RetainedMessages())
+    assert {batch.topic: batch.payloads[0] for batch, _ in await file.open()} == {"a": b"new", "b": b"old"}
+    await file.close()

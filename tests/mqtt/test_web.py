@@ -483,3 +483,38 @@ async def test_the_limit_for_headers_also_applies_to_later_requests(http):
         with suppress(ConnectionResetError):
             assert await reader.read() == b""
         writer.transport.abort()
+
+
+async def next_event(events):
+    return json.loads((await events.content.readuntil(b"\n\n")).removeprefix(b"data: "))
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("has_room", [True, False])
+async def test_a_new_stream_gets_all_kept_values_or_their_count(http, monkeypatch, has_room):
+    monkeypatch.setattr(api, "MAX_BACKLOG_BYTES", 0)
+    monkeypatch.setattr(api, "_MIN_BACKLOG_BYTES", 10_000)
+    monkeypatch.setattr(api, "MAX_BODY_BYTES", 1 << 20 if has_room else -1)
+    async with http() as (session, node, _):
+        for number in range(50):
+            await node.publish(f"u/{number:02}", "x" * 1000, keep=True)
+        async with session.get("/topics/u/", headers={"Accept": "text/event-stream"}) as events:
+            seen = [await next_event(events)]
+            while seen[-1]["topic"] != "u/49":
+                seen.append(await next_event(events))
+    assert (len(seen), seen[0].get("missed")) == ((50, None) if has_room else (10, 40))
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("query", "topics"), [("", ["m/10", "m/1/x", "m/1"]), ("?exact=1", ["m/1"])])
+async def test_a_stream_selects_a_prefix_or_one_topic_and_the_node_does_not_warn(http, caplog, query, topics):
+    async with (
+        http() as (session, node, _),
+        session.get(f"/topics/m/1{query}", headers={"Accept": "text/event-stream"}) as events,
+    ):
+        for topic in ("m/2", "m/10", "m/1/x", "m/1"):
+            await node.publish(topic, topic, keep=True)
+        assert [(await next_event(events))["topic"] for _ in topics] == topics
+        async with session.get(f"/topics/m/1{query}") as answer:
+            assert await answer.text() == "m/1"
+    assert "is a prefix" not in caplog.text

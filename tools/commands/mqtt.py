@@ -21,7 +21,7 @@ from covey.tools.signals import run_daemon
 
 PORT = 1883
 TLS_PORT = 8883
-_BRIDGE_OPTIONS = ("broker", "inward", "outward", "ca_file", "client_id")
+_BRIDGE_OPTIONS = ("broker", "inward", "outward", "exact", "ca_file", "client_id")
 _SHARED_OPTIONS = ("certificate", "certificate_key", "plain")
 
 
@@ -132,6 +132,11 @@ class _MqttCommand(click.Group, MeshCommand):
     help="With --broker: pattern of topics that go to the broker; repeatable. Default: all.",
 )
 @click.option(
+    "--exact",
+    is_flag=True,
+    help="With --broker: an --out pattern without * selects only that topic, instead of all that begin with it.",
+)
+@click.option(
     "--ca-file",
     metavar="FILE",
     help="With --broker mqtts://: trust the certificates in this file. Default: the system's authorities.",
@@ -222,7 +227,7 @@ def _run_bridge(options: MeshOptions, given: dict[str, Any]) -> None:
         _warn(["certificate"], "has no effect: only a --broker that begins with mqtts:// is encrypted")
         if not address.password:
             _warn(["plain"], "has no effect: there is no password to send")
-    route = Route(address, given["inward"] or ("#",), given["outward"] or ("",))
+    route = Route(address, given["inward"] or ("#",), given["outward"] or ("",), exact=given["exact"])
     if address.password and not (address.is_encrypted or route.is_local or given["plain"]):
         raise click.UsageError(
             f"mqtt:// would send the password to {address.host} in clear text; use mqtts://, or allow it with --plain"

@@ -381,10 +381,10 @@ class Cluster:
         return encode(time.time())
 
     async def _read_topic(self) -> None:
-        async with self._node.subscribe(wire.TOPIC) as messages:
+        async with self._node.subscribe(wire.TOPIC, exact=True) as messages:
             async for message in messages:
                 other = self.others.get(message.sender.uuid)
-                if other is None or message.topic != wire.TOPIC or wire.UPDATE in other.peer.services:
+                if other is None or wire.UPDATE in other.peer.services:
                     continue
                 if message.missed:
                     other.needs_catch_up.set()

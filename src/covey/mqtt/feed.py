@@ -31,7 +31,16 @@ from covey.security.trust.patterns import EVERYTHING
 from covey.unexpected import contained, note
 
 from .accounting import Accounts
-from .filters import INTERNAL, RESERVED, Levels, check_topic, generalize, includes, pattern_of
+from .filters import (
+    INTERNAL,
+    RESERVED,
+    Levels,
+    check_topic,
+    explicit_prefix,
+    generalize,
+    includes,
+    pattern_of,
+)
 from .messages import Batch
 from .packets import PacketRefused
 from .properties import batch_from_mesh
@@ -204,7 +213,7 @@ class Feed:
         return next(
             (
                 pattern
-                for pattern in (pattern_of(name), prefix)
+                for pattern in (pattern_of(name), explicit_prefix(prefix))
                 if permitted.overlaps(pattern.partition("*")[0])
             ),
             None,

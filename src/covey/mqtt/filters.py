@@ -83,7 +83,7 @@ def fits(name: str, topic: str) -> bool:
 def pattern_of(name: str) -> str:
     """Return a covey pattern for all topics that match a filter, and perhaps some more.
 
-    covey has no pattern for one topic alone, and treats a star in a topic as a wildcard.
+    covey treats a star in a topic as a wildcard.
     """
     if name == "#":
         return ""
@@ -93,7 +93,22 @@ def pattern_of(name: str) -> str:
     if "*" not in "".join(levels):
         levels.append("**")  # matches the topic itself, too
     pattern = "/".join(levels)
-    return pattern if len(pattern.encode()) <= _MAX_PATTERN else name.partition("+")[0].partition("#")[0]
+    return (
+        pattern
+        if len(pattern.encode()) <= _MAX_PATTERN
+        else name[: name.rfind("/", 0, _first_wildcard(name)) + 1]
+    )
+
+
+def _first_wildcard(name: str) -> int:
+    return len(name.partition("+")[0].partition("#")[0].partition("*")[0])
+
+
+def explicit_prefix(pattern: str) -> str:
+    """Spell a prefix that ends inside a level with wildcards, so that the node does not warn of what it matches."""
+    is_partial = pattern and "*" not in pattern and not pattern.endswith("/")
+    explicit = f"{pattern}*/**"
+    return explicit if is_partial and len(explicit.encode()) <= _MAX_PATTERN else pattern
 
 
 def includes(wide: Levels, narrow: Levels) -> bool:

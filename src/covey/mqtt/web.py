@@ -27,6 +27,7 @@ from covey.security.sodium import AeadKey
 from .access import Guest
 from .content_types import decode_content, detect_encoding
 from .feed import NO_TOPIC
+from .filters import explicit_prefix
 from .http_listener import admit
 from .packets import BAD_PASSWORD, NOT_AUTHORIZED, QUOTA, TOO_LARGE, PacketRefused
 from .websocket import serve_websocket
@@ -197,7 +198,7 @@ class WebApi:
     # -- writing
 
     async def _publish(self, request: web.Request, guest: Guest) -> web.StreamResponse:
-        keep = request.query.get("keep", "0").lower() not in ("0", "no", "false", "")
+        keep = _is_set(request, "keep")
         async with self._body(request) as body:
             encoding, data = _decode_body(request, body)
             count = await self._broker.put(
@@ -248,15 +249,17 @@ class WebApi:
     # -- reading
 
     async def _read(self, request: web.Request, guest: Guest) -> web.StreamResponse:
-        pattern = request.match_info["topic"]
+        pattern, is_exact = request.match_info["topic"], _is_set(request, "exact")
         if "text/event-stream" in request.headers.get("Accept", ""):
-            return await self._follow(request, guest, pattern)
+            pattern = pattern if is_exact else explicit_prefix(pattern)
+            return await self._follow(request, guest, self._node.subscribe(pattern, exact=is_exact, own=True))
+        is_topic = "*" not in pattern and (is_exact or pattern[-1:] not in ("", "/"))
         async with self._lookups:
-            found = await self._node.get(pattern)
+            found = await self._node.get(pattern, exact=is_topic)
         found = [message for message in found if guest.may_read_from_mesh(message.topic)]
         if exact := [message for message in found if message.topic == pattern]:
             found = [max(exact, key=lambda message: message.sent)]
-        elif pattern and "*" not in pattern and not pattern.endswith("/"):
+        elif is_topic:
             raise web.HTTPNotFound(text=f"No node keeps a value of {pattern}.\n")
         size = sum(len(message.data) for message in found)
         if size > _SMALL_BODY and self._body_bytes > MAX_BODY_BYTES:
@@ -296,11 +299,13 @@ class WebApi:
         with self._holding(len(event := _message_json(message, missed))):
             await output.add(b"data: ", event, b"\n\n")
 
-    async def _follow(self, request: web.Request, guest: Guest, pattern: str) -> web.StreamResponse:
+    async def _follow(
+        self, request: web.Request, guest: Guest, messages: Subscription[Any]
+    ) -> web.StreamResponse:
         """Send messages as server-sent events."""
         if self._stream_count >= MAX_STREAMS:
             raise _busy(f"There are {MAX_STREAMS} event streams already.")
-        messages, reported = self._node.subscribe(pattern, own=True), 0
+        reported = 0
 
         async def send(batch: list[TopicMessage[Any]]) -> None:
             # A message's own count covers only its topic, which may never have another message.
@@ -406,6 +411,10 @@ async def _answer_preflight(_request: web.Request) -> web.StreamResponse:
         "Access-Control-Allow-Headers": "Authorization, Content-Type",
     }
     return web.Response(status=204, headers=headers)
+
+
+def _is_set(request: web.Request, option: str) -> bool:
+    return request.query.get(option, "0").lower() not in ("0", "no", "false", "")
 
 
 def _busy(reason: str) -> web.HTTPException:

@@ -83,9 +83,8 @@ class Bridge:
             OptionError: the broker is a member of this mesh.
         """
         try:
-            await self._node.get(
-                self._route.outward[0].text
-            )  # This returns once the node has discovered its peers.
+            # This returns once the node has discovered its peers.
+            await self._route.kept_values(self._node, self._route.outward[:1])
             while True:
                 await self._stand_by()
                 await self._work()
@@ -119,15 +118,14 @@ class Bridge:
         async with AsyncExitStack() as stack:
             forwarders = []
             for pattern in self._route.outward:
-                subscription = self._node.subscribe(pattern.text)
+                subscription = self._node.subscribe(pattern.text, exact=pattern.is_exact)
                 subscription.forgotten = partial(self._handle_forgotten, state)
                 forwarders.append(
                     partial(self._forward, state, await stack.enter_async_context(subscription))
                 )
             # Retained messages are cleared if the mesh has no value for them, so all values must be known first.
-            for pattern in self._route.outward:
-                for message in await self._node.get(pattern.text):
-                    self._handle_kept(state, message)
+            for message in await self._route.kept_values(self._node):
+                self._handle_kept(state, message)
             state.update_members()
             await run_until_one_ends(
                 self._stay_connected(state),

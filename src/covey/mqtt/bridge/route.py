@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import lru_cache
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -28,7 +28,9 @@ from ..filters import check_filter, fits
 from ..packets import FORBIDDEN_CHARACTERS, PacketRefused
 
 if TYPE_CHECKING:
+    from covey.mesh.node import Node
     from covey.mesh.peer import Peer
+    from covey.mesh.topics.message import TopicMessage
 
     from .address import BrokerAddress
 
@@ -63,16 +65,20 @@ class Route:
         address: the broker's address.
         inward: MQTT filters of the topics that enter the mesh.
         outward: patterns of the topics that go to the broker.
+        exact: an outward pattern without wildcards selects only that topic.
 
     Raises:
         OptionError: a filter or pattern is invalid.
     """
 
-    def __init__(self, address: BrokerAddress, inward: Iterable[str], outward: Iterable[str]) -> None:
+    def __init__(
+        self, address: BrokerAddress, inward: Iterable[str], outward: Iterable[str], *, exact: bool = False
+    ) -> None:
         self.address = address
         self.inward = _without_covered(filter(_is_usable_filter, inward))
-        self.outward = tuple(map(_checked_pattern, dict.fromkeys(outward)))
-        filters = digest(sorted(self.inward), sorted(pattern.text for pattern in self.outward))
+        self.outward = tuple(_checked_pattern(text, exact=exact) for text in dict.fromkeys(outward))
+        names = [repr(pattern) if pattern.is_exact else pattern.text for pattern in self.outward]
+        filters = digest(sorted(self.inward), sorted(names))
         self._identity = _Identity(address.port, *_locate(address.host), filters)
 
     @property
@@ -107,6 +113,14 @@ class Route:
         """Return the first outward pattern that matches a mesh topic, or None."""
         encoded = topic.encode()
         return next((pattern for pattern in self.outward if pattern.fits(encoded)), None)
+
+    async def kept_values(self, node: Node, patterns: Iterable[TopicPattern] = ()) -> list[TopicMessage[Any]]:
+        """Return what the mesh keeps for some outward patterns, or for all."""
+        return [
+            message
+            for pattern in patterns or self.outward
+            for message in await node.get(pattern.text, exact=pattern.is_exact)
+        ]
 
     def unwatched_filters(self) -> list[str]:
         """Return filters for the outward topics that the inward subscriptions do not cover."""
@@ -174,10 +188,10 @@ def _is_usable_filter(name: str) -> bool:
     return True
 
 
-def _checked_pattern(text: str) -> TopicPattern:
+def _checked_pattern(text: str, *, exact: bool) -> TopicPattern:
     if text.startswith("$"):
         _log.warning("--out %r has no effect: topics that begin with $ do not go to the broker", text)
-    return TopicPattern(without_mqtt(text))
+    return TopicPattern(without_mqtt(text), exact=exact and bool(text))
 
 
 def _enclosing_filter(pattern: str) -> str:

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.bounded import BoundedTable
 
-from ..filters import pattern_of
 from ..wire import TELL
 
 if TYPE_CHECKING:
@@ -65,16 +64,11 @@ class Successors:
         while True:
             await self._has_pending.wait()
             started, asked = time.monotonic(), dict(self.pending)
-            if len(asked) > _MAX_SINGLE_LOOKUPS:
-                patterns = [pattern.text for pattern in self._route.outward]
-            else:
-                patterns = list(map(pattern_of, asked))
             kept: set[str] = set()
-            for messages in await asyncio.gather(*map(self._node.get, patterns)):
-                for message in messages:
-                    if message.topic in asked and not message.stored:
-                        kept.add(message.topic)
-                        found(message)
+            for message in await self._look_up(asked):
+                if message.topic in asked and not message.stored:
+                    kept.add(message.topic)
+                    found(message)
             done = [
                 topic
                 for topic, deadline in asked.items()
@@ -87,3 +81,9 @@ class Successors:
                 self._has_pending.clear()
             # A lookup is slow if the mesh keeps many values.
             await asyncio.sleep(max(_LOOKUP_INTERVAL, 2 * (time.monotonic() - started)))
+
+    async def _look_up(self, topics: Collection[str]) -> list[TopicMessage[Any]]:
+        if len(topics) > _MAX_SINGLE_LOOKUPS or any("*" in topic for topic in topics):
+            return await self._route.kept_values(self._node)
+        results = await asyncio.gather(*(self._node.get(topic, exact=True) for topic in topics))
+        return [message for found in results for message in found]

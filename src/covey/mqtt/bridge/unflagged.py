@@ -13,6 +13,7 @@ from covey.bounded import BoundedTable
 if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.topics.message import TopicMessage
+    from covey.mesh.topics.pattern import TopicPattern
 
     from .route import Route
 
@@ -29,7 +30,7 @@ class UnflaggedValues:
         self._flagging: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
         self._is_kept: BoundedTable[int, bool] = BoundedTable(_MAX_TOPICS)
         """Keyed by the hash of topic and publisher."""
-        self._pending: set[str] = set()
+        self._pending: set[TopicPattern] = set()
         """The outward patterns that have new topics."""
         self._has_pending = asyncio.Event()
 
@@ -45,7 +46,7 @@ class UnflaggedValues:
             self._is_kept[key] = True
         elif key not in self._is_kept and (pattern := self._route.outward_pattern(message.topic)):
             self._is_kept[key] = False
-            self._pending.add(pattern.text)
+            self._pending.add(pattern)
             self._has_pending.set()
         return self._is_kept.get(key, False)
 
@@ -56,12 +57,11 @@ class UnflaggedValues:
             self._has_pending.clear()
             pending, self._pending = self._pending, set()
             started = time.monotonic()
-            for pattern in pending:
-                for message in await self._node.get(pattern):
-                    if (
-                        not message.keep
-                        and self._is_kept.get(hash((message.topic, message.sender.uuid))) is False
-                    ):
-                        found(message)
+            for message in await self._route.kept_values(self._node, pending):
+                if (
+                    not message.keep
+                    and self._is_kept.get(hash((message.topic, message.sender.uuid))) is False
+                ):
+                    found(message)
             # A lookup is slow if the mesh keeps many values, and some publishers never run out of new topics.
             await asyncio.sleep(max(_LOOKUP_INTERVAL, 5 * (time.monotonic() - started)))

@@ -1,0 +1,84 @@
+"""What MQTT clients and the mesh's programs see of each other when one side comes and goes."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from covey.mesh.services.messages import MAX_SERVICES
+from tests.simulation import simulated
+
+from .site import Device, start_broker
+
+
+async def start(world):
+    """Return a broker, a program, and a process for clients."""
+    lan = world.link()
+    broker, program = await start_broker(world, lan, "broker"), await world.host("program", lan).start_node()
+    await asyncio.sleep(3)
+    return broker, program, world.host("clients", lan).process()
+
+
+@pytest.mark.parametrize("name", ["robot/status", "$share/g/robot/status"])
+@simulated
+async def test_a_program_that_returns_is_online_again(world, name):
+    broker, robot, clients = await start(world)
+    dashboard = await clients.run(Device.connect(broker, "dashboard"))
+    await clients.run(dashboard.subscribe(name))
+    await robot.run(robot.node.last_words("robot/status", "offline"))
+    await robot.run(robot.node.publish("robot/status", "online", keep=True))
+    for _ in range(2):
+        await asyncio.sleep(1)
+        with world.cut(robot.host, broker.host):
+            await asyncio.sleep(15)
+        await asyncio.sleep(20)
+    late = await clients.run(Device.connect(broker, "late"))
+    await clients.run(late.subscribe("robot/status"))
+    await asyncio.sleep(1)
+    assert dashboard.payloads == [b"online", b"offline"] * 2 + [b"online"]
+    assert late.payloads == [b"online"]
+
+
+@simulated
+async def test_a_service_is_offered_wherever_its_provider_is_connected(world):
+    first, program, clients = await start(world)
+    second = await start_broker(world, first.host.interface.link, "second")
+    await asyncio.sleep(3)
+
+    async def providers():
+        await asyncio.sleep(1)
+        return [peer.name for peer in program.node.services().get("lamp", ())]
+
+    for broker in (first, first, second):
+        lamp = await clients.run(Device.connect(broker, "lamp", clean=False))
+        if not lamp.is_present:
+            await clients.run(lamp.subscribe("$serve/lamp/+"))
+        assert await providers() == [broker.name]
+        await clients.run(lamp.abort())
+        assert await providers() == []
+
+
+@simulated
+async def test_every_service_that_is_granted_is_offered(world):
+    broker, program, clients = await start(world)
+    device = await clients.run(Device.connect(broker, "device"))
+    codes = [await clients.run(device.subscribe(f"$serve/lamp{number}/+")) for number in range(MAX_SERVICES)]
+    await asyncio.sleep(3)
+    offered = [name for name in program.node.services() if name.startswith("lamp")]
+    assert codes == [1] * 252 + [0x80] * 4
+    assert len(offered) == 252
+
+
+@simulated
+async def test_a_stalled_program_delays_retained_messages_only_briefly_and_they_stay_first(world):
+    broker, program, clients = await start(world)
+    await program.run(program.node.publish("other", 1))
+    writer, reader = [await clients.run(Device.connect(broker, name)) for name in ("writer", "reader")]
+    await clients.run(writer.publish("lamp", b"retained", retain=True))
+    await asyncio.sleep(1)
+    program.stop()
+    await clients.run(reader.subscribe("lamp", 0))
+    await clients.run(writer.publish("lamp", b"live"))
+    await asyncio.sleep(1)
+    assert reader.payloads == [b"retained", b"live"]
