@@ -10,8 +10,8 @@ import asyncio
 from contextlib import contextmanager
 from math import inf
 
-from ..world.network import TCP, UDP, Packet
-from ..world.tcp import DATA, RESET, SYN, Segment
+from ..world.network import TCP, UDP
+from ..world.tcp import DATA, SYN
 
 _DURATIONS = (0.3, 1, 3, 6, 12, 12, 25, 45)
 _AFTERMATH = 25.0
@@ -188,10 +188,7 @@ class Faults:
 
     async def _reset(self, member, _seconds):
         with self._disturbing(member.host):
-            reset = Segment(RESET, 0, 0, 0)
-            for ends, connection in list(member.host.connections.items()):
-                self._world.network.send(member.host, Packet(TCP, *ends, b"", None, reset))
-                connection.receive(reset, b"")
+            member.host.reset_connections()
 
     async def _throttle(self, member, seconds):
         interface = member.host.interface

@@ -218,8 +218,8 @@ class Invariants:
 
     async def _check_offers(self, run, runs):
         for other in runs:
-            try:
-                found = await run.node.find(other.member.name, count=1, timeout=10)
+            try:  # A port behind NAT is listed as unhealthy.
+                found = await run.node.find(other.member.name, unhealthy=True, timeout=10)
             except TimeoutError:
                 found = []
             if len(found) != 1:
@@ -242,10 +242,20 @@ class Invariants:
                     "delivery", f"{run.name} {stream.subscription.pattern!r} has {publisher.name} as {state}"
                 )
 
-    def check_cleanup(self, survivors):
-        departed = [run for run in self._scenario.runs.values() if not run.is_alive and run.uuid is not None]
-        for run in survivors:
-            if stale := sorted({peer.name for peer in run.node.peers()} & {other.name for other in departed}):
+    async def check_cleanup(self, survivors):
+        """Check that nothing lasts. Lost peers are looked for now and then, so one sample would not show that."""
+        departed = {
+            run.uuid: run.name for run in self._scenario.runs.values() if not run.is_alive and run.uuid
+        }
+        await asyncio.sleep(self.CLEANUP_TIME)
+        lasting = {run: set(references_to(run.process, departed)) for run in survivors}
+        for _ in range(5):
+            if any(lasting.values()):
+                await asyncio.sleep(13)
+            for run, found in lasting.items():
+                found.intersection_update(references_to(run.process, departed))
+        for run, found in lasting.items():
+            if stale := [peer.name for peer in run.node.peers() if peer.uuid in departed]:
                 self._fail("views", f"{run.name} keeps {stale}")
-            elif found := references_to(run.process, {other.uuid: other.name for other in departed}):
-                self._fail("leaks", f"{run.name} still has {found}")
+            elif found:
+                self._fail("leaks", f"{run.name} still has {min(found)}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from covey.mesh.topics import manager
 from covey.mesh.topics.publishing import backlog, replay_buffer
+from covey.mesh.trust import directory_watch
 
 from ..world.patching import Patches
 
@@ -61,16 +62,20 @@ class Layout:
         return self._link(routed=True, firewall=self.kind == "firewalls")
 
 
-def tight_limits(world):
-    """Shrink buffers and queues, so that a few hundred messages overflow them. Returns a context manager."""
-    for host in world.hosts.values():
-        host.max_buffer_size, host.tcp_buffer_size = 65_536, 32_768
+def limits(world, *, tight):
+    """Return a context manager that sets limits. A few hundred messages overflow tight ones."""
+    # There is no inotify, and reading all keys twice a second would take a fifth of the CPU time.
+    values = [(directory_watch, "_POLL_INTERVAL", 8.0)]
+    if tight:
+        values += [
+            (replay_buffer, "_MAX_FRAMES", 100),
+            (backlog, "_MAX_MESSAGES", 120),
+            (manager, "_SUBSCRIBER_QUEUE_LENGTH", 120),
+        ]
+        for host in world.hosts.values():
+            host.max_buffer_size, host.tcp_buffer_size = 65_536, 32_768
     patches = Patches()
-    for module, name, value in (
-        (replay_buffer, "_MAX_FRAMES", 100),
-        (backlog, "_MAX_MESSAGES", 120),
-        (manager, "_SUBSCRIBER_QUEUE_LENGTH", 120),
-    ):
+    for module, name, value in values:
         assert hasattr(module, name), f"{module.__name__} no longer has {name}"
         patches.set(module, name, value)
     return patches

@@ -30,7 +30,7 @@ def references_to(process, departed):
         if timer._context.get(PROCESS) is process:
             values = [getattr(timer._callback, "__self__", None), *timer._args]
             if name := _owner(values, departed):
-                found.append(f"the timer {timer._callback!r} for {name}")
+                found.append(f"a timer of {getattr(timer._callback, '__qualname__', '?')} for {name}")
     found += [repr(sock) for sock in process.sockets if _is_stale(sock)]
     return found
 

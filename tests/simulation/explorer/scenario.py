@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import random
 from collections import defaultdict
 from math import inf
@@ -11,7 +10,7 @@ from math import inf
 from . import programs
 from .faults import Faults
 from .invariants import Invariants
-from .layouts import Layout, tight_limits
+from .layouts import Layout, limits
 from .members import Member
 from .security import MODES
 
@@ -29,13 +28,12 @@ class Scenario:
         dozing_until: the end of a long outage, during which programs do little.
     """
 
-    def __init__(self, world, timeline, folder):
+    def __init__(self, world, timeline, folder, size=None):
         self.world, self.timeline, self.folder, self.seed = world, timeline, folder, world.seed
         self.random = random.Random(f"scenario {self.seed}")
         self.has_long_outage = self.seed % _LONG_OUTAGE_EVERY == 0
-        self.layout = Layout(
-            world, self.random, 3 if self.has_long_outage else self.random.choice((3, 4, 6, 6, 6))
-        )
+        usual_size = 2 if self.has_long_outage else self.random.choice((2, 3, 3, 4, 6))
+        self.layout = Layout(world, self.random, size or usual_size)
         self.mode = self.random.choice(("open", "open", "secret", "secret", "pinned", "authority"))
         self.has_tight_limits = self.random.random() < 0.5
         self.faults = Faults(self, random.Random(f"faults {self.seed}"))
@@ -67,7 +65,7 @@ class Scenario:
 
     async def play(self):
         self._create_members()
-        with tight_limits(self.world) if self.has_tight_limits else contextlib.nullcontext():
+        with limits(self.world, tight=self.has_tight_limits):
             for member in self.random.sample(self.members, len(self.members)):
                 member.start()
                 await asyncio.sleep(self.random.expovariate(50))
@@ -115,5 +113,4 @@ class Scenario:
                 await member.run.leave()
             elif member is not survivor:
                 member.run.process.kill()
-        await asyncio.sleep(self.invariants.CLEANUP_TIME)
-        self.invariants.check_cleanup([member.run for member in self.members if member.run.is_alive])
+        await self.invariants.check_cleanup([member.run for member in self.members if member.run.is_alive])

@@ -9,7 +9,7 @@ from covey.system import interface as system
 
 from . import tcp, udp
 from .firewall import Firewall
-from .network import TCP, UDP, subnet_of
+from .network import TCP, UDP, Packet, subnet_of
 from .processes import Process
 
 _EPHEMERAL_PORTS = 32768, 61000
@@ -145,6 +145,13 @@ class Host:
             connection.discard()
         for process in self.processes:
             process.kill()
+
+    def reset_connections(self):
+        """Break all TCP connections at both ends, as a firewall's forged resets do."""
+        reset = tcp.Segment(tcp.RESET, 0, 0, 0)
+        for ends, connection in list(self.connections.items()):
+            self.network.send(self, Packet(TCP, *ends, b"", None, reset))
+            connection.receive(reset, b"")
 
     # Interfaces
 
