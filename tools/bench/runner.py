@@ -19,7 +19,7 @@ from .plan import Plan
 from .report import Summary, summarise
 from .spec import IMPLEMENTATIONS, PYZMQ, WorkerSpec
 
-PROFILE_SECONDS = 5.0
+PROFILE_SECONDS = 60.0
 """Seconds that a worker may take to write its profile."""
 WORKER = "covey.tools.bench.worker"
 

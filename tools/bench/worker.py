@@ -26,15 +26,21 @@ def main() -> None:
     if not spec.profile:
         _run_role(spec)
     else:
-        import cProfile
-
-        signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))
-        profile = cProfile.Profile()
-        try:
-            profile.runcall(_run_role, spec)
-        finally:
-            profile.dump_stats(spec.profile)
+        _profile_role(spec)
     threading.Event().wait()
+
+
+def _profile_role(spec: WorkerSpec) -> None:
+    """Run the role, and write its profile on SIGTERM, which may come before or after the role has ended."""
+    import cProfile
+
+    def write_and_exit(*_: object) -> None:
+        profile.dump_stats(spec.profile)
+        os._exit(0)  # An exception would be lost if the signal has interrupted a finalizer.
+
+    profile = cProfile.Profile()
+    signal.signal(signal.SIGTERM, write_and_exit)
+    profile.runcall(_run_role, spec)
 
 
 def _run_role(spec: WorkerSpec) -> None:

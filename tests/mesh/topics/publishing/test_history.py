@@ -15,7 +15,7 @@ from covey.mesh.topics.pattern import TopicPattern
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
 from covey.mesh.topics.subscribing.reader import TopicReader
-from covey.mesh.topics.subscription import MESSAGES_LIMIT, Subscription
+from covey.mesh.topics.subscription import Subscription
 from covey.security.secret import Secret
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.waiting import until
@@ -23,8 +23,7 @@ from tests.waiting import until
 pytestmark = pytest.mark.integration
 
 BOSS = UUID(int=7)
-PAGE = 5000
-PAGES = 2 * MESSAGES_LIMIT // PAGE
+PAGE, PAGES, SIZE = 200, 40, 10_000
 
 
 @pytest.fixture
@@ -68,7 +67,7 @@ async def test_elsewhere_the_sender_is_the_publisher(loopback, forged):
 
 
 class FakeKeeper:
-    """Has twice as many topics as a subscription queues messages."""
+    """Has one value for each of many topics."""
 
     def __init__(self) -> None:
         self.read = 0
@@ -80,7 +79,7 @@ class FakeKeeper:
             begin = 1 + self.read * PAGE
             self.read += 1
             yield [
-                StoredMessage(f"t/{n}", UUID(int=1), "a", n * 10**9, n * 10**9, 0, b"x" * 100)
+                StoredMessage(f"t/{n}", UUID(int=1), "a", n * 10**9, n * 10**9, 0, b"x" * SIZE)
                 for n in range(begin, begin + PAGE)
             ]
 
@@ -92,6 +91,7 @@ async def test_a_slow_subscriber_gets_everything_and_the_keeper_reads_no_faster(
         reader = TopicReader(tasks)
         reader.peer_entered(Peer(UUID(int=2), "b", ""), await publisher.bind("tcp://127.0.0.1:*"))
         async with Subscription("", reader.open, reader.remove) as heard:
+            heard.max_bytes = PAGES * PAGE * SIZE // 2
             await until(lambda: heard.is_crowded)
             count = keeper.read
             assert count < PAGES / 2
