@@ -19,6 +19,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v7
+        with: {fetch-depth: 0} # Nodes of earlier commits join a mesh with the current one.
       - run: .ci/run
 
   unit:
