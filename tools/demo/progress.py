@@ -173,16 +173,19 @@ def live_view() -> Iterator[Callable[[Progress], None]]:
     with Live(auto_refresh=False) as live:
         live.console.show_cursor(True)  # Ctrl-Z would leave the terminal without one
         phase, drawn = "", 0.0
+        latest: Progress | None = None
 
         def draw(progress: Progress) -> None:
-            nonlocal phase, drawn
-            now = time.monotonic()
+            nonlocal phase, drawn, latest
+            latest, now = progress, time.monotonic()
             is_due = progress.phase != phase or now - drawn >= DRAW_SECONDS
             if is_due and is_in_foreground(sys.stdout):
                 phase, drawn = progress.phase, now
                 live.update(progress_table(progress), refresh=True)
 
         yield draw
+        if latest is not None and is_in_foreground(sys.stdout):
+            live.update(progress_table(latest), refresh=True)  # The last frame stays on the screen.
 
 
 def progress_table(progress: Progress) -> Table:
