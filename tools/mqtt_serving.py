@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import ssl
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
@@ -15,7 +16,8 @@ from covey.discovery.mdns import advertise
 from covey.errors import CoveyError, KeyFileError, OptionError, ResourceError
 from covey.mesh.peer import Peer
 from covey.mqtt.access import OLD_PASSWORD_GRACE, CertifiedGuests, OpenAccess, SecretPasswords
-from covey.security.member_files import member_folder
+from covey.security.key_file import STATE_VARIABLE, state_path
+from covey.security.member_files import member_folder, user_store
 
 from .advice import printable
 from .listening import listening
@@ -61,11 +63,11 @@ def load_tls(
     Raises:
         KeyFileError: a file cannot be used. If TLS `is_optional`, this is a warning and the result is None.
     """
-    from covey.mqtt.tls import fingerprint, own_certificate, server_context
+    from covey.mqtt.tls import fingerprint, server_context
 
     try:
         if certificate is None:
-            certificate, key = own_certificate(member_folder(options.mesh), host_names)
+            certificate, key = _own_certificate(options.mesh, host_names)
         context = server_context(certificate, key)
     except KeyFileError as error:
         if not is_optional:
@@ -74,6 +76,26 @@ def load_tls(
         return None
     description = f"the certificate is {certificate}, with SHA-256 fingerprint {fingerprint(certificate)}"
     return Tls(context, description, is_optional)
+
+
+def _own_certificate(mesh: str, host_names: Sequence[str]) -> tuple[str, str]:
+    """Return this user's certificate and key: beside the membership or, if that is read-only, in the state folder."""
+    from covey.mqtt.tls import CERTIFICATE_FILE, own_certificate
+
+    membership = own = user_store().folder(mesh)
+    with suppress(KeyFileError):  # With --secret-file, an unreadable membership does not matter.
+        membership = member_folder(mesh)
+    state = state_path("mqtt", os.path.basename(own))
+    for folder in (own, state, membership):  # Devices have pinned an existing one.
+        if os.path.exists(os.path.join(folder, CERTIFICATE_FILE)):
+            return own_certificate(folder, host_names)
+    with suppress(KeyFileError):
+        return own_certificate(membership, host_names)
+    try:
+        return own_certificate(state, host_names)
+    except KeyFileError as error:
+        advice = f"give --certificate and --certificate-key, or set {STATE_VARIABLE} to a writable folder"
+        raise KeyFileError(error.path, f"cannot store a TLS certificate: {error.reason}", advice) from None
 
 
 def is_protected(options: MeshOptions) -> bool:

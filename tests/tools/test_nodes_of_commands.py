@@ -10,6 +10,8 @@ import click
 import pytest
 
 import covey
+from covey.security.member_files import user_store
+from covey.tools.mqtt_serving import load_tls
 from covey.tools.nodes import find_peer, mesh_title, open_node, version_of
 from covey.tools.options import mesh_options
 from covey.tools.reports import peer_fields, peer_line
@@ -38,3 +40,18 @@ async def test_peers_see_the_name_and_version_of_a_command(covey_network, tmp_pa
 
 def test_a_peer_that_reports_no_version_is_shown_as_unknown():
     assert version_of(covey.mesh.Peer(None, "old", "")) == "unknown"
+
+
+@pytest.mark.integration
+def test_a_broker_without_a_writable_home_keeps_its_certificate_as_state(monkeypatch, tmp_path):
+    monkeypatch.setenv("COVEY_STATE_DIR", str(tmp_path))
+    monkeypatch.setenv("XDG_CONFIG_HOME", os.devnull)
+    first = load_tls(options_of(), None, None).description
+    assert str(tmp_path / "mqtt") in first
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    assert load_tls(options_of(), None, None).description == first
+    assert not os.path.exists(user_store().path)
+    for name in ("COVEY_STATE_DIR", "XDG_CONFIG_HOME"):
+        monkeypatch.setenv(name, os.devnull)
+    with pytest.raises(covey.KeyFileError, match="--certificate"):
+        load_tls(options_of(), None, None)

@@ -21,8 +21,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from covey.discovery.interfaces import routable_addresses
 from covey.errors import KeyFileError
 from covey.security.key_file import write_key_file
+from covey.system.entries import make_folders
 from covey.system.interfaces import interface_addresses
 
+CERTIFICATE_FILE = "mqtt-certificate.pem"
 _log = logging.getLogger(__name__)
 _VALIDITY = timedelta(days=3650)
 _RSA_BITS = 2048
@@ -74,10 +76,10 @@ def own_certificate(folder: str, host_names: Sequence[str] = ()) -> tuple[str, s
     Raises:
         KeyFileError: the files cannot be written, or the certificate cannot be read.
     """
-    certificate, key = (os.path.join(folder, name) for name in ("mqtt-certificate.pem", "mqtt-key.pem"))
+    certificate, key = (os.path.join(folder, name) for name in (CERTIFICATE_FILE, "mqtt-key.pem"))
     if not os.path.exists(certificate):
         try:
-            os.makedirs(folder, mode=0o700, exist_ok=True)
+            make_folders(folder)
         except OSError as error:
             raise KeyFileError(folder, (error.strerror or str(error)).lower()) from error
         public, private = _generate(

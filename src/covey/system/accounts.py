@@ -42,6 +42,8 @@ def home_folder() -> str:
     Programs that drop root's privileges, such as supervisord, often leave root's HOME in place. That one is ignored.
     """
     home = os.path.expanduser("~")
+    if home == "~":  # There is neither HOME nor an account, and this path would depend on the current folder.
+        return os.sep
     return user.home if is_foreign(home) and (user := account(own_uid())) else home
 
 
