@@ -111,7 +111,8 @@ def _make_publish() -> Callable[..., int]:
         self: Any, topic: str, data: object, *more: Any, timeout: float | None = None, **options: Any
     ) -> int:
         node, program, count = self._inner, self._program, None
-        if not (more or options) and (table := node._table) is not None and table.is_collecting(topic):
+        table = None if more or options else node._table or node._permitted_table(topic)
+        if table is not None and table.is_collecting(topic):
             encoding, content = encode_value(data)
             count = program.call_without_loop(table.collect, topic, content, encoding)
         if count is None:
