@@ -2,12 +2,14 @@
 
     python -m benchmarks.fan_out [SCENARIO ...] [--programs covey,covey-tcp] [--rounds 3]
 
-Every process has a network namespace of its own, on one bridge. Only covey encrypts and signs. The scenarios are:
+Every process has a network namespace of its own, on one bridge, and the socket buffers of an unprivileged user
+(212,992 bytes). Only covey encrypts and signs. The scenarios are:
 
     12, 40     that many subscribers: bytes on the wire and CPU time
     loss       12 subscribers, each of which loses 5% of its packets
     slow-link  12 subscribers get ten 1 MB frames per second over a 100 Mbit/s link
     full-link  the same, but unicast copies have filled the link when multicast begins to work
+    slow-port  12 subscribers get 16 Mbit/s, but one of them has a 10 Mbit/s port
     cut        multicast stops working in mid-stream
     forgotten  a switch with IGMP snooping forgets its groups in mid-stream
     1, 3       that many subscribers at full speed

@@ -14,14 +14,13 @@ from functools import partial
 from typing import Any, Protocol
 
 import covey
+from tests.lan.unprivileged import MAX_BUFFER_SIZE
 
 Publish = Callable[[bytes], Awaitable[object]]
 OnMessage = Callable[[bytes], None]
 
 _TOPIC = "camera"
 _CDR_HEADER = b"\0\1\0\0"
-_BUFFER_SIZE = 4 << 20
-"""The UDP receive buffer that covey asks for; the other programs get the same."""
 
 
 class Program(Protocol):
@@ -88,7 +87,7 @@ class CycloneDds:
     def _open(self, kind: Callable[..., Any], **options: Any) -> Any:
         core = self._dds["core"]
         os.environ["CYCLONEDDS_URI"] = (
-            f'<Internal><SocketReceiveBufferSize max="{_BUFFER_SIZE}B"/></Internal>'
+            f'<Internal><SocketReceiveBufferSize max="{MAX_BUFFER_SIZE}B"/></Internal>'
         )
         participant = self._dds["domain"].DomainParticipant()
         qos = core.Qos(core.Policy.Reliability.Reliable(10**9), core.Policy.History.KeepAll)
@@ -124,7 +123,7 @@ class Lcm:
     """LCM, which neither encrypts nor repairs."""
 
     def __init__(self) -> None:
-        url = f"udpm://239.255.76.67:7667?ttl=1&recv_buf_size={_BUFFER_SIZE}"
+        url = f"udpm://239.255.76.67:7667?ttl=1&recv_buf_size={MAX_BUFFER_SIZE}"
         self._open = partial(importlib.import_module("lcm").LCM, url)
 
     @asynccontextmanager

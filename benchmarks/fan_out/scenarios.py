@@ -84,6 +84,11 @@ def _restore_multicast(lan: Lan) -> None:
     lan.hosts[0].heal()
 
 
+def _slow_down_one_port(lan: Lan) -> None:
+    port = lan.hosts[1].links["eth0"].port
+    lan.switch.run(f"tc qdisc replace dev {port} root tbf rate 10mbit burst 32k limit 512k")
+
+
 def _snoop(lan: Lan) -> None:
     """Make the bridge forward groups to their members only. Its next query comes after the run."""
     lan.switch.run("ip link set br0 type bridge mcast_query_response_interval 10 mcast_startup_query_count 1")
@@ -121,6 +126,9 @@ SCENARIOS = {
         begin=_cut_multicast,
         event=_restore_multicast,
         event_at=1.0,
+    ),
+    "slow-port": Scenario(
+        12, (Load(500_000, 4),), ("wire_ratio",), prepare=_snoop, begin=_slow_down_one_port
     ),
     "cut": Scenario(12, (_SMALL,), _OUTAGE, event=_cut_multicast, event_at=2.5),
     "forgotten": Scenario(12, (_SMALL,), _OUTAGE, prepare=_snoop, event=_forget_groups, event_at=2.5),

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.lan import Host
+from tests.lan.unprivileged import limit_socket_buffers
 from tests.waiting import until
 
 from .programs import Program, Publish
@@ -75,6 +76,7 @@ class Worker:
         def run() -> None:
             signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends its workers.
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            limit_socket_buffers()
             with host.inside():
                 asyncio.run(main(pipe, *arguments))
 

@@ -21,7 +21,7 @@ from tests.mesh.key_helpers import CertificateAuthority
 
 pytestmark = pytest.mark.lan
 
-PROGRAM = str(Path(__file__).parent / "programs/feed.py")
+ROOT = Path(__file__).parents[2]
 STEADY = [3000, 50]
 """Bytes per message, and messages per second."""
 
@@ -38,7 +38,8 @@ class Studio:
 
     async def start(self, host, subscribers, env=None, **options):
         argument = json.dumps({"subscribers": subscribers, **options})
-        program = await host.start([sys.executable, PROGRAM, argument], env=env or self.environment)
+        command = [sys.executable, "-m", "tests.lan.programs.feed", argument]
+        program = await host.start(command, env=env or self.environment, cwd=ROOT)
         if subscribers:
             self.viewers.append(program)
             self.subscribers += subscribers
@@ -250,7 +251,8 @@ async def test_latest_subscriptions_share_a_feed_that_skips_what_the_link_cannot
     assert await studio.settle() == {0}
 
 
-async def test_wifi_anywhere_on_the_link_keeps_topics_on_tcp_unless_overridden(studio):
+@pytest.mark.parametrize("is_declared", [False, True])
+async def test_wifi_anywhere_on_the_link_keeps_topics_on_tcp_unless_overridden(studio, is_declared):
     viewers, laptop = studio.hosts
     await studio.start(viewers, 4)
     await studio.start(viewers, 1, multicast=False)
@@ -258,8 +260,10 @@ async def test_wifi_anywhere_on_the_link_keeps_topics_on_tcp_unless_overridden(s
     await studio.wait_multicast(4)
     await studio.wait_logged("it has multicast turned off")
 
-    laptop.pretend_wireless()
-    await laptop.start([sys.executable, "-m", "covey", "agent", "--name", "laptop"], env=studio.environment)
+    if not is_declared:
+        laptop.pretend_wireless()
+    environment = studio.environment | {"COVEY_WIFI": "yes" if is_declared else "no"}
+    await laptop.start([sys.executable, "-m", "covey", "agent", "--name", "laptop"], env=environment)
     await studio.wait_logged("'laptop' at 10.77.0.3 may use Wi-Fi")
     await studio.wait_multicast(0)
     await studio.flow()

@@ -27,8 +27,9 @@ _MAX_STALLED, _MAX_STALLED_CONGESTED = 40, 400
 """Maximum ticks without progress. Keys and repairs are slow on a connection that still has a backlog."""
 _MAX_HOLDING = 8
 """How long a member may hold up the others: ticks spent waiting for it, minus ticks spent not waiting."""
-MAX_LAG: Final = 10
-"""Ticks by which datagrams may reach a member later than the fastest one."""
+_MAX_LAG, _MAX_HOLDING_LAG = 10, 3
+"""Ticks by which datagrams may reach a member later than the fastest one; the lower limit applies if it holds up the
+others. A busy process reports late but has heard everything, so such a lag means that its port is slow."""
 _MIN_ROUND = 128
 """The shortest round, in datagrams. The window is adjusted once per round."""
 _PROMPT, _LIGHT_WINDOW = 2, 2 * MIN_WINDOW
@@ -146,7 +147,7 @@ class Member:
                 ranges.append((begin, end))
                 self._lost += end - begin
                 self._repaired_until = end
-        self._adjust_window(is_prompt=age <= _PROMPT)
+        self._adjust_window(is_prompt=age <= _PROMPT and not self.holding)
         return ranges
 
     def _handle_progress(self, report: Report) -> None:
@@ -200,6 +201,11 @@ class Member:
             return False
         self._is_polled = True
         return True
+
+    def check_lag(self, lag: int) -> None:
+        """Judge a report that shows less progress than the fastest member had made this many ticks ago."""
+        if lag > (_MAX_HOLDING_LAG if self.holding >= _MAX_HOLDING_LAG else _MAX_LAG):
+            self.fail(Failure.SLOW)
 
     def fail(self, failure: Failure) -> None:
         """End the membership. A member that has answered the offer but heard no probe gets that as the reason."""

@@ -13,14 +13,14 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, NamedTuple
 
 from covey.transports.zmtp.frames import Message
 
 from ..wire import WITH_LONG_NUMBER, Kind, published_in
 from . import wire
-from .member import MAX_LAG, Failure, Member
+from .member import Member
 from .send_queue import Entry, SendQueue
 from .wire import (
     ASK,
@@ -72,7 +72,7 @@ class _Record(NamedTuple):
     """When it was sent."""
 
 
-_FIRST_OF, _END_OF = attrgetter("first"), attrgetter("end")
+_FIRST_OF, _END_OF, _HEARD_OF = attrgetter("first"), attrgetter("end"), itemgetter(0)
 
 
 class FeedSender:
@@ -101,13 +101,15 @@ class FeedSender:
         self._fenced: dict[Member, None] = {}
         """Members whose connections got frames after the last frame of the feed."""
         self._held: list[_Record] = []
+        self._first_heard: list[tuple[int, int]] = []
+        """The progress of the fastest member: its values of `heard`, each with the tick of its report."""
         self._full: set[Member] = set()
         """The members whose reports the next record is waiting for."""
         self._epoch = bytes(EPOCH_SIZE)
         self._next = self._asked = self._announced = self._sent_at_tick = self._burst_start = 1
         """Datagram numbers: the next one to send, and its value at the last report request, the last heartbeat, the
         last tick, and the start of the current burst."""
-        self._limit = self._ask_step = self._announced_messages = self._ask_until = self._max_heard = 0
+        self._limit = self._ask_step = self._announced_messages = self._ask_until = 0
         self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
         self._wants_heartbeat = self._wants_probe = self._has_new_reports = self.is_held = False
 
@@ -186,14 +188,20 @@ class FeedSender:
         self._wants_probe |= not (had_joined or member.is_reached)
         self._has_new_reports = True
         if member.is_started and member.failure is None and report.heard and report.status is Status.OK:
-            self._max_heard = max(self._max_heard, member.heard)
-            is_behind = member.heard < self._max_heard
-            if is_behind and self._age_of(member.heard) - self._age_of(self._max_heard - 1) > MAX_LAG:
-                member.fail(Failure.SLOW)
+            member.check_lag(self._lag_at(member.heard))
         if member not in self._full or member.limit < self._record_end:
             return False
         self._full.remove(member)
         return not self._full
+
+    def _lag_at(self, heard: int) -> int:
+        """Note a member's progress, and return the ticks since another one reported more."""
+        index = bisect_right(self._first_heard, heard, key=_HEARD_OF)
+        if index < len(self._first_heard):
+            return self._ticks - self._first_heard[index][1]
+        if not index or self._first_heard[-1][0] < heard:
+            self._first_heard.append((heard, self._ticks))
+        return 0
 
     def _age_of(self, number: int) -> int:
         """Return the ticks since a datagram was sent; 0 if it is not held."""
@@ -215,6 +223,7 @@ class FeedSender:
         started, self._has_new_reports = self._started, False
         received = min([member.received for member in started], default=self._next)
         del self._held[: bisect_right(self._held, received, key=_END_OF)]
+        del self._first_heard[: bisect_right(self._first_heard, received, key=_HEARD_OF)]
         self._limit = min([member.limit for member in started], default=self._next + MAX_WINDOW)
         self._ask_step = min([member.window for member in started], default=MAX_WINDOW) // 2
 

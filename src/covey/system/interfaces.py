@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import socket
+import os
 import sys
 from collections.abc import Iterator
 from ipaddress import ip_address
@@ -43,10 +44,13 @@ def list_interfaces() -> list[Interface]:
 def is_wireless(interface: Interface) -> bool | None:
     """Return whether an interface is Wi-Fi, or is a bridge, bond or VLAN on top of Wi-Fi.
 
-    The answer is None if it is unknown: for tunnels, and on systems other than Linux.
+    The answer is None if it is unknown: for tunnels, and on systems other than Linux. A container or virtual machine
+    cannot see its host's Wi-Fi, so COVEY_WIFI declares that all interfaces use it.
     """
     if interface.has(Flag.LOOPBACK):
         return False
+    if os.environ.get("COVEY_WIFI", "").lower() not in ("", "0", "no", "false", "off", "n", "f"):
+        return True
     if sys.platform == "linux" or sys.platform == "android":
         from .linux_interfaces import uses_wifi
 

@@ -16,6 +16,7 @@ import time
 from contextlib import AsyncExitStack
 
 import covey
+from tests.lan.unprivileged import limit_socket_buffers
 
 MARKER = b"clear text of a frame"
 
@@ -132,6 +133,7 @@ async def subscribe(count, options):
 
 
 if __name__ == "__main__":
+    limit_socket_buffers()
     logging.basicConfig(format="%(created).2f %(name)s %(message)s")
     logging.getLogger("covey.mesh.topics.multicast").setLevel(logging.DEBUG)
     logging.getLogger("covey.mesh.peers.directory").setLevel(logging.ERROR)  # The viewers share a name.

@@ -1,0 +1,87 @@
+"""No subscriber does worse with multicast than without. `fan_out.py` runs further seeds."""
+
+import pytest
+
+from tests.simulation.fan_out import Scenario, Stream, Subscriber, compare, generate, run
+
+pytestmark = pytest.mark.integration
+
+FAST = Subscriber()
+FRAMES = Stream(size=200_000, interval=0.15, count=20)
+
+
+def check(streams, subscribers, **options):
+    """Assert the rule, and return the run with multicast."""
+    tested, faults = compare(Scenario(tuple(streams), tuple(subscribers), **options))
+    assert not faults
+    return tested
+
+
+@pytest.fixture
+def log(caplog):
+    caplog.set_level("INFO", "covey.mesh.topics.multicast")
+    return caplog
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_no_subscriber_does_worse_in_a_generated_scenario(seed):
+    assert not compare(generate(seed, max_bytes=2_000_000))[1]
+
+
+def test_a_burst_is_sent_once_and_completely():
+    assert check([Stream(size=65_536, count=1, burst=40)], [FAST] * 4, uplink=20).copies < 1.2
+
+
+def test_a_feed_lasts_until_its_queue_is_empty():
+    scenario = Scenario((Stream(size=1_500_000, count=1),), (FAST,) * 4, uplink=1)
+    assert run(scenario, multicast=True).copies < 1.1
+
+
+@pytest.mark.parametrize(
+    "odd",
+    [
+        Subscriber(port=5),
+        Subscriber(port=5, is_root=True),
+        Subscriber(stall=(-0.5, 5)),
+        Subscriber(stall=(1, 5)),
+    ],
+    ids=["slow", "slow with large buffers", "stopped before", "stopped later"],
+)
+def test_a_subscriber_that_cannot_keep_up_adds_only_its_own_copy(odd):
+    tested = check([FRAMES], [odd, *[FAST] * 4])
+    assert tested.members == 4
+    assert tested.copies < 2.2
+
+
+def test_a_subscriber_returns_when_it_keeps_up_again():
+    assert check([Stream(count=120)], [Subscriber(stall=(0.5, 2)), *[FAST] * 3]).members == 4
+
+
+def test_slow_latest_subscribers_do_not_set_the_frame_rate():
+    detector, display = Subscriber(latest=True, work=0.25), Subscriber(latest=True)
+    tested = check([Stream(size=200_000, interval=0.1, count=25)], [display, *[detector] * 3], uplink=1000)
+    assert tested.outcomes[0].received == 25
+
+
+def test_a_feed_gives_up_if_the_publisher_blocks_and_names_the_remedy(log):
+    tested = check([Stream(size=500_000, interval=0.1, count=12, computes=True)], [FAST] * 4, uplink=1000)
+    assert tested.members == 0
+    assert "this program blocks its event loop" in log.text
+    assert "net.core.rmem_max" in log.text
+
+
+def test_overlapping_topics_share_a_feed(log):
+    streams = [Stream("t/a", 11_000), Stream("t/b", 10_000)]
+    assert check(streams, [Subscriber("t/a"), *[FAST] * 5]).copies < 1.7
+    assert "goes by TCP" not in log.text
+
+
+def test_the_log_names_a_topic_that_bypasses_the_feed(log):
+    check([Stream("t/a", 20_000), Stream("t/b", 500)], [Subscriber("t/a"), *[FAST] * 4])
+    assert log.text.count("topic 't/b' goes by TCP to 4 subscribers") == 1
+
+
+def test_a_link_that_copies_have_filled_recovers_without_loss():
+    cut = Subscriber(cut=(-1, 1))
+    tested = check([Stream(size=70_000, interval=0.1, count=50)], [cut] * 5, uplink=20)
+    assert tested.members == 5
