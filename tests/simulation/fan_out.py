@@ -284,7 +284,9 @@ def compare(scenario):
         is_exact = not traits.latest and traits.joins_at < 0
         if after.received < (before.received if is_exact else 0.85 * before.received - 2):
             faults.append(f"s{index} received {after.received} messages instead of {before.received}")
-        if (late := lateness(before, after)) > (MAX_DELAY_AFTER_CUT if traits.cut else MAX_DELAY):
+        # A subscriber that computes looks for messages only now and then, and the two runs are not in phase.
+        allowed = (MAX_DELAY_AFTER_CUT if traits.cut else MAX_DELAY) + traits.work
+        if (late := lateness(before, after)) > allowed:
             faults.append(f"s{index} got a message {late:.2f} s later")
     return tested, faults
 

@@ -13,6 +13,7 @@ _STOP_FLOODING = (
 )
 _MAX_LOSS = 1 / 7
 """A subscriber that loses a larger fraction falls back to TCP."""
+_WANTED_BUFFER = 4 << 20
 _MIN_UNWANTED = 100
 """Fewer unwanted datagrams may be probes, or stragglers from a group that this host has just left."""
 
@@ -30,6 +31,12 @@ def diagnose_multicast(facts: MulticastFacts, peer: str) -> Iterator[Finding]:
         yield note(
             "topic multicast", text, "connect all members by cable, or set COVEY_MULTICAST=1 to override"
         )
+    if 0 < facts.max_receive_buffer < _WANTED_BUFFER:
+        text = (
+            f"an unprivileged subscriber on this host buffers only {facts.max_receive_buffer} bytes, "
+            "so large messages return to TCP if either end computes between them"
+        )
+        yield note("topic multicast", text, f"sudo sysctl net.core.rmem_max={_WANTED_BUFFER}")
     if facts.is_flooded:
         text = (
             "the switch floods multicast to hosts that did not ask for it: "

@@ -235,6 +235,8 @@ class MulticastFacts(Value):
     """Whether a host received traffic for a group that it had not joined; None if neither host can see that."""
     is_wireless: bool = False
     """Whether either host uses Wi-Fi."""
+    max_receive_buffer: int = 0
+    """This host's `net.core.rmem_max`; 0 if unknown."""
     error: str = ""
     """Why the test could not run; empty if it ran."""
 

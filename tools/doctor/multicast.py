@@ -149,7 +149,15 @@ async def examine_multicast(request: Request, interface: Interface, target: str)
         inbound=ProbeResults(_COUNT, min(arrived, _COUNT)),
         is_flooded=max(seen) > _COUNT // 2 if seen else None,
         is_wireless=bool(is_wireless(interface) or joined["wireless"]),
+        max_receive_buffer=_max_receive_buffer(),
     )
+
+
+def _max_receive_buffer() -> int:
+    try:
+        return int(Path("/proc/sys/net/core/rmem_max").read_text())
+    except (OSError, ValueError):
+        return 0
 
 
 @contextmanager

@@ -5,9 +5,9 @@ Linux reports each interface's type. On macOS and Windows, parts of that are der
 
 from __future__ import annotations
 
+import os
 import re
 import socket
-import os
 import sys
 from collections.abc import Iterator
 from ipaddress import ip_address

@@ -84,6 +84,13 @@ async def test_a_host_notices_topics_that_it_did_not_ask_for(lan, has_joined) ->
     [
         (MulticastFacts(ProbeResults(20, 20), ProbeResults(20, 20)), Verdict.NOTE, "as root"),
         (
+            MulticastFacts(
+                ProbeResults(20, 20), ProbeResults(20, 20), is_flooded=False, max_receive_buffer=212_992
+            ),
+            Verdict.NOTE,
+            "net.core.rmem_max",
+        ),
+        (
             MulticastFacts(ProbeResults(20, 20), ProbeResults(20, 9), is_flooded=False),
             Verdict.WARNING,
             "9 of 20",
