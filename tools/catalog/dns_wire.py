@@ -94,7 +94,7 @@ def render(
         authority: a record for the authority section, or nothing.
     """
     asked = query.question[0]
-    question = b"%b%b%b" % (asked.name.to_wire(), asked.rdtype.to_bytes(2), asked.rdclass.to_bytes(2))
+    question = b"%b%b%b" % (asked.name.to_wire() or b"", asked.rdtype.to_bytes(2), asked.rdclass.to_bytes(2))
     options = (
         b"\0" + _RECORD.pack(rdatatype.OPT, MAX_DATAGRAM, result.code >> 4 << 24, 0)
         if query.edns >= 0

@@ -6,7 +6,6 @@ import asyncio
 import os
 import socket
 import ssl
-import subprocess
 import sys
 from contextlib import asynccontextmanager
 
@@ -14,6 +13,7 @@ import pytest
 
 from covey.errors import OptionError, StateError
 from covey.mesh.catalog.checks import Checker, CheckFailed
+from tests.discovery.etcd_server import make_certificates
 from tests.ports import free_port
 from tests.waiting import until
 
@@ -89,17 +89,13 @@ async def test_only_a_successful_response_is_healthy(node, response, problem):
 
 @pytest.fixture
 def tls(tmp_path):
-    key, certificate = tmp_path / "key", tmp_path / "certificate"
-    options = ["req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=test", "-days", "1"]
-    subprocess.run(
-        ["openssl", *options, "-keyout", key, "-out", certificate], check=True, capture_output=True
-    )
+    made = make_certificates(tmp_path, "192.0.2.1")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(certificate, key)
+    context.load_cert_chain(made.certificate, made.key)
     return context
 
 
-@pytest.mark.interop
+@pytest.mark.integration
 async def test_a_path_is_also_checked_over_https(node, tls):
     responses = [b"HTTP/1.1 200 OK\r\n\r\n"]
     async with (
