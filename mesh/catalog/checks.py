@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import re
+import ssl
 import sys
 from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from covey.bounded import BoundedTable
 from covey.endpoint import TcpAddress
 from covey.errors import OptionError
 from covey.system.listening_ports import listening_addresses
 from covey.system.processes import exit_text, running, why_not_started
-
-if TYPE_CHECKING:
-    import ssl
 
 Check: TypeAlias = "str | tuple[str, ...]"
 """The name of a check, an HTTP path, or a program with its arguments."""
@@ -187,8 +185,6 @@ async def _get(target: TcpAddress, path: str, *, uses_tls: bool) -> int:
 @cache
 def _tls_context() -> ssl.SSLContext:
     """Return a context that accepts any certificate: the check sends no secret, and knows no name to verify."""
-    import ssl
-
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context
