@@ -213,7 +213,8 @@ class Bridge:
                 and (remaining := self._disconnected_at + _HOLD_TIME - time.monotonic()) > 0
             ):
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(self._connected.wait(), remaining)
+                    async with asyncio.timeout(remaining):
+                        await self._connected.wait()
             session = self._session
             if session is None or await session.client.wait_writable():
                 return session

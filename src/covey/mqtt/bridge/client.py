@@ -162,7 +162,8 @@ class BrokerClient:
             ConnectionError: it does not arrive in time.
         """
         try:
-            await asyncio.wait_for(self._connected.wait(), _CONNECT_TIMEOUT)
+            async with asyncio.timeout(_CONNECT_TIMEOUT):
+                await self._connected.wait()
         except TimeoutError:
             raise ConnectionError("it does not answer") from None
 
