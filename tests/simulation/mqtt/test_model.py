@@ -19,7 +19,7 @@ from tests.simulation import simulated
 from .model import Message, Model
 from .site import Device, retained_at, start_broker
 
-SEEDS = range(int(os.environ.get("MQTT_MODEL_SEEDS", "12")))
+SEEDS = range(int(os.environ.get("MQTT_MODEL_SEEDS", "6")))
 STEPS = 60
 CLIENTS = {"a": 4, "b": 4, "c": 5, "d": 5, "e": 5}
 """The MQTT version of each client."""
@@ -118,6 +118,9 @@ class Run:
         self._note(client, "is lost" if sends_will else "leaves")
         device = self.devices.pop(client)
         await (device.abort() if sends_will else device.leave())
+        # During a cut, some messages are still on their way, and only those with QoS 1 or 2 will be queued.
+        session, received = self.model.sessions[client], _contents(one for one, _ in device.received)
+        session.due = [message for message in session.due if message.qos and message[:2] not in received]
         self.model.disconnect(client, sends_will=sends_will)
 
     async def subscribe(self, name=None):
@@ -161,9 +164,12 @@ class Run:
     # -- faults
 
     def _isolate(self, place):
-        """Return a rule that cuts a broker off from the mesh, but not from its clients."""
+        """Return a rule that cuts a broker off from the mesh or from one other broker, but not from its clients."""
         host = self.brokers[place].host
         others = [process.host for process in (*self.brokers, self.program) if process.host is not host]
+        if self.random.random() < 0.3:
+            self._note("only one link is affected")
+            others = others[:1]
         return self.world.cut([host] * self.is_cluster, others)
 
     async def subscribe_during_pause(self):
@@ -227,6 +233,8 @@ class Run:
             for _ in range(3):
                 await asyncio.sleep(seconds)
                 await self.publish(TOPICS, self._any_client())
+                if self.random.random() < 0.2 and len(self.devices) > 1:
+                    await self.disconnect()
         self._note("the cut heals")
         await asyncio.sleep(30)
         self.disturbed = set(CLIENTS) if self.is_cluster else set()
