@@ -85,6 +85,8 @@ class Peer(Value):
     """The services that it offers."""
     relay: str = ""
     """The name or address of the member that relays traffic to it; empty for a direct connection."""
+    path: str = ""
+    """How its datagrams and connections travel, such as `udp/direct` or `hub/relayed`; for diagnosis."""
 
     def __eq__(self, other: object) -> bool:
         return self.uuid == other.uuid if isinstance(other, Peer) else NotImplemented
@@ -100,6 +102,9 @@ class Timings(Value):
     """Silence after which a peer is evasive; also the time allowed for a broken connection to recover."""
     expired: float = EXPIRED_AFTER
     """Silence after which a peer is declared dead."""
+    min_evasive: float = 0.0
+    min_expired: float = 0.0
+    """Silence before which no peer is reported as evasive, and as dead. Explicit options set these."""
     retry: float = 1.0
     """Connect timeout for one endpoint, after which the peer's next endpoint is tried. It grows if all fail."""
     departed: float = 3.0

@@ -136,6 +136,8 @@ class Announcer:
         self._challenges: BoundedTable[UUID, Challenge] = BoundedTable(_MAX_CHALLENGES)
         self._off_link: BoundedTable[UUID, None] = BoundedTable(_MAX_KNOWN)
         """The nodes that were introduced by others, and whose broadcasts have not arrived since."""
+        self._timed: BoundedTable[UUID, tuple[bytes, float | None]] = BoundedTable(_MAX_CHALLENGES)
+        """The token of the last query to each node, and when it was first sent there; None once it is echoed."""
         self._departed = DepartedNodes(_MAX_KNOWN)
         self._outgoing: list[tuple[Place, bytes]] = []
         self._content = b""
@@ -250,6 +252,11 @@ class Announcer:
         known = self._known.get(uuid)
         if known is not None:
             self._send_advertisement(uuid, known.place, WANTS_REPLY | self._flags, NO_TOKEN, now)
+
+    def time_round_trip(self, uuid: UUID, now: float) -> None:
+        """Ping a known node with a new token, so that the reply can be timed."""
+        self._tokens.rotate()
+        self.ping(uuid, now)
 
     def query(self, uuid: UUID, place: Place, now: float, key: bytes | None = None) -> None:
         """Query a node by a new path, which is used from its reply on. `key` is as for `beacon_heard`."""
@@ -406,6 +413,8 @@ class Announcer:
             self._handle_stale(known, notice, place, now)
             return
         is_proven = self._tokens.is_recent(notice.echo, now)
+        if is_proven:
+            self._time_reply(notice, now)
         if notice.kind == KIND_ADVERTISEMENT:
             self.census.handle_request(notice)
         if known is not None:
@@ -424,6 +433,14 @@ class Announcer:
             self._meet(notice, place, now)
         else:
             self._challenge(notice, place, now)
+
+    def _time_reply(self, notice: Notice, now: float) -> None:
+        """Time the first echo of a token. A query that has one may be the answer to a broadcast instead."""
+        token, sent_at = self._timed.get(notice.uuid, (NO_TOKEN, None))
+        if sent_at is not None and token == notice.echo:
+            self._timed[notice.uuid] = token, None
+            if not notice.flags & WANTS_REPLY:
+                self._listener.timed(notice.uuid, now - sent_at)
 
     def _handle_stale(self, known: ProvenNode | None, notice: Notice, place: Place, now: float) -> None:
         """Discard a replayed or reordered datagram, except a goodbye, or a recent query for the path through a hub."""
@@ -514,6 +531,10 @@ class Announcer:
         """Switch to a node's new address, if it has proved that address and gone silent at the old one."""
         # A hub and its client ping each other every second, so waiting for silence would keep them off UDP.
         may_move = now - known.seen_at > _MOVED or known.place.relay in (self._uuid, known.uuid)
+        if place.relay is not None and may_move:
+            known.is_off_link = (
+                True  # Its link no longer carries its datagrams, for example with client isolation.
+            )
         if known.is_at(place):
             known.seen_at = now
             if is_proven or place.relay is not None:
@@ -602,7 +623,9 @@ class Announcer:
         return known is not None
 
     def _send_advertisement(self, uuid: UUID, place: Place, flags: int, echo: bytes, now: float) -> None:
-        content = self._content
+        content, token = self._content, self._tokens.current(now)
+        if flags & WANTS_REPLY and self._timed.get(uuid, (NO_TOKEN,))[0] != token:
+            self._timed[uuid] = token, now
         if echo != NO_TOKEN and (
             census := self.census.census_for(uuid, place, census_room(content, self._room))
         ):

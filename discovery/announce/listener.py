@@ -24,6 +24,9 @@ class AnnouncementListener:
     def rerouted(self, uuid: UUID, hub: UUID | None) -> None:
         """Handle a known node whose datagrams now travel through this hub, or directly again."""
 
+    def timed(self, uuid: UUID, seconds: float) -> None:
+        """Handle the time from a query to its reply, which a loss or a busy node prolongs."""
+
     def said_goodbye(self, uuid: UUID) -> None:
         """Handle a forwarded goodbye. All others are beacons."""
 

@@ -69,6 +69,10 @@ class Tokens:
     def next_version(self) -> None:
         """Start a new version, with a new token."""
         self.version += 1
+        self.rotate()
+
+    def rotate(self) -> None:
+        """Use a new token from now on."""
         self._rotate_at = -inf
 
     def is_recent(self, echo: bytes, now: float) -> bool:

@@ -109,7 +109,7 @@ class RelayClient:
         self._replay = ReplayWindow(_MAX_HUBS)
         self._own_hubs: list[RelayHub] = []
         self._failed_at: BoundedTable[UUID, float] = BoundedTable(_MAX_OUT_OF_REACH)
-        """When a direct connection to a member last failed, loop time."""
+        """When dialing back to a member last failed, loop time. That uses the address at which a hub sees it."""
         self._answering: dict[tuple[SocketAddress, bytes], asyncio.Task[None]] = {}
 
     # -- hubs of this node
@@ -135,7 +135,7 @@ class RelayClient:
         """Remove the entry for a gossip connection that has ended."""
         self.hubs.remove(hub)
         if hub.send is not None:
-            self.datagrams.hubs.pop(hub.send, None)
+            self.datagrams.remove_hub(hub.send)
 
     def registration(self, hub: Hub) -> bytes:
         """Return the message that registers this node with a hub, so that it can be called there."""
@@ -202,22 +202,13 @@ class RelayClient:
         for task in self._answering.values():
             task.cancel()
 
-    # -- direct reach
+    # -- dialing back
 
-    def not_reached(self, member: UUID) -> None:
-        """Record that a direct connection to a member failed."""
+    def _not_reached(self, member: UUID) -> None:
         self._failed_at[member] = asyncio.get_running_loop().time()
 
-    def reached(self, member: UUID) -> None:
-        """Record that a direct connection to a member succeeded."""
-        self._failed_at.pop(member, None)
-
-    def network_changed(self) -> None:
-        """Forget which direct connections failed."""
-        self._failed_at.clear()
-
     def is_out_of_reach(self, member: UUID) -> bool:
-        """Whether a direct connection failed a moment ago, so that the next one goes through a hub at once."""
+        """Whether dialing back to a member has just failed, so that its call is answered through the hub at once."""
         failed_at = self._failed_at.get(member)
         return failed_at is not None and asyncio.get_running_loop().time() < failed_at + _OUT_OF_REACH
 
@@ -240,7 +231,7 @@ class RelayClient:
             async with asyncio.timeout(_CALL_BACK_TIMEOUT):
                 sock = await connect((await lookup(hub.host if is_on_hub else ring.address, ring.port))[0])
         except OSError:
-            self.not_reached(ring.caller)
+            self._not_reached(ring.caller)
             return False
         # The caller's machine has accepted, so its program gets more time: it may be busy.
         with suppress(OSError, EOFError):
@@ -295,7 +286,9 @@ class RelayClient:
                 abandon(relayed)
                 raise
             if not called_back.done():
-                return relayed.result()
+                connection = relayed.result()
+                self._not_reached(callee)  # Its own call usually follows.
+                return connection
             abandon(relayed)
             return called_back.result(), None
 

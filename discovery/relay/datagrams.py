@@ -22,6 +22,8 @@ _FORWARD_LIMIT = (2000.0, 20_000.0)
 _MAX_MEMBERS = 20_000
 _MAX_ATTEMPTS = 8
 """Maximum number of hubs that are tried for one datagram."""
+_COPY = 255
+"""The attempt of a copy, which is not retried if it is returned, and makes no hub monitor its ends."""
 
 
 class DatagramListener:
@@ -49,6 +51,9 @@ class DatagramListener:
 
     def reconnected(self, hub: UUID) -> None:
         """Handle a hub that has started to forward to this node. Earlier datagrams may have been lost."""
+
+    def disconnected(self, hub: UUID) -> None:
+        """Handle the end of the last connection to a hub."""
 
     def confirmed(self, hub: UUID) -> None:
         """Handle a hub that has handled all messages that were sent before `DatagramClient.opt_in`."""
@@ -146,9 +151,10 @@ class DatagramSwitch:
             # Datagrams would fill the socket buffer of a stopped process, and then the connection would time out.
             if self._listener.is_responsive(recipient.member):
                 self._send(recipient.routing_id, encode(message))
-            self._monitor.forwarded_for(sender.member)
-            self._monitor.forwarded_for(recipient.member)
-        else:
+            if message.attempt != _COPY:
+                self._monitor.forwarded_for(sender.member)
+                self._monitor.forwarded_for(recipient.member)
+        elif message.attempt != _COPY:
             returned = Forward(message.recipient, message.attempt, message.datagram, is_returned=True)
             self._send(sender.routing_id, encode(returned))
 
@@ -181,6 +187,11 @@ class DatagramClient:
             self.hubs[send] = hub
             self.listener.reconnected(hub)
 
+    def remove_hub(self, send: Callable[[bytes], None]) -> None:
+        """Stop using a connection that has ended."""
+        if (hub := self.hubs.pop(send, None)) is not None and not self.is_hub(hub):
+            self.listener.disconnected(hub)
+
     def release(self) -> None:
         """Tell the hubs that they no longer have to monitor this node."""
         for send in self.hubs:
@@ -200,9 +211,21 @@ class DatagramClient:
 
     def send(self, member: UUID, datagram: bytes, preferred: UUID | None = None) -> None:
         """Send a datagram through the first hub that knows its recipient."""
-        if not self.send_to_client(member, datagram):
+        # A client that was last heard through another hub may have lost its connection to this node.
+        is_elsewhere = (
+            preferred is not None and self.is_hub(preferred) and self.listener.is_responsive(preferred)
+        )
+        if is_elsewhere or not self.send_to_client(member, datagram):
             self._recipients[digest := member_digest(member)] = member, preferred
             self._try_hub(Forward(digest, 0, datagram))
+
+    def send_copies(self, member: UUID, datagram: bytes, but: UUID | None) -> None:
+        """Send a datagram through all hubs but one at once. Its recipient discards all copies after the first."""
+        if but is None or self.is_hub(but):
+            self.send_to_client(member, datagram)
+        senders = {hub: send for send, hub in self.hubs.items() if hub != but}
+        for hub in sorted(senders)[:_MAX_ATTEMPTS]:
+            senders[hub](encode(Forward(member_digest(member), _COPY, datagram)))
 
     def handle_forward(self, hub: UUID, message: Forward) -> None:
         """Handle a datagram from a hub: one for this node, or one of its own that is returned."""
@@ -211,7 +234,7 @@ class DatagramClient:
                 self.listener.received(hub, message.datagram)
         elif message.recipient == NOBODY:
             self.listener.confirmed(hub)
-        elif message.recipient in self._recipients:
+        elif message.recipient in self._recipients and message.attempt != _COPY:
             self._try_hub(Forward(message.recipient, message.attempt + 1, message.datagram))
 
     def _try_hub(self, message: Forward) -> None:
@@ -222,5 +245,5 @@ class DatagramClient:
         ]
         if message.attempt < len(order):
             senders[order[message.attempt]](encode(message))
-        else:
+        elif not self.send_to_client(member, message.datagram):
             self.listener.undeliverable(member)

@@ -13,7 +13,7 @@ from covey.discovery.relay.wire import MAGIC, Target
 from covey.unexpected import note
 
 from ..config import NodeConfig
-from ..peers.actions import Action, Connect, Disconnect, Redial
+from ..peers.actions import Action, Connect, Redial
 from ..peers.port_owner import answer_owner_query
 from ..zre.core import ZreCore
 from .callback import Callbacks
@@ -22,7 +22,7 @@ from .path_probe import PathProbe
 from .relayed import RelayRoutes
 
 if TYPE_CHECKING:
-    from ..peers.record import OwnGroups
+    from ..peers.record import PeerRecord
     from ..topics.manager import Topics
     from ..zre.identity import OwnNode
     from .arrivals import Arrivals
@@ -57,7 +57,6 @@ class PeerConnections:
         listener: PeerListener,
         topics: Topics,
         arrivals: Arrivals,
-        membership: OwnGroups,
     ) -> None:
         self._driver = driver
         self._hubs = hubs
@@ -68,7 +67,9 @@ class PeerConnections:
         self._arrivals = arrivals
         self._has_backlog = False
         self._loop = asyncio.get_running_loop()
-        self.core = core = ZreCore(own, config.timings, table=self._table, membership=membership)
+        self.core = core = ZreCore(
+            own, config.timings, table=self._table, groups=driver.membership.own_groups
+        )
         if config.trust is not None:
             config.trust.may_claim = core.may_claim
         self.outgoing = outgoing = OutgoingConnections(
@@ -79,9 +80,9 @@ class PeerConnections:
         self.callbacks = Callbacks(self._request_callback, hubs.adopt, hubs.answers)
         self.routes = routes = RelayRoutes(
             lambda: hubs.client,
-            self._table,
+            driver.membership,
             arrivals,
-            self._reconnect,
+            topics.reconnect_peer,
             self.callbacks if config.relay else None,
         )
         self.path_probe = PathProbe(routes, lambda: hubs.client, self._table)
@@ -129,22 +130,18 @@ class PeerConnections:
         """Open, close or write to an outgoing connection."""
         if isinstance(action, Redial) and self._replace_relayed(action):
             return
-        if isinstance(action, Disconnect) and action.uuid not in self._table.records:
-            self._announcer.forget(action.uuid, self._loop.time())  # so that it can be rediscovered
-            self._arrivals.resolve(action.uuid)
-            self.routes.forget(action.uuid)
-        elif isinstance(action, Connect) and action.uuid not in self._table:
+        if isinstance(action, Connect) and action.uuid not in self._table:
             self._arrivals.announced(action.uuid)
         self.outgoing.perform(action)
 
     def _replace_relayed(self, action: Redial) -> bool:
         """Replace the relayed connections to a peer that is unresponsive on them; return whether that was done."""
         uuid, record = action.uuid, self._table.records.get(action.uuid)
-        if record is None or not record.is_connected or self.routes.relay_of(uuid, Target.MAILBOX) is None:
+        if record is None or not record.is_connected or Target.MAILBOX not in record.path.relays:
             return False
         if not self.outgoing.replace_unconfirmed(uuid, action.endpoint, record.session.in_flight):
             return False
-        if self.routes.relay_of(uuid, Target.TOPICS) is not None:
+        if Target.TOPICS in record.path.relays:
             self._topics.reconnect_peer(uuid)
         return True
 
@@ -168,9 +165,15 @@ class PeerConnections:
         record = self._table.records.get(uuid)
         return inf if record is None else self._loop.time() - record.heard_at
 
-    def _reconnect(self, uuid: UUID, target: Target) -> None:
-        """Move a relayed connection to the direct path, which works now."""
-        (self._topics if target else self.outgoing).reconnect_peer(uuid)
+    def reroute(self, record: PeerRecord) -> None:
+        """Replace the connections to a peer that take the direct path if it has failed, and a hub otherwise."""
+        uuid, path = record.uuid, record.path
+        if (Target.TOPICS in path.relays) != path.is_indirect:
+            self._topics.reconnect_peer(uuid)
+        if path.is_indirect:
+            self.outgoing.perform(Redial(uuid, record.endpoint))
+        elif Target.MAILBOX in path.relays:
+            self.outgoing.reconnect_peer(uuid)
 
     def _request_callback(self, uuid: UUID, ticket: bytes, target: int) -> bool:
         """Ask a peer by datagram to connect to this node; return False if no datagram reaches it."""

@@ -1,4 +1,4 @@
-"""Drives the sans-I/O peer table and ZRE core: runs their timer, and drains their actions and events."""
+"""Drives `Membership` and the ZRE core: runs their timer, and drains their actions and events."""
 
 from __future__ import annotations
 
@@ -7,14 +7,13 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from covey.discovery.announce.announcer import Announcer
 from covey.timers import EarliestTimer
 from covey.unexpected import contained, note
 
 from ..events import AnyEvent, Entered, Whisper, is_application_message
 from ..peer import Timings
 from ..peers.actions import Action, Probe, SendIndirectProbe, SendPing, SendReport
-from ..peers.table import PeerTable
+from ..peers.membership import Membership
 
 if TYPE_CHECKING:
     from ..zre.core import ZreCore
@@ -27,10 +26,9 @@ class PeerDriver:
     """Performs what the peer table requests. An error in one action or event does not stop the others.
 
     Args:
-        table: queues the actions and events.
-        announcer: sends the datagrams that actions have queued.
+        membership: queues the actions, events and datagrams.
         timings: the node's timeouts.
-        perform: executes one action.
+        perform: executes an action that needs a connection.
         on_event: handles one event.
 
     Attributes:
@@ -39,16 +37,16 @@ class PeerDriver:
 
     def __init__(
         self,
-        table: PeerTable,
-        announcer: Announcer,
+        membership: Membership,
         timings: Timings,
         perform: Callable[[Action], None],
         on_event: Callable[[AnyEvent], None],
     ) -> None:
         self.core: ZreCore | None = None
         self.timer = EarliestTimer(self._on_timer, timings.late)
-        self.table = table
-        self.announcer = announcer
+        self.membership = membership
+        self.table = membership.table
+        self.announcer = membership.announcer
         self._timings = timings
         self._perform = perform
         self._on_event = on_event
@@ -59,14 +57,18 @@ class PeerDriver:
         while True:
             while (action := self._next_action()) is not None:
                 try:
-                    self._perform(action)
+                    if not self.membership.perform(action):
+                        self._perform(action)
                 except Exception as error:
                     note("an action for a peer", error)
                     if not isinstance(action, SendPing | SendIndirectProbe | Probe | SendReport):
                         self.drop_peer(action.uuid)
-            if not self.table.events:
+            if self.table.changes:
+                self.membership.handle_changes()
+            elif self.table.events:
+                self._report(self.table.events.popleft())
+            else:
                 break
-            self._report(self.table.events.popleft())
         with contained("queries to peers"):
             self.announcer.transmit()
         self.set_timer(self._loop.time())
@@ -96,22 +98,28 @@ class PeerDriver:
         return self.timer.was_late(_BACKLOG_TIME)
 
     def set_timer(self, now: float) -> None:
-        """Schedule the next timeout of the failure detector or the ZRE core."""
+        """Schedule the next timeout of the membership or the ZRE core."""
         self.timer.set(max(self._next_timeout(), now))
 
-    def move_timer(self) -> None:
-        """Like `set_timer`, but also postpone a timer that would now fire too early."""
-        self.timer.postpone(self._next_timeout())
-        self.set_timer(self._loop.time())
+    def flush(self) -> None:
+        """A cheaper `process_actions` for each datagram, which usually only postpones the timer."""
+        if self.table.events or self.table.actions or self.table.changes:
+            self.process_actions()
+        else:
+            self.announcer.transmit()
+            self.timer.postpone(due := self._next_timeout())
+            self.timer.set(max(due, self._loop.time()))
 
     def _next_timeout(self) -> float:
-        wake_at = self.table.detector.wake_at
-        return wake_at if self.core is None else self.core.next_timeout() or wake_at
+        due = self.membership.next_timeout()
+        return due if self.core is None else min(due, self.core.next_timeout() or due)
 
     def _on_timer(self) -> None:
         now = self._loop.time()
         with contained("the peer timer"):
-            (self.table.detector if self.core is None else self.core).handle_timeout(now)
+            if self.core is not None:
+                self.core.handle_timeout(now)
+            self.membership.handle_timeout(now)
         with contained("actions for peers"):
             self.process_actions()
         if self.timer.handle is None:

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING
+from uuid import UUID
 
 from ..config import NodeConfig
-from .driver import PeerDriver
+from ..peers.membership import Membership
 from .ports import Ports
 
 if TYPE_CHECKING:
     from covey.discovery.relay.answers import Answers
     from covey.discovery.relay.client import RelayClient
 
-    from .forwarding import Forwarding
+_GOODBYE_TIMEOUT = 0.2
+"""Seconds for the hubs to confirm the goodbyes, which would be lost if the connection were reset first."""
 
 
 class HubAccess:
@@ -23,7 +27,6 @@ class HubAccess:
 
     Attributes:
         client: calls peers through hubs; None until a hub is used.
-        forwarding: exchanges datagrams with peers through hubs; None until a hub is used.
         adopt: takes ownership of a peer's connection, given its target and the peer's address.
     """
 
@@ -31,15 +34,14 @@ class HubAccess:
         self,
         config: NodeConfig,
         ports: Ports,
-        driver: PeerDriver,
+        membership: Membership,
         adopt: Callable[[socket.socket, int, str], None],
     ) -> None:
         self.client: RelayClient | None = None
-        self.forwarding: Forwarding | None = None
         self.adopt = adopt
         self._config = config
         self._ports = ports
-        self._driver = driver
+        self._membership = membership
 
     @cached_property
     def answers(self) -> Answers:
@@ -54,9 +56,6 @@ class HubAccess:
             from covey.discovery.relay.client import RelayClient
             from covey.discovery.relay.wire import Unsealed
 
-            from .forwarding import Forwarding
-
-            self.forwarding = forwarding = Forwarding(self._config.uuid, self._driver)
             trust = self._config.trust
             self.client = RelayClient(
                 self._config.uuid,
@@ -64,7 +63,26 @@ class HubAccess:
                 lambda: self._ports.port,
                 self.adopt,
                 self.answers,
-                lambda uuid: uuid in self._driver.table,
-                forwarding.datagrams,
+                lambda uuid: uuid in self._membership.table,
+                self._membership.use_hubs().datagrams,
             )
         return self.client
+
+    async def say_goodbye(self) -> None:
+        """Say goodbye to the peers that are reached through hubs, and wait until those have forwarded it."""
+        forwarding = self._membership.forwarding
+        if forwarding is None or not forwarding.close() or not forwarding.datagrams.hubs:
+            return
+        pending, confirmed = set(forwarding.datagrams.hubs.values()), asyncio.Event()
+
+        def confirm(hub: UUID) -> None:
+            pending.discard(hub)
+            if not pending:
+                confirmed.set()
+
+        forwarding.on_confirmed = confirm
+        for send in forwarding.datagrams.hubs:
+            forwarding.datagrams.opt_in(send)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_GOODBYE_TIMEOUT):
+                await confirmed.wait()

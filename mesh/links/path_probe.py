@@ -55,6 +55,8 @@ class PathProbe:
         if self._routes.is_direct(uuid):
             found = await probe_port()
             has_moved = found is Evidence.REFUSED and await self._has_moved(uuid)
+            if has_moved and (record := self._table.records.get(uuid)) and self._table.detector.hubs:
+                self._table.detector.hubs.try_detour(record)  # A firewall may have begun to reject this node.
             return Evidence.ACCEPTS if has_moved else found
         record = self._table.records.get(uuid)
         if record is None:
@@ -126,5 +128,7 @@ class PathProbe:
         """Whether datagrams show that a peer is silent. TCP alone backs off too far under loss."""
         hub_clients = self._table.detector.ring.hub_clients
         # Behind NAT, only the mapping to a hub is sure to be alive.
-        is_pinged_directly = record.relay is None and (record in hub_clients or not record.needs_call)
+        is_pinged_directly = record.path.hub is None and (
+            record in hub_clients or not (record.path.is_indirect and record.is_off_link)
+        )
         return (record.is_on_ring and is_pinged_directly) or bool(record.reporters)

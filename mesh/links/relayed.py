@@ -17,7 +17,6 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.bounded import BoundedTable
 from covey.discovery.relay.client import Hub
 from covey.discovery.relay.sockets import first_connected
 from covey.discovery.relay.wire import Target
@@ -29,25 +28,23 @@ from covey.unexpected import contained
 
 from ..diagnosis import why_unreached
 from ..headers import HEADER_HUB
+from ..peers.path import Path, Relay
 from ..peers.port_owner import has_other_owner
 from ..peers.record import LinkState, PeerState
 
 if TYPE_CHECKING:
     from covey.discovery.relay.client import RelayClient
 
-    from ..peers.table import PeerTable
+    from ..peers.membership import Membership
     from .arrivals import Arrivals
     from .callback import Callbacks
 
 _HEAD_START = 0.3
 """Seconds that a direct connection gets before the peer is called, too."""
-_FIRST_RETRY, _LAST_RETRY = 10.0, 600.0
-"""Seconds until the direct path is retried, doubling up to the maximum."""
 _CALL_BACKOFF_AFTER, _MAX_CALL_BACKOFF = 0.5, 10.0
 """Seconds after which the calls to a node that has never answered slow down, and the longest pause between them."""
 _BACKOFF_CHECK_INTERVAL = 0.5
 """Seconds between checks whether a node whose call is delayed has been heard."""
-_MAX_FAILURES = 1000
 _MAX_HUBS = 4
 """Maximum number of peers that are used as hubs for one call."""
 _REACHED_WITHIN = 1.2
@@ -66,40 +63,33 @@ _Connection: TypeAlias = tuple[socket.socket, Hub | None]
 
 
 class RelayRoutes:
-    """Selects and tracks the path of each of a node's connections.
+    """Dials a node's connections, and reports their routes to its membership.
 
     Args:
         client: returns the relay client; None if relaying is disabled, or no hub has been used yet.
-        reconnect_peer: called with a peer that can be reached directly now, and which connection to replace.
+        reconnect_topics: replaces the topics connection to a peer.
         callbacks: requests reverse connections; None if they are disabled.
 
     Attributes:
-        failures: why the last attempt to connect to a node failed; a TimeoutError if nothing answered.
-        called: the nodes that were reached by a call, including those that are gone.
         on_relayed: called with the member that relays a new connection.
     """
 
     def __init__(
         self,
         client: Callable[[], RelayClient | None],
-        table: PeerTable,
+        membership: Membership,
         arrivals: Arrivals,
-        reconnect_peer: Callable[[UUID, Target], None],
+        reconnect_topics: Callable[[UUID], None],
         callbacks: Callbacks | None,
     ) -> None:
-        self.failures: BoundedTable[UUID, OSError] = BoundedTable(_MAX_FAILURES)
-        self.called: BoundedTable[UUID, None] = BoundedTable(_MAX_FAILURES)
         self.on_relayed: Callable[[UUID], None] = lambda _hub: None
         self._client = client
-        self._table = table
+        self._membership = membership
+        self._table = membership.table
         self._arrivals = arrivals
-        self._reconnect = reconnect_peer
+        self._reconnect_topics = reconnect_topics
         self._callbacks = callbacks
-        self._indirect: dict[tuple[UUID, Target], Hub | None] = {}
-        """The connections that were not made directly, each with its hub, or None for a reverse connection."""
-        self._retries: dict[tuple[UUID, Target], asyncio.Task[None]] = {}
         self._silent_hubs: dict[UUID, asyncio.TimerHandle] = {}
-        self._network_changed = asyncio.Event()
 
     def transport(self, uuid: UUID, target: Target, direct: StreamTransport) -> StreamTransport:
         """Return a transport that connects to a peer by `direct`, or by calling it."""
@@ -107,26 +97,9 @@ class RelayRoutes:
 
     # -- current paths
 
-    def relay_of(self, uuid: UUID, target: Target) -> Hub | None:
-        """Return the hub that forwards a connection; None if there is none, or it is the peer itself."""
-        hub = self._indirect.get((uuid, target))
-        return None if hub is None or hub.uuid == uuid else hub
-
     def is_direct(self, uuid: UUID) -> bool:
         """Whether the mailbox connection to a peer is neither reversed nor relayed, or would be if it existed."""
-        return (uuid, Target.MAILBOX) not in self._indirect and not self._needs_call(uuid)
-
-    def _needs_call(self, uuid: UUID) -> bool:
-        return (record := self._table.records.get(uuid)) is not None and record.needs_call
-
-    def relay_name(self, uuid: UUID, own: UUID) -> str:
-        """Return the name or address of a node other than `own` that forwards connections to a peer; else ""."""
-        for target in Target:
-            hub = self.relay_of(uuid, target)
-            if hub is not None and hub.uuid != own:
-                record = None if hub.uuid is None else self._table.records.get(hub.uuid)
-                return (record.name if record is not None else "") or hub.host
-        return ""
+        return (record := self._table.records.get(uuid)) is None or not record.path.is_indirect
 
     def is_remote(self, uuid: UUID) -> bool:
         """Whether a router or firewall may be in between, which can drop connections silently."""
@@ -141,28 +114,15 @@ class RelayRoutes:
         client, now = self._client(), asyncio.get_running_loop().time()
         has_hub = client is not None and bool(client.hubs)
         return {
-            record.endpoint: why_unreached(record.endpoint, self.failures.get(record.uuid), has_hub=has_hub)
+            record.endpoint: why_unreached(record.endpoint, record.path.failure, has_hub=has_hub)
             for record in self._table.records.values()
             if record.state is PeerState.SIGHTED
-            and (record.uuid in self.failures or record.link is LinkState.UP)
+            and (record.path.failure is not None or record.link is LinkState.UP)
             and now > record.met_at + (_RELAYED_WITHIN if has_hub else _REACHED_WITHIN)
         }
 
-    def network_changed(self) -> None:
-        """Try the direct paths now."""
-        if (client := self._client()) is not None:
-            client.network_changed()
-        self._network_changed.set()
-
-    def forget(self, uuid: UUID) -> None:
-        """Forget a peer that is gone."""
-        for target in Target:
-            self._forget_path(uuid, target)
-
     def close(self) -> None:
-        """Stop looking for better paths."""
-        for task in self._retries.values():
-            task.cancel()
+        """Stop watching hubs."""
         for timer in self._silent_hubs.values():
             timer.cancel()
 
@@ -178,9 +138,9 @@ class RelayRoutes:
 
     def _topics_through(self, hub_uuid: UUID) -> list[UUID]:
         return [
-            uuid
-            for (uuid, target), hub in self._indirect.items()
-            if target is Target.TOPICS and hub is not None and hub.uuid == hub_uuid != uuid
+            record.uuid
+            for record in self._table.ready()
+            if (relay := record.path.relays.get(Target.TOPICS)) is not None and relay.uuid == hub_uuid
         ]
 
     def _leave_hub(self, hub_uuid: UUID) -> None:
@@ -193,26 +153,9 @@ class RelayRoutes:
             return
         with contained("a silent hub"):
             for uuid in self._topics_through(hub_uuid):
-                self._reconnect(uuid, Target.TOPICS)
-
-    def _forget_path(self, uuid: UUID, target: Target) -> None:
-        self._indirect.pop((uuid, target), None)
-        if (task := self._retries.pop((uuid, target), None)) is not None:
-            task.cancel()
+                self._reconnect_topics(uuid)
 
     # -- dialing
-
-    def not_reached(self, uuid: UUID, failure: OSError) -> None:
-        """Record that a node accepts no direct connection, so that it is called without delay."""
-        self.failures[uuid] = failure
-        if (client := self._client()) is not None:
-            client.not_reached(uuid)
-
-    def _has_failed(self, uuid: UUID) -> bool:
-        """Whether the direct path to a node is known not to work."""
-        client = self._client()
-        is_out_of_reach = client is not None and client.is_out_of_reach(uuid)
-        return is_out_of_reach or uuid in self.failures or self._needs_call(uuid)
 
     async def dial(
         self, uuid: UUID, target: Target, direct: _Dial, *, distrust_direct: bool
@@ -223,7 +166,9 @@ class RelayRoutes:
             distrust_direct: give the head start to the call instead.
         """
         client, direct_failed = self._client(), asyncio.Event()
-        if distrust_direct or self._has_failed(uuid):
+        record = self._table.records.get(uuid)
+        path = Path(uuid) if record is None else record.path
+        if distrust_direct or path.is_indirect or path.failure is not None:
             direct_failed.set()
 
         async def connect() -> tuple[socket.socket, tuple[bool, Hub | None]]:
@@ -237,7 +182,7 @@ class RelayRoutes:
 
         async def call() -> tuple[socket.socket, tuple[bool, Hub | None]]:
             with suppress(TimeoutError):
-                async with asyncio.timeout(_HEAD_START):
+                async with asyncio.timeout(_HEAD_START + path.rtt):
                     await direct_failed.wait()
             await self._wait_before_call(uuid)
             try:
@@ -253,13 +198,13 @@ class RelayRoutes:
         try:
             sock, (is_direct, hub) = await first_connected([connect(), call()])
         except OSError as error:
-            self.failures[uuid] = error
+            path.set_failure(error)
             self._arrivals.resolve(uuid)
             raise
-        self._forget_failure(uuid, is_direct=is_direct)
-        self._forget_path(uuid, target)
-        if not is_direct and uuid in self._table.records:
-            self._add_indirect(uuid, target, hub, direct)
+        relay = None if hub is None or hub.uuid == uuid else Relay(hub.uuid, hub.host)
+        self._membership.connected(uuid, target, relay, is_direct=is_direct)
+        if relay is not None and relay.uuid is not None:
+            self.on_relayed(relay.uuid)
         return sock, is_direct
 
     async def check_owner(self, uuid: UUID, *, is_redial: bool) -> None:
@@ -267,16 +212,13 @@ class RelayRoutes:
         record = self._table.records.get(uuid)
         if record is None or not announces(uuid) or record.is_on_tipc:
             return
-        is_heard_there = record.interval is not None and record.relay is None and not record.needs_call
+        is_heard_there = (
+            record.interval is not None and record.path.hub is None and not record.path.is_indirect
+        )
         if is_heard_there and not (record.is_evasive or is_redial):
             return
-        if await has_other_owner(record.endpoint, uuid, _OWNER_TIMEOUT):
+        if await has_other_owner(record.endpoint, uuid, _OWNER_TIMEOUT + 2 * record.path.rtt):
             raise ConnectionRefusedError("another node has its port")
-
-    def _forget_failure(self, uuid: UUID, *, is_direct: bool) -> None:
-        self.failures.pop(uuid, None)
-        if is_direct and (record := self._table.records.get(uuid)) is not None:
-            record.needs_call = False
 
     async def _wait_before_call(self, uuid: UUID) -> None:
         """Wait for the backoff, which ends early if the node is heard."""
@@ -294,21 +236,7 @@ class RelayRoutes:
         if record is None or record.is_ready or record.hello_size or record.interval is not None:
             return 0.0
         age = asyncio.get_running_loop().time() - record.met_at
-        return min(max(age - _CALL_BACKOFF_AFTER, 0.0), _MAX_CALL_BACKOFF) if uuid in self.failures else 0.0
-
-    def _add_indirect(self, uuid: UUID, target: Target, hub: Hub | None, direct: _Dial) -> None:
-        self._indirect[uuid, target] = hub
-        self.called[uuid] = None
-        if target is Target.MAILBOX and (client := self._client()) is not None and client.is_hub_of(uuid):
-            record = self._table.records[uuid]
-            record.needs_call = True
-            self._table.detector.monitor(record, asyncio.get_running_loop().time())
-        if (client := self._client()) is not None and self.relay_of(uuid, target) is not None:
-            client.not_reached(uuid)
-            retrying = self._retry_direct(uuid, target, direct)
-            self._retries[uuid, target] = asyncio.create_task(retrying, name="direct path to a relayed peer")
-            if hub is not None and hub.uuid is not None:
-                self.on_relayed(hub.uuid)
+        return min(max(age - _CALL_BACKOFF_AFTER, 0.0), _MAX_CALL_BACKOFF) if record.path.failure else 0.0
 
     async def call(
         self,
@@ -365,31 +293,12 @@ class RelayRoutes:
             and int(port) < 1 << 16
             and record.endpoint.startswith("tcp://")
             and "%" not in record.endpoint
-            and self.relay_of(record.uuid, Target.MAILBOX) is None
+            and Target.MAILBOX not in record.path.relays
         )
         return [
             Hub((socket.AF_INET6 if ":" in host else socket.AF_INET, (host, port)), uuid=uuid)
             for uuid, host, port in islice(hubs, _MAX_HUBS)
         ]
-
-    async def _retry_direct(self, uuid: UUID, target: Target, direct: _Dial) -> None:
-        """Try the direct path from time to time, and move a relayed connection to it once it works."""
-        delay = _FIRST_RETRY
-        with contained("a relayed peer"):
-            while True:
-                self._network_changed.clear()
-                try:
-                    async with asyncio.timeout(delay):
-                        await self._network_changed.wait()
-                except TimeoutError:
-                    delay = min(2 * delay, _LAST_RETRY)
-                with suppress(OSError):
-                    (await direct()).close()
-                    break
-            del self._retries[uuid, target]
-            if (client := self._client()) is not None:
-                client.reached(uuid)
-            self._reconnect(uuid, target)
 
 
 class _PeerTransport:

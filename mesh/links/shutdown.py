@@ -58,8 +58,7 @@ class Shutdown:
             if links.is_open:
                 await self._finish_connections(links, farewell)
         finally:
-            if links.hubs.forwarding is not None:
-                await links.hubs.forwarding.say_goodbye()
+            await links.hubs.say_goodbye()
 
     async def _finish_connections(self, links: Links, farewell: Callable[[], float]) -> None:
         clock = self._loop.time
@@ -89,7 +88,9 @@ class Shutdown:
         started_at, has_published = self._loop.time(), links.topics.counters().published
         if has_published:
             await links.arrivals.wait()
-        if any(record.is_remote or record.needs_call or record.relay for record in links.table.ready()):
+        if any(
+            record.is_remote or record.path.is_indirect or record.path.hub for record in links.table.ready()
+        ):
             if has_published:
                 await links.topics.wait_for_newcomers(lambda: False)
             with suppress(TimeoutError):
@@ -99,4 +100,4 @@ class Shutdown:
 
 
 def _is_being_called(links: Links, uuid: UUID) -> bool:
-    return links.table.is_alive(uuid) and links.table.records[uuid].needs_call
+    return links.table.is_alive(uuid) and links.table.records[uuid].path.is_indirect

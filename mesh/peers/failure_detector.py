@@ -29,7 +29,7 @@ from typing import Protocol
 from uuid import UUID
 
 from covey.bounded import BoundedTable
-from covey.discovery.announce.precautions import RttEstimator
+from covey.discovery.announce.precautions import RttEstimator, TokenBucket
 from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.unexpected import note
 
@@ -59,6 +59,7 @@ _AFTER_GREETING = 2.0    # intervals    until a peer that greeted is probed agai
 _BUSY_PROBE = 30.0       # seconds      at most between two probes of a busy peer with pending calls
 _RECONNECT = 4.5         # seconds      at least, if the connection broke and probes are inconclusive
 _MOVE_GRACE = 0.3        # intervals    in which a connected peer that moved must announce its new address
+_SWEEP_LIMIT = (0.1, 1)  # rate, burst  of pings to all peers after a failure that nobody has reported
 _BATCH_SIZE = 25         # peers        that are pinged together when all have to be
 _BATCH_DELAY = 0.05      # seconds      between those batches
 _EARLY_GOODBYES = 64     # nodes        whose goodbye came before they entered
@@ -72,14 +73,27 @@ class Peers(Protocol):
     records: dict[UUID, PeerRecord]
     actions: deque[Action]
 
-    def suspect(self, record: PeerRecord) -> None:
-        """Report a peer as evasive."""
+    def suspect(self, record: PeerRecord, *, is_shown: bool = True) -> None:
+        """Mark a peer as evasive."""
 
     def recover(self, record: PeerRecord) -> None:
         """Report that an evasive peer is alive."""
 
     def exit(self, record: PeerRecord, reason: ExitReason) -> None:
         """Remove a peer, and report its exit."""
+
+
+class Hubs(Protocol):
+    """The part of `Forwarding` that the detector uses."""
+
+    def is_hub(self, member: UUID) -> bool:
+        """Whether a member forwards datagrams for this node."""
+
+    def try_detour(self, record: PeerRecord) -> None:
+        """Query a suspect peer through every hub."""
+
+    def kept_until(self, record: PeerRecord) -> float:
+        """Return until when a peer's silence proves nothing."""
 
 
 class FailureDetector:
@@ -93,7 +107,7 @@ class FailureDetector:
     Attributes:
         wake_at: when `handle_timeout` is due.
         has_calls: returns whether service calls to or from a peer are pending.
-        is_hub: returns whether a member forwards datagrams for this node.
+        hubs: None until this node uses one.
     """
 
     def __init__(
@@ -106,7 +120,7 @@ class FailureDetector:
     ) -> None:
         self.wake_at = inf
         self.has_calls: Callable[[UUID], bool] = lambda _uuid: False
-        self.is_hub: Callable[[UUID], bool] = lambda _uuid: False
+        self.hubs: Hubs | None = None
         self.ring = Ring(own)
         self._peers = peers
         self._timings = timings
@@ -116,6 +130,7 @@ class FailureDetector:
         self._pinger = Pinger(self.ring, self._schedule, peers.records, peers.actions)
         self._goodbyes = GoodbyeChecks(self._schedule, peers.actions)
         self._mass_failure = MassFailure()
+        self._sweep_limit = TokenBucket(*_SWEEP_LIMIT)
         self._timers = TimerHeap()
         self._lost_neighbours: list[PeerRecord] = []
         self._early_goodbyes: BoundedTable[UUID, None] = BoundedTable(_EARLY_GOODBYES)
@@ -152,10 +167,9 @@ class FailureDetector:
         self.ring.hub_clients.pop(record, None)
         self._update_neighbours(now)
 
-    def rerouted(self, record: PeerRecord, hub: UUID | None, now: float) -> None:
-        """Handle a peer whose datagrams now travel through this hub, or directly again."""
-        record.relay = hub
-        if hub is None and record.is_evasive:  # Until now, the hub was asked in place of a probe.
+    def rerouted(self, record: PeerRecord, now: float) -> None:
+        """Handle a peer whose datagrams now travel through a hub, or directly again."""
+        if record.path.hub is None and record.is_evasive:  # Until now, the hub was asked in place of a probe.
             record.probe_at = now
         if record.is_on_ring:
             self.ring.remove(record)
@@ -188,6 +202,7 @@ class FailureDetector:
 
     def heard(self, record: PeerRecord, now: float) -> None:
         """Handle a packet that provably came from a peer just now."""
+        self._schedule.heard(record, now)
         self._reporter.heard_any_at = record.heard_at = record.silent_since = now
         record.is_pinged = False
         record.awaited_since = inf
@@ -273,12 +288,17 @@ class FailureDetector:
             record.silent_since = now  # That other members heard it earlier is no evidence.
             self.reported(record.uuid, "hub", Suspicion.UNREACHABLE, now)
 
+    def not_at_hub(self, record: PeerRecord) -> None:
+        """Handle a suspect peer whose datagrams every hub returns."""
+        record.has_hung_up = True
+
     def reported(self, uuid: UUID, reporter: UUID | str, suspicion: Suspicion, now: float) -> None:
         """Verify a report about a peer. The `reporter` is a member, or the name of a discovery backend."""
         record = self._peers.records.get(uuid)
         if record is None or has_fixed_times(record) or reporter in record.reporters:
             return
-        if record.is_left_to_hub and isinstance(reporter, UUID) and not self.is_hub(reporter):
+        is_hub = not isinstance(reporter, UUID) or (self.hubs is not None and self.hubs.is_hub(reporter))
+        if record.is_left_to_hub and not is_hub:
             return  # A stalled hub would make any such report look true.
         if record.report is None and not self._start_verification(record, reporter, suspicion, now):
             return
@@ -352,17 +372,26 @@ class FailureDetector:
 
     def _probe_failed(self, record: PeerRecord, now: float) -> None:
         record.failed_probes += 1
+        self._try_detour(record)
         if self._is_unreachable(record, now):
             self._declare_dead(record, now)
             return
         # A process that was killed behind NAT refuses no connection; the only sign is the broken connection.
-        has_hung_up = record.is_link_broken and record.relay is None and record in self.ring.hub_clients
+        has_hung_up = record.is_link_broken and record.path.hub is None and record in self.ring.hub_clients
         # The brief checks of other nodes need a second report.
         is_awaited = bool(record.reporters) and self._mass_failure.is_ongoing(now)
         if record.is_neighbour and (has_hung_up or is_awaited or record.failed_probes == _PROBES - 1):
             self._report(record, now)  # All nodes then make the last probe together.
-        self._pinger.probe(record)
-        self._plan_by(record, now + REPORTED_RETRY * self._schedule.interval(record))
+        interval = self._schedule.interval(record)
+        if record.failed_probes >= _PROBES and now < self._kept_until(record):
+            record.probe_at = now + _AFTER_GREETING * interval
+        else:
+            self._pinger.probe(record)
+        self._plan_by(record, now + REPORTED_RETRY * interval)
+
+    def _try_detour(self, record: PeerRecord) -> None:
+        if self.hubs is not None and not record.is_open:
+            self.hubs.try_detour(record)
 
     def _port_open(self, record: PeerRecord, now: float) -> None:
         record.failed_probes, interval = 0, self._schedule.interval(record)
@@ -400,6 +429,7 @@ class FailureDetector:
         known_at = max(record.silent_since, record.indirect_ack_at) + _NEWER * self._schedule.interval(record)
         if heard_at > known_at and record.evidence is not Evidence.REFUSED:
             record.failed_probes, record.indirect_ack_at, record.reporters = 0, heard_at, ()
+            self._try_detour(record)
             last = record.silent_since + 2 * self._timings.expired
             record.deadline = max(record.deadline, min(heard_at + self._timings.expired, last))
 
@@ -420,7 +450,7 @@ class FailureDetector:
             timeout = max(self._timings.expired, _PROBES * PROBE_TIMEOUT * interval)
         record.suspected_at, record.deadline = now, now + timeout
         self.plan(record, now + RETRY * interval)
-        self._peers.suspect(record)
+        self._show_if_due(record, now)
         if record.report is None:
             self._pinger.probe(record)
         elif not record.is_left_to_neighbours and not record.is_left_to_hub:
@@ -428,9 +458,19 @@ class FailureDetector:
         if record.is_neighbour:
             self._update_neighbours(now)
 
+    def _show_if_due(self, record: PeerRecord, now: float) -> None:
+        self._peers.suspect(record, is_shown=now >= record.silent_since + self._timings.min_evasive)
+
+    def _kept_until(self, record: PeerRecord) -> float:
+        """Return until when only a closed port removes a peer: `expired=` says so, or its hub may be restarting."""
+        if record.evidence is Evidence.REFUSED:
+            return -inf
+        until = record.silent_since + self._timings.min_expired
+        return until if self.hubs is None else max(until, self.hubs.kept_until(record))
+
     def _is_unreachable(self, record: PeerRecord, now: float) -> bool:
         """Whether enough probes and pings have failed. Only the time since a report counts towards its discount."""
-        if not (record.failed_probes or record.reporters):
+        if not (record.failed_probes or record.reporters) or now < self._kept_until(record):
             return False
         if record.is_check_brief and not record.is_left_to_hub:
             return self._is_corroborated(record, now) and self._schedule.was_pinged(record, _BRIEF_PINGS)
@@ -449,7 +489,10 @@ class FailureDetector:
 
     def _handle_deadline(self, record: PeerRecord, now: float) -> None:
         """Remove an evasive peer, unless it may be computing: its port is open, and calls are pending."""
-        if record.is_open and record.greetings <= 1 and self.has_calls(record.uuid):
+        if now < (kept_until := self._kept_until(record)):
+            record.deadline = kept_until
+            self._retry(record, now)
+        elif record.is_open and record.greetings <= 1 and self.has_calls(record.uuid):
             record.evidence = None
             record.deadline = now + min(self._timings.expired, _BUSY_PROBE)
             self._pinger.probe(record)
@@ -461,11 +504,14 @@ class FailureDetector:
         if self._goodbyes.is_recent(record, now):
             self._peers.exit(record, "goodbye")
             return
-        if not record.is_evasive:
-            self._peers.suspect(record)  # Applications see `Evasive` before every failure.
+        self._peers.suspect(record)  # Applications see `Evasive` before every failure.
         is_lost = record.is_link_broken or record.evidence is Evidence.REFUSED
+        # Nobody else may monitor the peers at its site, which may have failed with it.
+        is_unreported = record.is_off_link and record.is_on_ring and not (record.reporters or is_lost)
         self._report(record, now)
         self._peers.exit(record, "link lost" if is_lost else "expired")
+        if is_unreported and not record.is_neighbour and self._sweep_limit.take(now):
+            self.ping_all(now)
         if record.is_neighbour:
             self._update_neighbours(now)
 
@@ -535,13 +581,18 @@ class FailureDetector:
 
     def _is_overdue(self, record: PeerRecord, now: float) -> bool:
         if record.report is not None:
-            return record.relay is not None or record.pings >= _REPORTED_PINGS
+            return record.path.hub is not None or record.pings >= _REPORTED_PINGS
         is_silent = now >= record.silent_since + SUSPECT_AFTER * self._schedule.interval(record)
         return is_silent and self._schedule.was_pinged(record, _SUSPECT_PINGS)
 
     def _retry(self, record: PeerRecord, now: float) -> None:
         if not (record.is_check_brief and self._is_corroborated(record, now)):
             self._pinger.probe_if_due(record, now)
+        if record.is_evasive:
+            self._show_if_due(record, now)
+        # The verdict on a reported peer may follow its first failed probe, or need none.
+        if record.reporters and record.pings >= (1 if record.is_check_brief else _REPORTED_PINGS - 1):
+            self._try_detour(record)
         self._reporter.report_stall_if_due(record, now)
         self.plan(record, min(self._pinger.ping(record, now), record.report_stall_at))
         if record.is_left_to_hub and record.reporters and (due := self._verified_at(record)) > now:

@@ -4,13 +4,16 @@ Only ring neighbours are expected to be heard every probe interval. One ping and
 node that is behind on the ring sends the ping. Any other peer is pinged as a last resort: on the link when its
 announcement is overdue, and beyond it in a slow round of one ping per probe interval.
 
+Views of the ring differ where peers cannot reach each other, as in a star. A peer that keeps pinging this node is
+therefore expected to go on, which costs no traffic.
+
 Routine pings are aligned to one tick per probe interval, because waking the process costs more than a datagram.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import ceil, floor
+from math import ceil, floor, inf
 from typing import NamedTuple
 from uuid import UUID
 
@@ -31,6 +34,9 @@ _EARLIEST_IN_ROUND = 0.7 # rounds       of silence before an off-link peer is pi
 #                                       pick different times up to PING_AFTER, so one ping serves both
 _RELAYED_ROUND = 4       # rounds       between pings through a hub, whose reports arrive over TCP
 _NAT_KEEPALIVE = 20.0    # seconds      at most per round if only pings keep the path through a NAT open
+SLOW_RTT = 0.4           # seconds      of a round trip above which a peer's interval grows in proportion
+_STEADY_GAP = 1.35       # intervals    between the pings of a peer that takes this node for its neighbour
+_STEADY_TIME = 1.8       # intervals    for which they must have kept coming until they are expected
 _MIN_PING_SHARE = 1 / 3  # share        of the usual pings that suffices when slow round trips space them out
 # Peers that do not announce themselves: their interval is estimated.
 _MIN_ESTIMATE = 0.2      # evasive      is the minimum estimate: one second by default
@@ -77,8 +83,23 @@ class PingSchedule:
     def interval(self, record: PeerRecord) -> float:
         """Return the interval in which the steps from silence to a verdict are measured for a peer."""
         if record.is_on_ring or record.report is not None:
-            return self._scale * max(record.probe_interval, self._own().probe)
-        return self._announcement_interval(record)
+            interval = self._scale * max(record.probe_interval, self._own().probe)
+        else:
+            interval = self._announcement_interval(record)
+        path = record.path
+        # A single slow round trip is often an overload at the start. It must not delay the verdict of every node.
+        if path.rtt > SLOW_RTT and (len(path.round_trips) > 1 or not record.reporters):
+            return max(interval, path.rtt / SLOW_RTT)
+        return interval
+
+    def heard(self, record: PeerRecord, now: float) -> None:
+        """Track whether a peer is heard in every interval without being asked."""
+        if record.is_neighbour or not record.is_off_link or record.is_connected:
+            record.steady_since = inf
+        elif record.pings or now > record.heard_at + _STEADY_GAP * self.interval(record):
+            record.steady_since = now
+        else:
+            record.steady_since = min(record.steady_since, now)
 
     def _announcement_interval(self, record: PeerRecord) -> float:
         """Return a peer's interval, at least our own, because nodes on a link slow down at different times."""
@@ -90,9 +111,9 @@ class PingSchedule:
         """Return when to ping a peer if it stays silent."""
         interval, since = self.interval(record), record.silent_since
         if record.is_on_ring and record.is_off_link:
-            rounds = 1 if record.relay is None else _RELAYED_ROUND
+            rounds = 1 if record.path.hub is None else _RELAYED_ROUND
             period = rounds * interval * (len(self._ring.members) + len(self._ring.relayed))
-            if record.needs_call and record.relay is None:
+            if record.path.is_indirect and record.path.hub is None:
                 period = min(period, _NAT_KEEPALIVE)
         else:
             period = self._announcement_interval(record)
@@ -100,6 +121,8 @@ class PingSchedule:
             if self._ring.is_ahead(record):
                 return self._tick(since + _LATEST_TICK * interval, interval, floor)
             return since + PING_AFTER * interval + self.delay
+        if record.is_on_ring and record.heard_at > record.steady_since + _STEADY_TIME * interval:
+            return since + _STEADY_GAP * interval + self.delay  # No other member may be monitoring it.
         if record.is_off_link and (record.is_on_ring or not record.is_connected):
             spread = (phase_of(record.uuid) - self._phase) % 1
             due = since + period * (_EARLIEST_IN_ROUND + (PING_AFTER - _EARLIEST_IN_ROUND) * spread)
@@ -117,7 +140,7 @@ class PingSchedule:
 
     def was_pinged(self, record: PeerRecord, times: int) -> bool:
         """Whether a peer has ignored enough pings; one suffices over a connection, which is reliable."""
-        if record.relay is not None or (record.interval is None and record.report is None):
+        if record.path.hub is not None or (record.interval is None and record.report is None):
             return record.pings > 0
         share = 1.0
         if self.delay and record.is_on_ring:

@@ -89,8 +89,10 @@ class Pinger:
 
     def probe_indirectly(self, record: PeerRecord) -> None:
         """Ask a few members whether they hear a peer, preferably its neighbours, which monitor it."""
-        if record.relay is not None and not record.is_neighbour:
-            hubs = [reporter for reporter in record.reporters if isinstance(reporter, UUID)] or [record.relay]
+        if record.path.hub is not None and not record.is_neighbour:
+            hubs = [reporter for reporter in record.reporters if isinstance(reporter, UUID)] or [
+                record.path.hub
+            ]
             self._actions.append(SendIndirectProbe(hubs[0], record.uuid))
             return
         around = self._ring.around(record.uuid) if record.is_on_ring else []
@@ -111,7 +113,7 @@ def _retry_delay(record: PeerRecord) -> float:
     is_stalled = record.is_evasive and (record.is_open or record.is_left_to_neighbours)
     if is_stalled or record.pings >= _MAX_FAST_PINGS:
         return 1.0
-    if record.relay is not None:
+    if record.path.hub is not None:
         awaits_hub = record.is_left_to_hub and record.is_evasive and not record.reporters
         return 1.0 if awaits_hub else _RELAYED_RETRY
     if record.report is not None:

@@ -12,76 +12,71 @@ import os
 import socket
 from collections import deque
 from collections.abc import Callable
+from typing import NamedTuple
 from uuid import UUID
 
 from covey.discovery.sighting import Place
 from covey.system.readers import socket_watcher
 from covey.system.sockets import open_socket
-from covey.unexpected import contained
 
 _MAX_CONCURRENT = 64
 """Maximum concurrent checks, each of which needs a file descriptor; the rest are queued."""
-_CONNECT_TIMEOUT = 0.4
-"""Connect timeout in seconds. After that, a persistent connection is attempted, possibly through a hub."""
+
+
+class Check(NamedTuple):
+    """The arguments of `MembershipHost.check_port`."""
+
+    place: Place
+    timeout: float
+    owner: UUID | None
+    report: Callable[[OSError | None], None]
 
 
 class ReachChecks:
-    """Runs the checks of one node.
+    """Runs the checks of one node."""
 
-    Args:
-        report: called after each check with the node and the connection error, or None on success.
-        asks_owner: whether an open port counts only if no other node claims it.
-    """
-
-    def __init__(self, report: Callable[[UUID, OSError | None], None], *, asks_owner: bool = False) -> None:
-        self._asks_owner = asks_owner
-        self._asking: set[asyncio.Task[None]] = set()
-        self._report = report
+    def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._open: dict[socket.socket, asyncio.TimerHandle] = {}
-        self._waiting: deque[tuple[UUID, Place, int]] = deque()
+        self._waiting: deque[Check] = deque()
+        self._asking: set[asyncio.Task[None]] = set()
 
-    def check(self, uuid: UUID, place: Place, port: int) -> None:
-        """Connect to a port of the host that sent a datagram."""
+    def start(self, check: Check) -> None:
+        """Start a check, or queue it."""
         if len(self._open) >= _MAX_CONCURRENT:
-            self._waiting.append((uuid, place, port))
+            self._waiting.append(check)
             return
-        is_ipv6, endpoint = ":" in place.host, place.endpoint(port)
+        place = check.place
+        is_ipv6 = ":" in place.host
         try:
             sock = open_socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, socket.SOCK_STREAM)
         except OSError as error:  # out of descriptors; the persistent connection keeps retrying
-            self._loop.call_soon(self._report, uuid, error)
+            self._loop.call_soon(check.report, error)
             return
-        self._open[sock] = self._loop.call_later(_CONNECT_TIMEOUT, self._done, (uuid, endpoint), sock)
+        self._open[sock] = self._loop.call_later(check.timeout, self._done, check, sock)
         try:
-            sock.connect((place.host, port, 0, place.index) if is_ipv6 else (place.host, port))
+            sock.connect((place.host, place.port, 0, place.index) if is_ipv6 else (place.host, place.port))
         except BlockingIOError:
-            socket_watcher(self._loop).add_writer(sock.fileno(), self._done, (uuid, endpoint), sock)
+            socket_watcher(self._loop).add_writer(sock.fileno(), self._done, check, sock)
         except OSError as error:
-            self._loop.call_soon(self._done, (uuid, endpoint), sock, error)
+            self._loop.call_soon(self._done, check, sock, error)
         else:
-            self._loop.call_soon(self._done, (uuid, endpoint), sock)
+            self._loop.call_soon(self._done, check, sock)
 
-    def _done(self, node: tuple[UUID, str], sock: socket.socket, error: OSError | None = None) -> None:
+    def _done(self, check: Check, sock: socket.socket, error: OSError | None = None) -> None:
         if sock not in self._open:
             return
         error = error or _failure(sock)
         self._close(sock)
-        if error is None and self._asks_owner:
-            self._asking.add(task := asyncio.create_task(self._ask_owner(*node), name="owner of a port"))
+        if error is None and check.owner is not None:
+            self._asking.add(
+                task := asyncio.create_task(_ask_owner(check, check.owner), name="owner of a port")
+            )
             task.add_done_callback(self._asking.discard)
         else:
-            with contained("the check of a new peer"):
-                self._report(node[0], error)
+            check.report(error)
         if self._waiting:
-            self.check(*self._waiting.popleft())
-
-    async def _ask_owner(self, uuid: UUID, endpoint: str) -> None:
-        from .port_owner import has_other_owner
-
-        with contained("the check of a new peer"):
-            is_taken = await has_other_owner(endpoint, uuid, 2 * _CONNECT_TIMEOUT)
-            self._report(uuid, ConnectionRefusedError("another node has its port") if is_taken else None)
+            self.start(self._waiting.popleft())
 
     def _close(self, sock: socket.socket) -> None:
         self._open.pop(sock).cancel()
@@ -95,6 +90,13 @@ class ReachChecks:
             task.cancel()
         for sock in list(self._open):
             self._close(sock)
+
+
+async def _ask_owner(check: Check, owner: UUID) -> None:
+    from .port_owner import has_other_owner
+
+    is_taken = await has_other_owner(check.place.endpoint(check.place.port), owner, 2 * check.timeout)
+    check.report(ConnectionRefusedError("another node has its port") if is_taken else None)
 
 
 def _failure(sock: socket.socket) -> OSError | None:

@@ -26,6 +26,7 @@ from covey.discovery.announce.wire import Suspicion
 
 from ..headers import HEADER_MESH, MAX_GROUPS
 from .actions import Evidence
+from .path import Datagrams, Path
 
 if TYPE_CHECKING:
     from covey.discovery.sighting import Sighting
@@ -83,10 +84,6 @@ class PeerRecord:
     """Seconds between the pings that it exchanges with its ring neighbours; 0 if it is not on the ring."""
     place: Sighting | None = None
     """The sighting with the source of its announcements."""
-    relay: UUID | None = None
-    """The hub that last forwarded a datagram from it; None if datagrams travel directly."""
-    needs_call = False
-    """Whether its port has been found unreachable, so that a connection must be requested through a hub."""
     is_silent = has_no_subscriptions = False
     """Whether it announced that it has published nothing so far, and that it subscribes to no topic."""
     sends_subscription_flag = False
@@ -122,7 +119,11 @@ class PeerRecord:
     """Since when its connection has been waiting for a reply."""
     needs_ping = False
     """Whether to ping it even if it is not silent."""
-    pinged_at = suspected_at = reported_at = goodbye_at = -inf
+    pinged_at = suspected_at = reported_at = goodbye_at = detoured_at = -inf
+    steady_since = inf
+    """Since when it has pinged this node in every interval, as it does if it takes this node for a neighbour."""
+    is_shown_evasive = False
+    """Whether applications have been told that it is evasive, which `evasive=` may delay."""
 
     # The current suspicion, which `clear_suspicion` resets.
     pings = failed_probes = greetings = 0
@@ -142,6 +143,7 @@ class PeerRecord:
 
     def __init__(self, uuid: UUID, endpoint: str, now: float, via: str = "hello") -> None:
         self.uuid = uuid
+        self.path = Path(uuid)
         self.endpoints = [endpoint]
         """Possible endpoints; the first is used."""
         self.tried: set[str] = set()
@@ -183,7 +185,7 @@ class PeerRecord:
     @property
     def is_off_link(self) -> bool:
         """Whether it is off-link, so that neither node receives the other's broadcasts."""
-        return self.interval is not None and self.via != "beacon"
+        return self.path.datagrams is Datagrams.UDP or self.path.datagrams is Datagrams.HUB
 
     @property
     def is_on_tipc(self) -> bool:
@@ -230,12 +232,21 @@ class PeerRecord:
     @property
     def is_left_to_hub(self) -> bool:
         """Whether the hub that forwards its datagrams is the only source of evidence about it."""
-        return self.relay is not None and not self.is_neighbour and not self.is_connected
+        return self.path.hub is not None and not self.is_neighbour and not self.is_connected
 
     @property
     def is_left_to_neighbours(self) -> bool:
         """Whether it is reported as stalled, and only its neighbours need to hold connections to its port."""
         return self.report is Suspicion.STALLED and not self.is_neighbour and not self.is_connected
+
+    def describe(self) -> str:
+        """Return what is known about its silence, for the log."""
+        probe = "no probe" if self.evidence is None else f"last probe: {self.evidence.value}"
+        reporters = ", ".join(map(str, self.reporters)) or "nobody"
+        return (
+            f"path {self.path.text}, connection {self.link.value}, {self.pings} pings unanswered, "
+            f"{self.failed_probes} probes failed, {probe}, reported by {reporters}"
+        )
 
     def clear_suspicion(self) -> None:
         """Forget all pings, probes and reports, because it was heard."""

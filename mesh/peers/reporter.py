@@ -51,7 +51,7 @@ class Reporter:
         record.was_reported_by_us = True
         if record.is_neighbour:
             self._tell_everyone(record.uuid, Suspicion.UNREACHABLE)
-        elif record.relay is None:
+        elif record.path.hub is None:
             recipients = [
                 neighbour.uuid
                 for neighbour in self._ring.neighbours

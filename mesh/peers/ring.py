@@ -40,7 +40,7 @@ class Ring:
     def add(self, record: PeerRecord) -> None:
         """Add a new peer."""
         record.is_on_ring = True
-        if record.relay is not None:
+        if record.path.hub is not None:
             self.relayed[record] = None
             return
         index = bisect_left(self._positions, record.uuid.int)

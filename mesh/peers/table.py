@@ -6,6 +6,7 @@ makes a record a peer and queues `Entered`; `exit` removes it and queues `Exited
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping
 from types import MappingProxyType
@@ -22,23 +23,20 @@ from ..headers import HEADER_DETAILS, HEADER_KEY, HEADER_MESH, HEADER_TOPICS, ke
 from ..peer import ExitReason, Liveness, Peer, Timings
 from .actions import Action, Disconnect
 from .failure_detector import FailureDetector
+from .path import Datagrams, Path
 from .ping_schedule import OwnIntervals
 from .record import LinkState, PeerRecord, PeerState
 
 if TYPE_CHECKING:
     from .session import PeerSession
 
+_log = logging.getLogger(__name__)
+_MAX_PATHS = 20_000
 _MAX_FORMER = 1024
 """Maximum sessions of departed peers that are remembered."""
 _GRACEFUL = frozenset({"goodbye", "withdrawn"})
 """The exit reasons of a graceful departure."""
 _NOBODY = UUID(int=0)
-_LIVENESS = {
-    PeerState.SIGHTED: Liveness.ALIVE,
-    PeerState.ALIVE: Liveness.ALIVE,
-    PeerState.EVASIVE: Liveness.EVASIVE,
-    PeerState.GONE: Liveness.GONE,
-}
 
 
 class PeerTable:
@@ -50,6 +48,8 @@ class PeerTable:
         own: this node's UUID, which is its position on the ring.
 
     Attributes:
+        changes: the records that have entered, fallen silent or gone, with the reason for an exit.
+        paths: the paths to the peers, and to the nodes that are reported or lost.
         former_sessions: sessions of peers that are gone.
         on_details: called with a peer whose details have changed, which causes no event.
     """
@@ -68,6 +68,8 @@ class PeerTable:
         self.events: deque[AnyEvent] = deque()
         self.actions: deque[Action] = deque()
         self.former_sessions: BoundedTable[UUID, PeerSession] = BoundedTable(_MAX_FORMER)
+        self.changes: deque[tuple[PeerRecord, PeerState, ExitReason | None]] = deque()
+        self.paths: BoundedTable[UUID, Path] = BoundedTable(_MAX_PATHS)
         self.count = 0
         self.on_details: Callable[[UUID], None] = lambda _uuid: None
         self.detector = FailureDetector(self, own, timings, intervals, rtt or RttEstimator())
@@ -86,6 +88,7 @@ class PeerTable:
 
     def value(self, record: PeerRecord) -> Peer:
         """Return a record as a `Peer` for applications."""
+        is_gone = record.state is PeerState.GONE
         return Peer(
             uuid=record.uuid,
             name=record.name,
@@ -94,9 +97,14 @@ class PeerTable:
             groups=frozenset(record.groups),
             via=record.via,
             last_seen=record.heard_at + self._wall_offset(),
-            liveness=_LIVENESS[record.state],
+            liveness=Liveness.GONE
+            if is_gone
+            else Liveness.EVASIVE
+            if record.is_shown_evasive
+            else Liveness.ALIVE,
             public_key=record.public_key,
             services=record.services,
+            path=record.path.text,
         )
 
     def peer(self, uuid: UUID) -> Peer | None:
@@ -132,8 +140,15 @@ class PeerTable:
 
     # -- entering and leaving
 
+    def path_to(self, uuid: UUID) -> Path:
+        """Return the path to a node, creating it if necessary."""
+        record = self.records.get(uuid)
+        self.paths[uuid] = path = record.path if record else self.paths.get(uuid) or Path(uuid)
+        return path
+
     def add(self, record: PeerRecord) -> None:
         """Add a record; the node becomes a peer with `enter`."""
+        self.paths[record.uuid] = record.path = self.paths.get(record.uuid, record.path)
         self.records[record.uuid] = record
         self._at[record.endpoint] = record.uuid
 
@@ -143,6 +158,8 @@ class PeerTable:
         record.state = PeerState.ALIVE
         record.heard_at = now
         self.count += 1
+        _log.debug("%s (%s) enters by %s; path %s", record.uuid, record.name, record.via, record.path.text)
+        self.changes.append((record, PeerState.ALIVE, None))
         self.detector.watch(record, now)
         peer = self.value(record)
         self.events.append(Entered(peer))
@@ -151,21 +168,34 @@ class PeerTable:
         self.events.extend(record.early)
         record.early.clear()
 
-    def suspect(self, record: PeerRecord) -> None:
-        """Report a peer as evasive."""
-        record.state = PeerState.EVASIVE
-        self.events.append(Evasive(self.value(record)))
+    def suspect(self, record: PeerRecord, *, is_shown: bool = True) -> None:
+        """Mark a peer as evasive, and report that unless it is too early for applications."""
+        if not record.is_evasive:
+            _log.debug("%s (%s) is evasive: %s", record.uuid, record.name, record.describe())
+            record.state = PeerState.EVASIVE
+            self.changes.append((record, PeerState.EVASIVE, None))
+        if is_shown and not record.is_shown_evasive:
+            record.is_shown_evasive = True
+            self.events.append(Evasive(self.value(record)))
 
     def recover(self, record: PeerRecord) -> None:
         """Report that an evasive peer is alive."""
+        _log.debug("%s (%s) is alive again; path %s", record.uuid, record.name, record.path.text)
         record.state = PeerState.ALIVE
-        self.events.append(Recovered(self.value(record)))
+        if record.is_shown_evasive:
+            record.is_shown_evasive = False
+            self.events.append(Recovered(self.value(record)))
 
-    def drop(self, record: PeerRecord, unconfirmed: int = 0) -> None:
-        """Remove a record without an event; `unconfirmed` messages may not have reached it."""
+    def drop(self, record: PeerRecord, unconfirmed: int = 0, reason: ExitReason | None = None) -> None:
+        """Remove a record without an event; `unconfirmed` messages may not have reached it.
+
+        `Membership` then releases all else that is kept about the node.
+        """
+        self.changes.append((record, PeerState.GONE, reason))
         self.count -= record.is_ready
         record.state = PeerState.GONE
         self.detector.forget(record)
+        record.path.close()
         del self.records[record.uuid]
         if self._at.get(record.endpoint) == record.uuid:
             del self._at[record.endpoint]
@@ -176,17 +206,23 @@ class PeerTable:
             self.former_sessions[record.uuid] = record.session
 
     def exit(self, record: PeerRecord, reason: ExitReason) -> None:
-        """Remove a record; if the node was a peer, report its exit.
+        """Remove a record; if the node was a peer, report its exit. No peer leaves in any other way.
 
         Buffered messages from a node that was never reached are delivered first.
         """
         if record.early:
             self.enter(record, record.heard_at)
         was_ready = record.is_ready
+        verb = "exits" if was_ready else "is not reached"
+        _log.debug("%s (%s) %s, %s: %s", record.uuid, record.name, verb, reason, record.describe())
         # A node that leaves gracefully reads its messages first; one without session numbers may acknowledge
         # late.
         is_lost = record.is_connected and record.speaks_covey and reason not in _GRACEFUL
-        self.drop(record, record.session.unconfirmed if is_lost else 0)
+        self.drop(
+            record,
+            record.session.unconfirmed if is_lost else 0,
+            reason if was_ready or reason == "goodbye" else None,
+        )
         if record.is_connected and reason != "restarted":
             record.session.retained = None  # only a restarted peer may get these messages again
         if was_ready:
@@ -201,7 +237,7 @@ class PeerTable:
         record = self.records.get(self._at.get(endpoint, _NOBODY))
         if record is None or record.endpoint != endpoint:
             return
-        is_direct = not record.needs_call and record.relay is None
+        is_direct = not record.path.is_indirect and record.path.hub is None
         if record.interval is not None and not (is_proven and is_direct and record.is_ready):
             return
         if not (unless_up and (record.link is LinkState.UP or not is_direct)):
@@ -257,6 +293,8 @@ class PeerTable:
             record = PeerRecord(uuid, endpoint, now)
             self.add(record)
         record.via = via
+        if record.path.datagrams is Datagrams.NONE:
+            record.path.heard_by(Datagrams.LINK if via == "beacon" else Datagrams.UDP)
         record.name = advertisement.name
         record.public_key = advertisement.public_key
         record.headers = self._headers(advertisement, place)

@@ -98,7 +98,7 @@ class ZreCore:
         timings: Timings,
         *,
         table: PeerTable | None = None,
-        membership: OwnGroups | None = None,
+        groups: OwnGroups | None = None,
     ) -> None:
         self.post: Callable[[UUID, list[bytes]], None] | None = None
         """Fast path that sends a message immediately; if None, all messages are returned as actions."""
@@ -111,7 +111,7 @@ class ZreCore:
         self._claims = Claims(MAX_PEERS + MAX_CANDIDATES)
         self._foreign = Quarantine(MAX_REMEMBERED)
         self._unknown_nodes = RateLimits(*_UNKNOWN_NODE_LIMITS)
-        self._outbound = Outbound(own, self.table, timings, membership or OwnGroups())
+        self._outbound = Outbound(own, self.table, timings, groups or OwnGroups())
         self._checks = ConnectionChecks(self.table, self._outbound, timings)
 
     # -- outputs
@@ -549,7 +549,7 @@ class ZreCore:
         match message:
             case WhisperMessage(content=content):
                 return Whisper(self.table.value(record), content)
-            case ShoutMessage(group=group, content=content) if group in self._outbound.membership.groups:
+            case ShoutMessage(group=group, content=content) if group in self._outbound.own_groups.groups:
                 return Shout(self.table.value(record), group, content)
             case Join(group=group, status=status) if record.join(group, status):
                 return Joined(self.table.value(record), group)
@@ -561,14 +561,14 @@ class ZreCore:
 
     def join(self, group: str) -> bool:
         """Join a group and inform connected nodes; return False if this node is already in it."""
-        if not self._outbound.membership.join(group):
+        if not self._outbound.own_groups.join(group):
             return False
         self._outbound.broadcast(Join, group)
         return True
 
     def leave(self, group: str) -> bool:
         """Leave a group and inform connected nodes; return False if this node is not in it."""
-        if not self._outbound.membership.leave(group):
+        if not self._outbound.own_groups.leave(group):
             return False
         self._outbound.broadcast(Leave, group)
         return True
@@ -579,7 +579,7 @@ class ZreCore:
 
     def repeat_joins(self) -> None:
         """Send our groups to connected nodes again, as they may accept them now."""
-        for group in sorted(self._outbound.membership.groups):
+        for group in sorted(self._outbound.own_groups.groups):
             self._outbound.broadcast(Join, group)
 
     def whisper(self, uuid: UUID, content: Sequence[bytes]) -> bool:

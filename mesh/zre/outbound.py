@@ -38,11 +38,11 @@ _CONTENT = (WhisperMessage, ShoutMessage)
 class Outbound:
     """Assigns sequence numbers to messages, and queues the actions that send them."""
 
-    def __init__(self, own: OwnNode, table: PeerTable, timings: Timings, membership: OwnGroups) -> None:
+    def __init__(self, own: OwnNode, table: PeerTable, timings: Timings, groups: OwnGroups) -> None:
         self.own = own
         self.table = table
         self.timings = timings
-        self.membership = membership
+        self.own_groups = groups
         self.left = Quarantine(MAX_REMEMBERED)
         """Nodes that said goodbye."""
         self._has_no_subscriptions = False
@@ -93,7 +93,7 @@ class Outbound:
 
     def broadcast(self, message: type[Join] | type[Leave], group: str) -> None:
         """Send Join or Leave for a group to all connected nodes."""
-        status = self.membership.status % 256
+        status = self.own_groups.status % 256
         for record in self.table.records.values():
             if record.is_connected:
                 self.send(record, message(group, status))
@@ -132,8 +132,8 @@ class Outbound:
         own, endpoint = self.own, record.endpoint
         hello = Hello(
             own.endpoint_towards(endpoint),
-            tuple(sorted(self.membership.groups)),
-            self.membership.status % 256,
+            tuple(sorted(self.own_groups.groups)),
+            self.own_groups.status % 256,
             own.name,
             own.headers_towards(endpoint),
             self._sessions,

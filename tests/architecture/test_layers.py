@@ -19,6 +19,10 @@ CORES = (
     "covey.discovery.sighting",
     "covey.mesh.zre",
     *(
+        f"covey.mesh.peers.{name}"
+        for name in ("failure_detector", "finder", "forwarding", "hub_monitor", "membership", "path", "table")
+    ),
+    *(
         f"covey.mesh.topics.multicast.{name}"
         for name in ("grouping", "member", "merger", "receiver", "sealing", "send_queue", "sender")
     ),

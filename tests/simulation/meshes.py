@@ -40,13 +40,13 @@ class Mesh:
 
     async def add(self, host=None, **options):
         self._count += 1
-        host = host or self.world.host(f"m{self._count}", self._new_link())
+        host = host or self.world.host(f"m{self._count}", self.new_link())
         seeds = [seed.name for seed in self.seed_hosts]
         self.members.append(member := await self._start(host, gossip_connect=seeds, **options))
         await member.enter(member.node.serve(member.name, lambda call: call.value))
         return member
 
-    def _new_link(self):
+    def new_link(self):
         layout = self.layout
         if layout == "mixed":
             layout = self.world.random.choice(["routed", "nat", "symmetric", "firewall"])

@@ -123,6 +123,7 @@ def test_a_peer_is_formatted_with_all_fields() -> None:
         "headers": {"X-ROOM": "kitchen"},
         "groups": ["a", "b"],
         "services": ["echo"],
+        "path": "",
         "liveness": "alive",
         "last_seen": 1_700_000_000.25,
     }

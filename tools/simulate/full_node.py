@@ -1,4 +1,4 @@
-"""A fully simulated node: a real node's beacon, announcer, peer table and failure detector, without asyncio."""
+"""A fully simulated node: a real node's beacon, announcer and membership, without asyncio."""
 
 from __future__ import annotations
 
@@ -6,22 +6,22 @@ from collections.abc import Callable
 from functools import partial
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.announce.open_announcer import OpenAnnouncer
-from covey.discovery.announce.referrals import Referrals
-from covey.discovery.announce.wire import PREFIX, Advertisement, MemberStatus, OpenSealing, Suspicion
+from covey.discovery.announce.wire import PREFIX, Advertisement, OpenSealing, Suspicion
 from covey.discovery.beacon.codec import OpenBeacons
 from covey.discovery.beacon.core import BeaconCore
-from covey.discovery.beacon.pace import BeaconSettings, phase_of
+from covey.discovery.beacon.pace import BeaconSettings
 from covey.discovery.beacon.routes import Mode, plan_routes
 from covey.discovery.medium import Announcement
 from covey.discovery.sighting import Place, Sighting
-from covey.mesh.events import AnyEvent, Entered, Event, Exited, Recovered
+from covey.mesh.events import Event, Recovered
 from covey.mesh.peer import Timings
-from covey.mesh.peers.actions import Action, Evidence, Probe, SendIndirectProbe, SendPing, SendReport
-from covey.mesh.peers.ping_schedule import OwnIntervals
-from covey.mesh.peers.retry_schedule import RetrySchedule
-from covey.mesh.peers.table import PeerTable
+from covey.mesh.peers.actions import Evidence, Probe
+from covey.mesh.peers.host import MembershipHost
+from covey.mesh.peers.membership import Membership
 from covey.system.interface import Flag, Hardware, Interface
 
 from .network import PORT, Host, Network, Packets
@@ -33,16 +33,28 @@ _INTERFACE = Interface(
 )
 _ROUTES = plan_routes([_INTERFACE], list(Mode))
 """The routes of a node with IPv4: broadcast and a multicast group."""
-_RETRY_FOR = 300.0
-"""Seconds after which the directory forgets a dead node."""
+_REDIAL_DELAY = 2.0
 
 
-class FullNode(AnnouncementListener):
-    """Connects the protocol cores as `covey.mesh.links` does. Implements `Process`.
+class _BeforeTheRing(Membership):
+    """Imitates a release that predates the ring, which monitors all of its peers."""
+
+    def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:
+        return super().met(uuid, replace(advertisement, probe_interval=0.0), place, partial=partial)
+
+    def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None:
+        super().heard(uuid, advertisement and replace(advertisement, probe_interval=0.0), partial=partial)
+
+    def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
+        pass
+
+
+class FullNode(MembershipHost):
+    """Runs a `Membership` on a simulated host, which has probes but no connections. Implements `Process`.
 
     Args:
         on_event: called with each peer event.
-        on_ring: False to imitate a release that predates the ring, which monitors all of its peers.
+        on_ring: False to imitate a release that predates the ring.
     """
 
     def __init__(
@@ -54,29 +66,27 @@ class FullNode(AnnouncementListener):
         *,
         on_ring: bool = True,
     ) -> None:
-        uuid = host.uuid
-        self.announcer = OpenAnnouncer(uuid, OpenSealing(), self, 1, network.random.randbytes, is_open=True)
-        self.announcer.update(ADVERTISEMENT if on_ring else Advertisement("", PORT, 0, ADVERTISEMENT.mesh))
-        self.core = BeaconCore(Announcement(uuid, PORT, announcer=self.announcer), OpenBeacons(), settings)
-        self.table = PeerTable(
-            ADVERTISEMENT.mesh,
-            TIMINGS,
-            lambda: OwnIntervals(self.core.interval, settings.interval),
-            rtt=self.announcer.rtt,
-            own=uuid,
+        def new_announcer(listener: AnnouncementListener) -> OpenAnnouncer:
+            return OpenAnnouncer(
+                host.uuid, OpenSealing(), listener, 1, network.random.randbytes, is_open=True
+            )
+
+        self._membership = (Membership if on_ring else _BeforeTheRing)(
+            host.uuid, ADVERTISEMENT.mesh, TIMINGS, self, new_announcer, clock=lambda: network.schedule.now
         )
-        self._detector = self.table.detector
-        self._referrals = Referrals(self.announcer, phase_of(uuid))
-        self._retries = RetrySchedule()
+        self.table, self.announcer = self._membership.table, self._membership.announcer
+        self.announcer.update(ADVERTISEMENT if on_ring else replace(ADVERTISEMENT, probe_interval=0.0))
+        self.announcer.attach(lambda: None, lambda: None)
+        self.core = BeaconCore(
+            Announcement(host.uuid, PORT, announcer=self.announcer), OpenBeacons(), settings
+        )
         self._network = network
         self._clock = network.schedule
         self._host = host
         self._on_event = on_event
-        self._on_ring = on_ring
         self._probing: dict[UUID, bool] = {}
         """The running probes, and whether each has a connection."""
         self._goodbyes: list[tuple[Place, bytes]] = []
-        self._referrals_due = self._referrals.next_timeout(0.0)
 
     def start(self, now: float) -> None:
         """Start announcing."""
@@ -91,8 +101,7 @@ class FullNode(AnnouncementListener):
 
     def refer(self, other: Host) -> None:
         """Handle a seed's report of another node."""
-        self._referrals.take(Sighting(other.uuid, "gossip", other.place.endpoint(PORT)), self._clock.now)
-        self._referrals_due = min(self._referrals_due, self._referrals.next_timeout(self._clock.now))
+        self._membership.sighted(Sighting(other.uuid, "gossip", other.place.endpoint(PORT)))
 
     # -- the process
 
@@ -103,7 +112,7 @@ class FullNode(AnnouncementListener):
         elif not self.announcer.is_redundant_beacon(datagram):
             sighting = self.core.receive_datagram(datagram, place.host, place.interface, now, mode)
             if sighting is not None and sighting.is_departure:
-                self._detector.said_goodbye(sighting.uuid, now)
+                self._membership.sighted(sighting)
             elif sighting is not None:
                 self.announcer.beacon_heard(sighting.uuid, place, now)
 
@@ -112,61 +121,25 @@ class FullNode(AnnouncementListener):
         self.core.handle_timeout(now)
         if now >= self.announcer.next_timeout():
             self.announcer.handle_timeout(now)
-        if now >= self._detector.wake_at:
-            self._detector.handle_timeout(now)
-        if now >= self._retries.next_timeout():
-            self._retry_lost_peers(now)
-        if now >= self._referrals_due:
-            # A real node would connect to the nodes that do not answer.
-            for sighting in self._referrals.handle_timeout(now):
-                self._retries.add(sighting.uuid, now)
-            self._referrals.to_check(now)
-            self._referrals_due = self._referrals.next_timeout(now)
-
-    def _retry_lost_peers(self, now: float) -> None:
-        for uuid in self._retries.pop_due(now):
-            if now > (other := self._network.hosts[uuid]).died_at + _RETRY_FOR:
-                self._retries.cancel(uuid)
-            else:
-                self.refer(other)
+        self._membership.handle_timeout(now)
 
     def next_timeout(self) -> float:
         """Return when `handle_timeout` is due."""
-        discovery = min(self.core.next_timeout(), self.announcer.next_timeout(), self._referrals_due)
-        return min(discovery, self._detector.wake_at, self._retries.next_timeout())
+        return min(self.core.next_timeout(), self.announcer.next_timeout(), self._membership.next_timeout())
 
     def packets_to_send(self, now: float) -> Packets:
         """Report events and perform actions, then return the queued datagrams."""
         table = self.table
+        self._membership.handle_changes()
         while table.events:
-            self._handle_event(table.events.popleft(), now)
+            if not isinstance(event := table.events.popleft(), Recovered):
+                self._on_event(event)
         while table.actions:
-            self._perform(table.actions.popleft(), now)
+            if not self._membership.perform(action := table.actions.popleft()) and isinstance(action, Probe):
+                self._probe(action.uuid, action.timeout)
         self.core.broadcast_reports(now)
         broadcast = [(route.mode, datagram) for route, datagram in self.core.datagrams_to_send()]
         return Packets(broadcast, self.announcer.datagrams_to_send() + self._goodbyes)
-
-    def _handle_event(self, event: AnyEvent, now: float) -> None:
-        if isinstance(event, Entered):
-            self._retries.returned(event.peer.uuid, now)
-        elif isinstance(event, Exited):
-            has_left = event.reason == "goodbye"
-            self.announcer.forget(event.peer.uuid, now + has_left * TIMINGS.departed)
-            if self._network.is_routed and not has_left:
-                self._retries.add(event.peer.uuid, now)
-        if not isinstance(event, Recovered):
-            self._on_event(event)
-
-    def _perform(self, action: Action, now: float) -> None:
-        match action:
-            case SendPing(uuid=uuid):
-                self.announcer.ping(uuid, now)
-            case SendIndirectProbe(member=member, uuid=uuid):
-                self.announcer.send_indirect_probe(member, MemberStatus(uuid), now)
-            case SendReport(uuid=uuid, suspicion=suspicion, recipients=recipients, broadcast=broadcast):
-                self.announcer.report(uuid, suspicion, recipients, now, broadcast=broadcast)
-            case Probe(uuid=uuid, timeout=timeout):
-                self._probe(uuid, timeout)
 
     def _probe(self, uuid: UUID, timeout: float) -> None:
         """Start a probe, or repeat the interim result of a running one, as `Prober` does."""
@@ -182,43 +155,25 @@ class FullNode(AnnouncementListener):
                 self._probing.pop(uuid, None)
             elif uuid in self._probing:
                 self._probing[uuid] = True
-            self._detector.evidence(uuid, found, self._clock.now)
+            self.table.detector.evidence(uuid, found, self._clock.now)
             self._network.flush(self._host)
         elif self._host.is_alive:
             self._clock.at(self._host.resumes_at, self._probed, uuid, found)
 
-    # -- events of the announcer
+    # -- in place of connections
 
-    def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:
-        """Add a node that proved its presence."""
-        via = "gossip" if self._network.is_routed else "beacon"
-        self.table.met(uuid, self._understood(advertisement), place, self._clock.now, via)
-        return True
+    def check_port(
+        self, place: Place, timeout: float, owner: UUID | None, report: Callable[[OSError | None], None]
+    ) -> None:
+        """Report that a silent node's port is unreachable."""
+        self._clock.after(timeout, report, TimeoutError())
 
-    def _understood(self, advertisement: Advertisement) -> Advertisement:
-        return advertisement if self._on_ring else Advertisement("", PORT, 0, interval=advertisement.interval)
+    def greet(self, sighting: Sighting) -> None:
+        """Query a node that has never answered again, as a real node would keep connecting to it."""
+        if sighting.uuid not in self.table and (other := self._network.hosts[sighting.uuid]).is_alive:
+            self._clock.after(_REDIAL_DELAY, self._redial, other)
 
-    def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None:
-        """Handle a datagram from a peer."""
-        if (record := self.table.records.get(uuid)) is not None and record.failed_probes:
-            self.announcer.returned(uuid, self._clock.now)
-        self.table.heard(uuid, advertisement and self._understood(advertisement), self._clock.now)
-
-    def handle_indirect_probe(self, member: UUID, status: MemberStatus) -> None:
-        """Answer an indirect ping."""
-        now = self._clock.now
-        if (heard_at := self._detector.confirmed_at(status.uuid, now)) is not None:
-            self.announcer.send_indirect_ack(member, MemberStatus(status.uuid, max(0.0, now - heard_at)), now)
-
-    def handle_indirect_ack(self, member: UUID, status: MemberStatus) -> None:
-        """Handle an indirect ack."""
-        self._detector.handle_indirect_ack(status.uuid, self._clock.now - status.age)
-
-    def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
-        """Verify a report, unless this imitates a release that predates the ring."""
-        if self._on_ring:
-            self._detector.reported(uuid, reporter, suspicion, self._clock.now)
-
-    def rejoined(self) -> None:
-        """Ping all peers."""
-        self._detector.ping_all(self._clock.now, on_link=True)
+    def _redial(self, other: Host) -> None:
+        if self._network.is_running(self._host):
+            self.refer(other)
+            self._network.flush(self._host)

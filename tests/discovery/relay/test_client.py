@@ -114,9 +114,7 @@ async def test_a_caller_that_was_out_of_reach_is_answered_by_the_relay_at_once(n
         assert relay
         assert callee.is_out_of_reach(UUID(int=1))
         monkeypatch.setattr(client, "lookup", None)  # a direct attempt would fail now
-    assert not caller.is_out_of_reach(UUID(int=2))
-    callee.reached(UUID(int=1))
-    assert not callee.is_out_of_reach(UUID(int=1))
+    assert caller.is_out_of_reach(UUID(int=2))
 
 
 async def test_a_member_that_no_hub_knows_is_refused(network):

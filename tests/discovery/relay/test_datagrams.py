@@ -86,6 +86,13 @@ def test_the_preferred_hub_is_used_unless_it_is_unresponsive(members):
     assert recipient.events == [(1, b"a"), (2, b"b"), (1, b"c")]
 
 
+def test_copies_pass_the_other_hubs_and_are_neither_retried_nor_monitored(members):
+    first, second, sender, recipient = members
+    sender.client.send_copies(recipient.uuid, b"a", but=second.uuid)
+    sender.client.send_copies(recipient.uuid, b"b", but=None)
+    assert (recipient.events, sender.events, first.events, second.events) == ([(2, b"b")], [], [], [])
+
+
 def test_a_member_that_has_not_opted_in_gets_nothing(members):
     _, second, sender, _ = members
     old = Member(5)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
@@ -22,8 +23,8 @@ async def test_only_calls_to_a_node_that_was_never_heard_are_delayed(hello_size,
     record = PeerRecord(UUID(int=1), "tcp://10.0.0.1:1", asyncio.get_running_loop().time() - 20)
     record.hello_size = hello_size
     table.add(record)
-    routes = RelayRoutes(lambda: None, table, Arrivals(), lambda *_: None, None)
-    routes.not_reached(record.uuid, ConnectionRefusedError())
+    routes = RelayRoutes(lambda: None, Mock(table=table), Arrivals(), lambda *_: None, None)
+    record.path.set_failure(ConnectionRefusedError())
     assert routes._call_backoff(record.uuid) == backoff
 
 
@@ -31,8 +32,8 @@ async def test_a_delayed_call_starts_when_the_node_is_heard(monkeypatch):
     monkeypatch.setattr(relayed, "_MAX_CALL_BACKOFF", 3600.0)
     table = PeerTable("lab", Timings())
     table.add(record := PeerRecord(UUID(int=1), "tcp://10.0.0.1:1", asyncio.get_running_loop().time() - 3600))
-    routes = RelayRoutes(lambda: None, table, Arrivals(), lambda *_: None, None)
-    routes.not_reached(record.uuid, ConnectionRefusedError())
+    routes = RelayRoutes(lambda: None, Mock(table=table), Arrivals(), lambda *_: None, None)
+    record.path.set_failure(ConnectionRefusedError())
     waiting = asyncio.create_task(routes._wait_before_call(record.uuid))
     await asyncio.sleep(0)
     assert not waiting.done()

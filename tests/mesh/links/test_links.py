@@ -208,9 +208,9 @@ async def test_a_busy_node_still_checks_its_peers(enter: Factory) -> None:
     await meet(a, b)
     links = a._running.links
     links.table.detector.wake_at = loop.time() - 1.0
-    links._driver.set_timer(loop.time())
-    timer = links._driver.timer.handle
+    links.driver.set_timer(loop.time())
+    timer = links.driver.timer.handle
     assert timer is not None
-    links._driver.set_timer(loop.time() + 1.0)
-    assert links._driver.timer.handle is timer
+    links.driver.set_timer(loop.time() + 1.0)
+    assert links.driver.timer.handle is timer
     assert not timer.cancelled()

@@ -14,6 +14,7 @@ from covey.mesh.links.path_probe import PathProbe
 from covey.mesh.links.relayed import RelayRoutes
 from covey.mesh.peer import Timings
 from covey.mesh.peers.actions import Evidence
+from covey.mesh.peers.path import Cause
 from covey.mesh.peers.record import PeerRecord
 from covey.mesh.peers.table import PeerTable
 
@@ -23,7 +24,7 @@ def probe_with_peer(client):
     table = PeerTable("lab", Timings())
     table.add(record := PeerRecord(UUID(int=1), "tcp://10.0.0.1:1", 0.0))
     callbacks = MagicMock(call=AsyncMock(side_effect=ConnectionRefusedError))
-    routes = RelayRoutes(lambda: client, table, Arrivals(), lambda *_: None, callbacks)
+    routes = RelayRoutes(lambda: client, MagicMock(table=table), Arrivals(), lambda *_: None, callbacks)
     return PathProbe(routes, lambda: client, table), table, record
 
 
@@ -50,7 +51,8 @@ async def test_a_starved_hub_judges_its_client_by_the_kernel_and_not_by_a_slow_c
     client.own_hub_of.return_value.probe = AsyncMock(return_value=is_acknowledged)
     probe, table, record = probe_with_peer(client)
     record.headers = {HEADER_MESH: "lab"}
-    record.needs_call, record.interval, record.probe_interval = True, 1.0, 1.0
+    record.interval, record.probe_interval = 1.0, 1.0
+    record.path.change(Cause.PORT_BLOCKED)
     table.enter(record, 0.0)
     table.detector.monitor(record, 0.0)
     table.suspect(record)

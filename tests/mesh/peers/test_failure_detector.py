@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
+from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
@@ -14,6 +15,7 @@ from covey.discovery.sighting import Place
 from covey.mesh.headers import key_text
 from covey.mesh.peer import Liveness, Timings
 from covey.mesh.peers.actions import Evidence, Probe, SendIndirectProbe, SendReport
+from covey.mesh.peers.path import Datagrams
 from covey.mesh.peers.ping_schedule import OwnIntervals
 from covey.mesh.peers.record import LinkState
 from covey.mesh.peers.session import PeerSession
@@ -583,13 +585,13 @@ def test_an_unresponsive_peer_with_an_expired_record_exits_early() -> None:
 def test_a_peer_that_is_heard_after_all_is_not_asked_any_more() -> None:
     watch = Watch()
     watch.meet(ONE, via="etcd")
-    watch.table.records[ONE].via = "beacon"
+    watch.table.records[ONE].path.heard_by(Datagrams.LINK)
     watch.beats[ONE] = 1.0
     watch.pass_time(30.0)
     assert watch.asked == 0
     peer = watch.table.peer(ONE)
     assert peer is not None
-    assert peer.via == "beacon"
+    assert peer.path == "link/unknown"
 
 
 def test_queries_slow_down_when_replies_take_seconds() -> None:
@@ -698,10 +700,11 @@ ON_RING = replace(ADVERTISEMENT, probe_interval=1.0)
 def relayed_peer() -> Watch:
     """Return a watch of the peer `ONE`, whose datagrams `HUB` forwards."""
     watch = Watch()
-    watch.detector.is_hub = HUB.__eq__
+    watch.detector.hubs = Mock(is_hub=HUB.__eq__, kept_until=lambda _record: -inf)
     for uuid in (ONE, HUB):
         watch.meet(uuid, ON_RING, via="seed")
-    watch.detector.rerouted(watch.table.records[ONE], HUB, watch.now)
+    watch.table.records[ONE].path.heard_by(Datagrams.HUB, HUB)
+    watch.detector.rerouted(watch.table.records[ONE], watch.now)
     watch.beats[HUB] = 0.5
     return watch
 
@@ -740,7 +743,8 @@ def test_an_evasive_peer_is_probed_when_no_hub_forwards_to_it_any_more() -> None
     watch.detector.ping([record := watch.table.records[ONE]], watch.now)
     watch.pass_time(5.0)
     assert record.is_evasive
-    watch.detector.rerouted(record, None, watch.now)
+    record.path.heard_by(Datagrams.UDP)
+    watch.detector.rerouted(record, watch.now)
     watch.pass_time(5.0)
     assert ONE not in watch.table
 

@@ -11,6 +11,7 @@ import pytest
 from covey.discovery.announce.wire import Suspicion
 from covey.mesh.peer import Timings
 from covey.mesh.peers.actions import SendIndirectProbe
+from covey.mesh.peers.path import Datagrams
 from covey.mesh.peers.ping_schedule import OwnIntervals, PingSchedule
 from covey.mesh.peers.pinger import Pinger
 from covey.mesh.peers.record import PeerRecord, PeerState
@@ -25,7 +26,8 @@ def test_a_hub_is_asked_about_its_report_before_the_verdict_however_slow_replies
     schedule = PingSchedule(OWN, ring, Timings(), OwnIntervals, Mock())
     schedule.delay = delay
     record = PeerRecord(PEER, "tcp://192.168.1.2:7000", 0.0)
-    record.state, record.relay, record.probe_interval = PeerState.EVASIVE, HUB, 1.0
+    record.state, record.probe_interval = PeerState.EVASIVE, 1.0
+    record.path.heard_by(Datagrams.HUB, HUB)
     record.report, record.reporters, record.reported_at = Suspicion.UNREACHABLE, (HUB,), 0.0
     pinger, now = Pinger(ring, schedule, {PEER: record}, actions), 0.0
     while now <= 1.0:  # The verdict is due at 1.2 s.

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from functools import partial
 from uuid import UUID
 
 from covey.discovery.sighting import Place
-from covey.mesh.peers.reach import ReachChecks
+from covey.mesh.peers.reach import Check, ReachChecks
 
 
 async def test_many_nodes_are_checked_and_each_result_is_reported() -> None:
@@ -23,10 +24,12 @@ async def test_many_nodes_are_checked_and_each_result_is_reported() -> None:
         listening.bind(("127.0.0.1", 0))
         listening.listen(512)
         closed.bind(("127.0.0.1", 0))
-        checks = ReachChecks(report)
+        checks = ReachChecks()
         for number in range(200):
             port = (closed, listening)[number % 2].getsockname()[1]
-            checks.check(UUID(int=number), Place("127.0.0.1", 1, "lo", 1), port)
+            checks.start(
+                Check(Place("127.0.0.1", port, "lo", 1), 30.0, None, partial(report, UUID(int=number)))
+            )
         await all_found.wait()
         checks.close()
     assert found == {UUID(int=number): number % 2 == 1 for number in range(200)}

@@ -12,7 +12,7 @@ from covey.discovery.beacon.sockets import BeaconSockets
 from covey.discovery.sighting import Sighting
 from covey.mesh import Node
 from covey.mesh.events import Exited
-from covey.mesh.links import found
+from covey.mesh.links import membership_host
 from covey.mesh.peers.ping_schedule import PingSchedule
 from covey.mesh.peers.record import LinkState
 from tests.waiting import TIMEOUT, event_of, until
@@ -25,7 +25,7 @@ async def nodes(enter, monkeypatch):
     """Return two nodes that have not met. Broadcasts are lost, and no routine ping can repair a missed change."""
     monkeypatch.setattr(BeaconSockets, "send", lambda *_: True)
     monkeypatch.setattr(PingSchedule, "first_ping_at", lambda *_: inf)
-    monkeypatch.setattr(found, "is_local_address", lambda _host: False)
+    monkeypatch.setattr(membership_host, "is_local_address", lambda _host: False)
     return await enter("watcher"), await enter("joiner")
 
 
@@ -70,7 +70,7 @@ async def test_a_lost_change_is_repeated_although_the_peer_is_heard_meanwhile(no
     def lose_ping(*_):
         monkeypatch.setattr(links.announcer, "ping", ping)
         asyncio.get_running_loop().call_soon(
-            partial(joiner._running._found.heard, watcher.uuid, None, partial=False)
+            partial(joiner._running.links.membership.heard, watcher.uuid, None, partial=False)
         )
 
     monkeypatch.setattr(links.announcer, "ping", lose_ping)
@@ -114,7 +114,7 @@ async def test_a_connection_carries_the_subscription_flag_that_a_lost_ping_had(n
     async with subscriber.subscribe("t"):
         await subscriber.whisper("watcher", b"")
         await until(table.subscribers)
-        publisher._running._found.heard(subscriber.uuid, outdated, partial=False)
+        publisher._running.links.membership.heard(subscriber.uuid, outdated, partial=False)
         assert table.subscribers() == [subscriber.uuid]
 
 
@@ -130,26 +130,30 @@ async def test_a_node_that_leaves_during_the_handshake_says_goodbye(nodes, visit
 
 async def test_a_goodbye_during_the_port_check_counts(nodes, visit, monkeypatch):
     watcher, _ = nodes
-    results, release = hold(monkeypatch, watcher._running._found._reach_checks, "_report")
+    results, release = hold(monkeypatch, watcher._running.links.membership.finder, "_new_node_checked")
     goodbyes = []
-    sighted = watcher._running._found.sighted
+    sighted = watcher._running.links.membership.sighted
     monkeypatch.setattr(
-        watcher._running._found, "sighted", lambda seen: (sighted(seen), goodbyes.append(seen.is_departure))
+        watcher._running.links.membership,
+        "sighted",
+        lambda seen: (sighted(seen), goodbyes.append(seen.is_departure)),
     )
     async with visit() as visitor:
         await introduce(watcher, visitor)
         await until(lambda: results and visitor.peers())
     await until(lambda: any(goodbyes))
     release()
+    watcher._running.links.process_actions()
     await until(lambda: not watcher._running.links.table.records)
 
 
 async def test_nodes_whose_first_meeting_failed_can_meet_again(nodes, monkeypatch):
-    checks = [hold(monkeypatch, node._running._found._reach_checks, "_report") for node in nodes]
+    checks = [hold(monkeypatch, node._running.links.membership.finder, "_new_node_checked") for node in nodes]
     await introduce(*nodes)
     await until(lambda: all(results for results, _ in checks))
     for node, (_, release) in zip(nodes, checks, strict=True):
         table = node._running.links.table
         table.exit(*table.records.values(), "expired")
+        node._running.links.process_actions()
         release()
     await meet(*nodes)

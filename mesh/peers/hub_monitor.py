@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 from uuid import UUID
 
 from covey.bounded import BoundedTable
+from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.wire import Suspicion
 from covey.discovery.relay.datagrams import DatagramClient, SwitchListener
 from covey.discovery.sighting import Place, announces
 
-from ..peers.record import PeerRecord
-from .driver import PeerDriver
+from .host import MembershipHost
+from .record import PeerRecord
+from .table import PeerTable
 
 _MAX_MEMBERS = 20_000
 _QUERY_INTERVAL = 5.0
@@ -22,14 +23,22 @@ _QUERY_INTERVAL = 5.0
 class HubMonitor(SwitchListener):
     """Connects the hubs that a node runs to its failure detector."""
 
-    def __init__(self, own: UUID, driver: PeerDriver, datagrams: DatagramClient) -> None:
+    def __init__(
+        self,
+        own: UUID,
+        table: PeerTable,
+        announcer: Announcer,
+        datagrams: DatagramClient,
+        host: MembershipHost,
+        clock: Callable[[], float],
+    ) -> None:
         self._own = own
-        self._driver = driver
+        self._table = table
+        self._detector = table.detector
+        self._announcer = announcer
         self._datagrams = datagrams
-        self._table = driver.table
-        self._detector = driver.table.detector
-        self._announcer = driver.announcer
-        self._loop = asyncio.get_running_loop()
+        self._host = host
+        self._clock = clock
         self._is_closed = False
         self._served: BoundedTable[UUID, None] = BoundedTable(_MAX_MEMBERS)
         """The members that this hub has forwarded for before they became its peers."""
@@ -46,14 +55,14 @@ class HubMonitor(SwitchListener):
 
     def forwarded_for(self, member: UUID) -> None:
         """Monitor a member, because those that reach it through this hub rely on its reports."""
-        record, now = self._table.records.get(member), self._loop.time()
+        record, now = self._table.records.get(member), self._clock()
         if record is None or not record.is_ready:
             self._served[member] = None
             return
         if record not in self._detector.ring.hub_clients:
             self._served.pop(member, None)
             self._detector.monitor(record, now)
-            self._driver.set_timer(now)
+            self._host.set_timer()
         if record.interval is None and announces(member):
             self._query_over_tcp(record, now)
 
@@ -67,20 +76,20 @@ class HubMonitor(SwitchListener):
         """Stop monitoring a member, unless this node itself cannot reach it directly."""
         self._served.pop(member, None)
         record = self._table.records.get(member)
-        if record is not None and record.relay is None and not record.needs_call:
-            self._detector.stop_monitoring(record, self._loop.time())
+        if record is not None and record.path.hub is None and not record.path.is_indirect:
+            self._detector.stop_monitoring(record, self._clock())
 
     def hung_up(self, member: UUID) -> None:
         """Check a member whose connection to this hub has ended."""
         if (record := self._table.records.get(member)) is not None and not self._is_closed:
-            self._detector.hung_up(record, self._loop.time())
-            self._driver.process_actions()
+            self._detector.hung_up(record, self._clock())
+            self._host.flush()
 
     def report_to_clients(self, uuid: UUID, suspicion: Suspicion, recipients: Sequence[UUID]) -> list[UUID]:
         """Send a report over TCP to the recipients that this hub forwards for; return the other recipients."""
         monitored = {record.uuid for record in self._detector.ring.hub_clients}
         if monitored.isdisjoint(recipients):
             return list(recipients)
-        report = self._announcer.sealed_report(uuid, suspicion, self._loop.time())
+        report = self._announcer.sealed_report(uuid, suspicion, self._clock())
         send = self._datagrams.send_to_client
         return [member for member in recipients if member not in monitored or not send(member, report)]

@@ -1,0 +1,471 @@
+"""Finds a path to each node that is reported or lost, and looks for a direct one to peers that need a hub.
+
+::
+
+    reported   ask it by datagram (`Referrals`) ── an answer ──► met
+               no answer: check its port ── open ───► a connection
+                                         └─ closed ─► query it through a hub
+    met        check its port ── open ───► Entered
+                              └─ closed ─► query it through a hub
+    a hub      forwards the query ── an answer ──► Entered; connections are made on demand
+                                  └─ none ───────► a connection, dialed back or relayed
+    lost       as if it were reported again (`retry_schedule.py`); a hub comes first if it needed one before
+
+A node that gets a connection enters when its HELLO arrives (`zre/core.py`). So does a plain ZRE node.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.precautions import TokenBucket
+from covey.discovery.beacon.pace import phase_of
+from covey.discovery.sighting import Place, Sighting, announces
+from covey.unexpected import contained
+
+from ..headers import HEADER_TOPICS
+from .actions import Evidence
+from .host import MembershipHost
+from .path import Cause, Path
+from .record import PeerRecord
+from .retry_schedule import Attempt, RetrySchedule
+from .table import PeerTable
+
+if TYPE_CHECKING:
+    from covey.discovery.announce.referrals import Referrals
+
+    from .forwarding import Forwarding
+
+_log = logging.getLogger(__name__)
+# fmt: off
+#                            unit        meaning
+_PORT_TIMEOUT = 0.4        # seconds     for a port check, plus two round trips
+_MAX_QUERIES = 5           # queries     through a hub before a node gets a connection instead
+_URGENT_RETRY = 6.0        # seconds     at most between attempts to find a node that may well be alive
+_MEMORY = 300.0            # seconds     after which a lost node is left to the backends, if those work
+_MAX_LINK_QUERIES = 3      # queries     to a node that was lost on the link; its announcements do the rest
+_HUB_RETRIES = (2.0, 16.0) # rate, burst of the queries through a hub for lost nodes whose port was unreachable
+_UDP_RETRIES = (0.2, 4.0)  # rate, burst of the direct queries to them, which would mostly fail again
+_HUB_LOOKUPS = (10.0, 100) # rate, burst of the whole mesh's lookups of other lost nodes at hubs
+_PEER_LOOKUPS = (0.2, 8.0) # rate, burst of the lookups that also go to peers that run a hub
+# fmt: on
+_REPEATING = frozenset({"beacon", "tipc"})
+"""Backends that report a node again when it returns."""
+_REDUNDANT = frozenset({"hello", "mdns"})
+"""Sources that add nothing to those: the node's own HELLO, and mDNS on the same link."""
+
+
+class Finder:
+    """Makes all attempts to reach other nodes. The arguments are those of `Membership`.
+
+    Attributes:
+        forwarding: the hubs; None until one is used.
+    """
+
+    def __init__(
+        self,
+        own: UUID,
+        table: PeerTable,
+        announcer: Announcer,
+        host: MembershipHost,
+        clock: Callable[[], float],
+    ) -> None:
+        self.forwarding: Forwarding | None = None
+        self.retries = RetrySchedule()
+        self._own = own
+        self._table = table
+        self._announcer = announcer
+        self._host = host
+        self._clock = clock
+        self._referrals: Referrals | None = None
+        self._referrals_due = inf
+        self._reported_at = -inf
+        self._checking: set[UUID] = set()
+        """The nodes whose port is being checked although no datagram has come from there."""
+        self._hub_retries, self._udp_retries = TokenBucket(*_HUB_RETRIES), TokenBucket(*_UDP_RETRIES)
+        self._reset_lookup_limits()
+
+    def _reset_lookup_limits(self) -> None:
+        self._hub_lookups, self._peer_lookups = TokenBucket(*_HUB_LOOKUPS), TokenBucket(*_PEER_LOOKUPS)
+
+    @property
+    def _has_hub(self) -> bool:
+        return self.forwarding is not None and self.forwarding.has_hub
+
+    # -- reported nodes
+
+    def sighted(self, sighting: Sighting, now: float) -> None:
+        """Handle a backend's report of a node."""
+        if sighting.via != "beacon" and (sighting.public_key is not None or not self._host.is_protected):
+            path = self._table.path_to(sighting.uuid)
+            path.sighted(sighting)
+            path.reported(now)
+            self._reported_at = now
+            self.retries.hasten(Attempt.FIND, sighting.uuid, now + _URGENT_RETRY)
+        self._seek(sighting, now, is_retry=False)
+
+    def _seek(self, sighting: Sighting, now: float, *, is_retry: bool) -> None:
+        uuid = sighting.uuid
+        record, path = self._table.records.get(uuid), self._table.paths.get(uuid)
+        if record is None and path is not None and self._needs_hub_again(path, sighting, now):
+            if not is_retry or self._hub_retries.take(now):
+                self.meet(uuid, now)
+            if not self._udp_retries.take(now):
+                return
+        if (record is None or record.is_connected) and not self._query_by_datagram(sighting, now):
+            self._host.greet(sighting)
+
+    def _needs_hub_again(self, path: Path, sighting: Sighting, now: float) -> bool:
+        if self.forwarding is None or not path.is_indirect or sighting.via == "beacon":
+            return False
+        return self.forwarding.can_forward_to(path.uuid) and not self._announcer.knows(path.uuid, now)
+
+    def _query_by_datagram(self, sighting: Sighting, now: float) -> bool:
+        """Query a reported node by datagram; return False if it needs a connection instead, or already has one."""
+        uuid, announcer = sighting.uuid, self._announcer
+        if uuid in self._table or not announcer.is_served or not announces(uuid):
+            return False
+        if self._referrals is None:
+            from covey.discovery.announce.referrals import Referrals
+
+            self._referrals = Referrals(announcer, phase_of(self._own))
+        if sighting.via != "beacon" and not announcer.knows(uuid, now) and not announcer.has_met(uuid):
+            self._host.expect(uuid)
+        is_asked = self._referrals.take(sighting, now)
+        self._referrals_due = min(self._referrals_due, self._referrals.next_timeout(now))
+        return is_asked
+
+    def found_by(self, uuid: UUID) -> str:
+        """Return the backend that found a node, or "hello" if it contacted this node first."""
+        if not self._announcer.is_off_link(uuid):
+            return "beacon"
+        return (self._referrals.reported_by(uuid) if self._referrals is not None else None) or "hello"
+
+    def reported_place(self, uuid: UUID) -> Place | None:
+        """Return the newest address that is known for a node, because a forwarded datagram has none."""
+        path = self._table.paths.get(uuid)
+        return next(filter(None, (_place_of(one.endpoint) for one in path.sightings)), None) if path else None
+
+    # -- port checks
+
+    def _check_port(
+        self,
+        path: Path,
+        place: Place | None,
+        then: Callable[[OSError | None], None],
+        *,
+        asks_owner: bool = True,
+    ) -> None:
+        def report(failure: OSError | None) -> None:
+            with contained("the check of a port"):
+                then(failure)
+            self._host.flush()
+
+        if place is not None:
+            self._host.check_port(
+                place, _PORT_TIMEOUT + 2 * path.rtt, path.uuid if asks_owner else None, report
+            )
+
+    def _check_unproven(self, uuid: UUID, place: Place | None, sighting: Sighting) -> None:
+        if place is not None and uuid not in self._checking:
+            self._checking.add(uuid)
+            self._check_port(self._table.path_to(uuid), place, partial(self._unproven_checked, sighting))
+
+    def _unproven_checked(self, sighting: Sighting, failure: OSError | None) -> None:
+        """Handle the port check of a silent node. If it failed, the node needs a hub even if datagrams pass."""
+        uuid = sighting.uuid
+        self._checking.discard(uuid)
+        if (record := self._table.records.get(uuid)) is not None:
+            if record.path.hub is not None:
+                self._new_node_checked(uuid, failure)
+            return
+        if (path := self._table.paths.get(uuid)) is None:
+            return  # It has said goodbye meanwhile.
+        path.set_failure(failure)
+        if failure is None:
+            if self._referrals is not None:
+                self._referrals.accepts_connections(sighting)
+        elif not self._host.has_relays():
+            if isinstance(failure, ConnectionRefusedError):
+                self._host.stop_expecting(uuid)
+        elif not self.meet(uuid, self._clock()):
+            self._fall_back(uuid)
+
+    def admit(self, record: PeerRecord, where: Sighting, place: Place) -> None:
+        """Make a node that has proved its presence a peer, once it is known how to connect to it."""
+        path = record.path
+        self._host.expect(record.uuid)
+        if record.is_off_link and path.is_indirect and self.forwarding is not None:
+            self._use_hub(record)
+        elif path.hub is None:
+            self._check_port(path, place, partial(self._new_node_checked, record.uuid), asks_owner=False)
+        else:
+            self._check_unproven(record.uuid, place, where)
+
+    def _new_node_checked(self, uuid: UUID, failure: OSError | None) -> None:
+        record = self._table.records.get(uuid)
+        if record is None or record.is_ready or record.is_connected:
+            return
+        record.path.set_failure(failure)
+        if failure is None:
+            record.path.change(Cause.PORT_OPEN)
+            self._table.enter(record, self._clock())
+            return
+        if not record.path.round_trips and record.path.hub is None:  # The path may just be slow.
+            self._announcer.time_round_trip(uuid, self._clock())
+        if not self._use_hub(record):
+            self._host.connect(uuid)
+
+    # -- through hubs
+
+    def meet(self, uuid: UUID, now: float) -> bool:
+        """Query a node whose port is unreachable through a hub; return False if it needs a connection."""
+        if self.forwarding is None or not self.forwarding.can_forward_to(uuid):
+            return False
+        if not self.retries.has(Attempt.MEET, uuid):
+            self.retries.add(Attempt.MEET, uuid, now, Attempt.MEET.first + self._announcer.rtt.delay(now))
+            self._query_through_hub(uuid, 0, now)
+        return True
+
+    def _query_through_hub(self, uuid: UUID, number: int, now: float) -> None:
+        path = self._table.paths.get(uuid)
+        if self.forwarding is None or number == _MAX_QUERIES or not self.forwarding.datagrams.hubs:
+            self.not_met(uuid)
+        else:
+            self.forwarding.query(
+                uuid, path.sightings[0].public_key if path and path.sightings else None, now
+            )
+
+    def _use_hub(self, record: PeerRecord) -> bool:
+        """Handle a node that has answered, but whose port is unreachable; return False if it needs a connection."""
+        uuid, path, now = record.uuid, record.path, self._clock()
+        if self.forwarding is None or not record.is_off_link:
+            return False
+        if path.hub is None and self.forwarding.datagrams.is_client(uuid):
+            self._table.detector.monitor(record, now)  # The pings also keep its NAT mapping alive.
+        elif path.hub is None:
+            is_queried = self.meet(uuid, now)
+            # A returning peer enters at once: after a partition, it answers by UDP before it is back at a hub.
+            if not path.is_indirect:
+                return is_queried
+        if path.is_indirect and not record.is_ready and not self._has_hub:
+            self._recheck(record)  # It is back although no hub helped, so the network may have changed.
+        self._block(record, now)
+        return True
+
+    def _block(self, record: PeerRecord, now: float) -> None:
+        record.path.change(Cause.PORT_BLOCKED)
+        self.retries.add(Attempt.CHECK_PORT, record.uuid, now)
+        if not record.is_ready and not record.is_connected:
+            self._table.enter(record, now)
+
+    def not_met(self, uuid: UUID) -> None:
+        """Handle a node that no hub forwards to, or that does not answer there."""
+        if self.retries.cancel(Attempt.MEET, uuid):
+            self._fall_back(uuid)
+
+    def _fall_back(self, uuid: UUID) -> None:
+        """Connect to a node whose port has just been unreachable. Most lost nodes are dead, so ask for them first."""
+        record, path, now = self._table.records.get(uuid), self._table.paths.get(uuid), self._clock()
+        if path is None or path.failure is None or uuid in self._table:
+            return
+        if record is not None:
+            self._host.connect(uuid)
+        elif not self._announcer.has_met(uuid):
+            self._greet(path)
+        elif (
+            path.is_indirect
+            or now < path.reported_at + _URGENT_RETRY
+            # All members lose the same nodes and ask the same hubs, so a lookup costs a token for each member.
+            or self._hub_lookups.take(now, min(len(self._table.paths), int(_HUB_LOOKUPS[1])))
+        ):
+            self._host.ask_hubs(
+                uuid, partial(self._found_at_hub, path), ask_peers=self._peer_lookups.take(now)
+            )
+
+    def _found_at_hub(self, path: Path) -> None:
+        self._reset_lookup_limits()
+        self._greet(path)
+
+    def _greet(self, path: Path) -> None:
+        if path.uuid not in self._table.records and path.sightings:
+            self._host.greet(path.sightings[0])
+
+    def hub_connected(self, hub: UUID, others: set[UUID], now: float) -> None:
+        """Repeat the queries that may have been lost, and move peers that fell back to UDP to a hub again."""
+        self.retries.add(Attempt.QUERY_UDP, hub, now)
+        for uuid in () if others else self.retries.nodes(Attempt.MEET):
+            self.retries.cancel(Attempt.MEET, uuid)
+            self.meet(uuid, now)
+        for record in list(self._table.ready()):
+            if (
+                record.path.is_indirect
+                and record.path.hub is None
+                and record.is_off_link
+                and not record.is_connected
+            ):
+                self.meet(record.uuid, now)
+
+    # -- back to the direct path
+
+    def rerouted(self, record: PeerRecord, now: float, *, was_direct: bool) -> None:
+        """Handle a node whose datagrams have moved to a hub, to another one, or back to UDP."""
+        uuid, path = record.uuid, record.path
+        if path.hub is None:
+            if path.is_indirect and self._has_hub:
+                self._recheck(record)
+            return
+        if self.retries.cancel(Attempt.MEET, uuid):
+            self._block(record, now)
+        elif was_direct and record.is_ready and not path.is_indirect:
+            self._recheck(
+                record
+            )  # One of the two nodes has lost the direct path, perhaps for connections too.
+        self.retries.add(Attempt.QUERY_UDP, uuid, now)
+
+    def _recheck(self, record: PeerRecord) -> None:
+        path, place = record.path, _place_of(record.endpoint)
+        topics_port = record.headers.get(HEADER_TOPICS, "").rpartition(":")[2]
+        is_for_topics = bool(path.relays) and not path.is_indirect and topics_port.isdecimal()
+        if place is not None and is_for_topics:
+            place = _place_of(f"{record.endpoint.rpartition(':')[0]}:{topics_port}")
+            self._check_port(
+                path, place, lambda failure: failure or self._host.reroute(record), asks_owner=False
+            )
+        else:
+            self._check_port(path, place, partial(self._rechecked, record))
+
+    def _rechecked(self, record: PeerRecord, failure: OSError | None) -> None:
+        path, was_indirect, now = record.path, record.path.is_indirect, self._clock()
+        if not record.is_ready:
+            return
+        if failure is not None:
+            self._block(record, now)
+            if path.hub is None and not record.is_connected:
+                self._use_hub(record)
+        else:
+            path.change(Cause.PORT_OPEN)
+            self._query_udp(record, now)
+        if path.is_indirect != was_indirect:
+            self._host.reroute(record)
+        if was_indirect and failure is None:
+            self.retries.retry_all(Attempt.CHECK_PORT, now)
+
+    def _query_udp(self, record: PeerRecord, now: float) -> None:
+        """Try UDP if this node is the one to do so. With UDP, a hub detects this node's failure sooner."""
+        uuid, path, place = record.uuid, record.path, _place_of(record.endpoint)
+        is_hub = self.forwarding is not None and self.forwarding.datagrams.is_hub(uuid)
+        if (
+            path.hub is not None
+            and place is not None
+            and (is_hub or (path.prefers_udp and not path.is_indirect))
+        ):
+            self._announcer.query(uuid, place, now)
+            self.retries.add(Attempt.QUERY_UDP, uuid, now)
+        else:
+            self.retries.cancel(Attempt.QUERY_UDP, uuid)
+
+    # -- lost nodes
+
+    def entered(self, record: PeerRecord, now: float) -> None:
+        """Handle a new peer. If it was lost, the network may have recovered for the others too."""
+        record.path.sighted(Sighting(record.uuid, record.via, record.endpoint, record.public_key))
+        if not record.path.is_indirect or record.is_connected:
+            self.retries.cancel(Attempt.MEET, record.uuid)
+        if self.retries.cancel(Attempt.FIND, record.uuid):
+            self.retries.retry_all(Attempt.FIND, now)
+
+    def lost(self, record: PeerRecord, on_link: Place | None, now: float) -> str:
+        """Plan to find a peer again that has exited without a goodbye; return when, for the log."""
+        path, is_dead = record.path, record.evidence is Evidence.REFUSED
+        sources = {sighting.via for sighting in path.sightings} | {record.via}
+        path.lost(on_link, now)
+        if record.indirect_ack_at > -inf:
+            path.reported(now)
+        elif sources & _REPEATING and sources <= _REPEATING | _REDUNDANT:
+            if on_link is not None and not is_dead:
+                self.retries.add(Attempt.FIND, record.uuid, now, inf)
+            return "when it announces itself, or another lost node returns"
+        path.set_failure(ConnectionRefusedError() if is_dead else None)
+        self.retries.add(Attempt.FIND, record.uuid, now)
+        return f"in {Attempt.FIND.first:.0f} s"
+
+    def forget(self, uuid: UUID) -> None:
+        """Stop looking for a node that has left."""
+        for kind in Attempt:
+            self.retries.cancel(kind, uuid)
+        self._table.paths.pop(uuid, None)
+
+    def _find(self, path: Path, number: int, now: float) -> None:
+        uuid, is_dead = path.uuid, isinstance(path.failure, ConnectionRefusedError) and not path.is_indirect
+        is_suggested = path.reported_at >= path.lost_at
+        if path.on_link is not None:
+            self._announcer.beacon_heard(uuid, path.on_link, now, path.sightings[0].public_key)
+        elsewhere = [
+            one for one in path.sightings if path.on_link is None or one.via not in _REPEATING | _REDUNDANT
+        ]
+        expires_at = max(path.lost_at, path.reported_at) + _MEMORY
+        if not (elsewhere or is_suggested):
+            if number == _MAX_LINK_QUERIES:
+                self.forget(uuid)
+            return
+        if now > expires_at and (is_dead or self._has_hub or self._reported_at > expires_at):
+            _log.debug("%s: given up until it is reported again", uuid)
+            self.retries.cancel(Attempt.FIND, uuid)
+            return
+        # A node that returns to a hub is reported from there, so only other cases need frequent attempts.
+        if not is_dead and (is_suggested or not self._has_hub):
+            self.retries.hasten(Attempt.FIND, uuid, now + _URGENT_RETRY)
+        _log.debug("%s: attempt %d to find it again", uuid, number)
+        if path.is_indirect and uuid not in self._table.records:
+            path.set_failure(None)  # Only a new failure of the direct path justifies a lookup.
+        for sighting in elsewhere:
+            self._seek(sighting, now, is_retry=True)
+
+    # -- time
+
+    def next_timeout(self) -> float:
+        """Return when to call `handle_timeout`; infinite for never."""
+        return min(self.retries.wake_at, self._referrals_due)
+
+    def handle_timeout(self, now: float) -> None:
+        """Make the attempts that are due. An error in one does not stop the others."""
+        for kind, uuid, number in self.retries.pop_due(now) if now >= self.retries.wake_at else ():
+            with contained("an attempt to reach a node"):
+                self._retry(kind, uuid, number, now)
+        if self._referrals is None or now < self._referrals_due:
+            return
+        silent: list[Sighting] = []
+        with contained("referred nodes"):
+            silent = self._referrals.handle_timeout(now)
+            for sighting, place in self._referrals.to_check(now):
+                self._check_unproven(sighting.uuid, place, sighting)
+        self._referrals_due = self._referrals.next_timeout(now)
+        for sighting in silent:
+            with contained("a referred node"):
+                self._host.greet(sighting)
+
+    def _retry(self, kind: Attempt, uuid: UUID, number: int, now: float) -> None:
+        record = self._table.records.get(uuid)
+        if kind is Attempt.MEET:
+            self._query_through_hub(uuid, number, now)
+        elif kind is Attempt.FIND and (path := self._table.paths.get(uuid)) is not None and path.sightings:
+            self._find(path, number, now)
+        elif kind is Attempt.QUERY_UDP and record is not None:
+            self._query_udp(record, now)
+        elif kind is Attempt.CHECK_PORT and record and (record.path.is_indirect or record.path.relays):
+            self._recheck(record)
+        else:
+            self.retries.cancel(kind, uuid)
+
+
+def _place_of(endpoint: str | None) -> Place | None:
+    from covey.discovery.announce.referrals import udp_place
+
+    return udp_place(endpoint)

@@ -1,0 +1,283 @@
+"""Keeps in touch with peers that cannot be reached directly, by datagrams that a hub forwards.
+
+The hub monitors the members that it forwards for, and reports their failures to all of them. An idle node behind NAT
+therefore talks only to its hubs, however large the mesh is.
+
+A suspect peer is tried through every hub. That finds a path if the direct one has broken, and verifies the report of
+one hub independently of it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from math import inf
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from covey.bounded import BoundedTable
+from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.wire import Suspicion
+from covey.discovery.relay.datagrams import DatagramClient, DatagramListener
+from covey.discovery.sighting import Place
+
+from ..peer import ExitReason
+from .host import MembershipHost
+from .hub_monitor import HubMonitor
+from .record import PeerRecord, PeerState
+from .table import PeerTable
+
+if TYPE_CHECKING:
+    from .finder import Finder
+
+_log = logging.getLogger(__name__)
+# fmt: off
+#                          seconds
+_RECONNECT_TIME = 5.0    # that an evasive peer, or this node, gets to reconnect to a hub
+_RESTART_TIME = 17.5     # for which peers outlast their hub's process: 15 for its restart, and some to reconnect
+_JUST_HEARD = 2.5        # within which a hub was heard if its connection has ended with its process, not by a timeout
+_STALL_TIME = 10.0       # for which a hub may be stalled before its peers move to another one
+_STALL_CHECK = 1.0       # between checks of a stalled hub
+_DETOUR_INTERVAL = 2.0   # between the queries through hubs to a peer that is silent on its direct path
+# fmt: on
+_MAX_HUBS = 1024
+
+
+class Forwarding(DatagramListener):
+    """Follows a node's hubs as they come and go. The arguments are those of `Membership`.
+
+    Attributes:
+        datagrams: sends and receives through the hubs.
+        monitor: watches the members of the hubs that this node runs.
+        on_confirmed: called with a hub that has handled all that was sent before `DatagramClient.opt_in`.
+        wake_at: when to call `handle_timeout`.
+    """
+
+    def __init__(
+        self,
+        own: UUID,
+        table: PeerTable,
+        announcer: Announcer,
+        finder: Finder,
+        host: MembershipHost,
+        clock: Callable[[], float],
+    ) -> None:
+        self.datagrams = DatagramClient(self)
+        self.monitor = self.datagrams.monitor = HubMonitor(own, table, announcer, self.datagrams, host, clock)
+        self.on_confirmed: Callable[[UUID], None] = lambda _hub: None
+        self.wake_at = inf
+        self._own = own
+        self._table = table
+        self._detector = table.detector
+        self._announcer = announcer
+        self._finder = finder
+        self._host = host
+        self._clock = clock
+        self._has_left = self._is_monitored = False
+        self._reconnected_at = -inf
+        self._exited_hubs: BoundedTable[UUID, None] = BoundedTable(_MAX_HUBS)
+        """Hubs that have exited, whose gossip connection may take seconds longer to time out."""
+        self._restarting: dict[UUID, tuple[float, float]] = {}
+        """The hubs whose process has ended: when that was, and until when their peers are kept."""
+        self._stalled: set[UUID] = set()
+        self._undeliverable: dict[UUID, None] = {}
+        announcer.forward = self._forward
+        self._detector.hubs = self
+
+    def close(self) -> bool:
+        """Say goodbye to the peers that are reached through hubs, and answer no more; return False if none is."""
+        has_peers = not self._has_left and self._announcer.forward_goodbyes(self._clock())
+        self._has_left = True
+        self.monitor.close()
+        self._announcer.forward = lambda *_: None  # In an open mesh, a later ping would refute the goodbye.
+        return has_peers
+
+    @property
+    def has_hub(self) -> bool:
+        """Whether a responsive hub forwards datagrams for this node."""
+        return any(map(self.is_responsive, self.datagrams.hubs.values()))
+
+    def is_hub(self, member: UUID) -> bool:
+        """Whether a member forwards datagrams for this node."""
+        return self.datagrams.is_hub(member)
+
+    def can_forward_to(self, uuid: UUID) -> bool:
+        """Whether a node can be met through a hub. A hub and its client cannot, as nobody else monitors them."""
+        return bool(self.datagrams.hubs) and not self.is_hub(uuid) and not self.datagrams.is_client(uuid)
+
+    def needs_relay(self, record: PeerRecord) -> bool:
+        """Whether a connection to a peer needs another node as its relay, even if that one has failed.
+
+        A peer whose datagrams have arrived directly can usually connect to this node instead.
+        """
+        is_forwarded = record.path.is_indirect and record.path.hub not in (None, self._own)
+        return is_forwarded and self._announcer.direct_place(record.uuid) is None
+
+    # -- sending
+
+    def query(self, uuid: UUID, key: bytes | None, now: float) -> None:
+        """Query a node through the hubs, in the order that all members use."""
+        hub = min(self.datagrams.hubs.values(), default=self._own)
+        self._announcer.query(uuid, Place.through(hub), now, key)
+
+    def try_detour(self, record: PeerRecord) -> None:
+        """Query a suspect peer through every hub, because only its direct path may have failed."""
+        uuid, now = record.uuid, self._clock()
+        has_hub = self.datagrams.hubs or (self.datagrams.is_client(uuid) and not record.path.is_indirect)
+        is_due = record.path.hub is None and now >= record.detoured_at + _DETOUR_INTERVAL
+        if has_hub and is_due and self._announcer.is_present(uuid):
+            _log.debug("%s: silent on its direct path, so it is queried through hubs", uuid)
+            record.detoured_at = now
+            record.path.tried_hubs()
+            self.query(uuid, None, now)
+
+    def _forward(self, uuid: UUID, datagram: bytes, hub: UUID) -> None:
+        record = self._table.records.get(uuid)
+        if record is not None and record.is_suspect and record.report is not Suspicion.STALLED:
+            self.datagrams.send_copies(uuid, datagram, but=record.path.hub)
+            if record.path.hub is None:
+                return
+        self.datagrams.send(uuid, datagram, hub)
+
+    def rerouted(self, hub: UUID | None) -> None:
+        """Tell the hubs to stop monitoring this node once none of its peers needs one."""
+        if hub is not None:
+            self._is_monitored = True
+        elif self._is_monitored and not any(record.path.hub for record in self._table.records.values()):
+            self._is_monitored = False
+            self.datagrams.release()
+
+    # -- hubs that come and go
+
+    def handle_change(self, uuid: UUID, state: PeerState, reason: ExitReason | None) -> None:
+        """Handle a peer that has entered, fallen silent or exited."""
+        now = self._clock()
+        if state is PeerState.ALIVE:
+            self._exited_hubs.pop(uuid, None)
+            self.monitor.entered(uuid)
+        elif state is PeerState.EVASIVE and self.is_hub(uuid):
+            self._stalled.add(uuid)
+            self.wake_at = min(self.wake_at, now + _STALL_CHECK)
+        elif state is PeerState.GONE and reason not in (None, "restarted"):
+            if self.is_hub(uuid):
+                self._exited_hubs[uuid] = None
+            if reason != "expired" and any(record.path.uses(uuid) for record in self._table.ready()):
+                self._await_restart(uuid, now)
+            self._leave_hub(uuid, now)
+            self.rerouted(None)
+
+    def disconnected(self, hub: UUID) -> None:
+        """Handle the end of the last connection to a hub."""
+        record, now = self._table.records.get(hub), self._clock()
+        if record is not None and now < record.heard_at + _JUST_HEARD:
+            self._await_restart(hub, now)
+
+    def _await_restart(self, hub: UUID, now: float) -> None:
+        self._restarting = {other: times for other, times in self._restarting.items() if now < times[1]}
+        self._restarting.setdefault(hub, (now, now + _RESTART_TIME))
+
+    def kept_until(self, record: PeerRecord) -> float:
+        """Return until when a peer's silence proves nothing, because the hub that it needs may be restarting."""
+        path, kept = record.path, [-inf]
+        for hub, (ended_at, until) in self._restarting.items():
+            has_fallen_back = (
+                path.is_indirect and record.is_off_link and path.hub is None and not self.has_hub
+            )
+            is_unheard = record.uuid != hub and record.heard_at < ended_at + _JUST_HEARD
+            if path.uses(hub) or (
+                has_fallen_back and is_unheard and not self.datagrams.is_client(record.uuid)
+            ):
+                kept.append(until)
+        return max(kept)
+
+    def _leave_hub(self, hub: UUID, now: float) -> None:
+        """Ping the peers that a hub forwarded for, which makes the next hub monitor them.
+
+        Without another hub, those with a UDP address are reached directly again, and the others will expire.
+        """
+        orphans = [record for record in self._table.ready() if record.path.hub == hub]
+        for record in () if self.has_hub else orphans:
+            self._announcer.stop_forwarding(record.uuid)
+        # A peer behind NAT has to ping first, to open its mapping.
+        self._detector.ping((one for one in orphans if one.path.hub or not one.path.is_indirect), now)
+
+    def reconnected(self, hub: UUID) -> None:
+        """Ping the peers that had no connected hub, because reports about them may have been missed."""
+        others, now = set(self.datagrams.hubs.values()) - {hub}, self._clock()
+        self._reconnected_at = now  # Its other clients may take longer.
+        self._restarting = {
+            other: (ended_at, max(until, now + _RECONNECT_TIME))
+            for other, (ended_at, until) in self._restarting.items()
+            if other != hub and now < until
+        }
+        self._finder.hub_connected(hub, others, now)
+        peers = [record for record in self._table.ready() if record.path.hub not in (None, *others)]
+        self._detector.ping(peers, now)
+        self._host.flush()
+
+    # -- datagrams
+
+    @property
+    def accepts_datagrams(self) -> bool:
+        """Whether this node announces itself."""
+        return self._announcer.is_served
+
+    @property
+    def mesh_name(self) -> bytes:
+        """The mesh name in this node's announcements."""
+        advertisement = self._announcer.advertisement
+        return b"" if advertisement is None else advertisement.mesh.encode()
+
+    def is_responsive(self, member: UUID) -> bool:
+        """Whether a member is neither evasive nor a hub that has exited."""
+        record = self._table.records.get(member)
+        return member not in self._exited_hubs if record is None else not record.is_evasive
+
+    def confirmed(self, hub: UUID) -> None:
+        """Pass on a hub's confirmation."""
+        self.on_confirmed(hub)
+
+    def received(self, hub: UUID, datagram: bytes) -> None:
+        """Pass a forwarded datagram to the announcer."""
+        if not self._has_left:
+            self._announcer.receive(datagram, Place.through(hub), self._clock())
+            self._host.flush()
+
+    def undeliverable(self, member: UUID) -> None:
+        """Note a datagram that no hub forwards. It is handled later, because the announcer may be sending it."""
+        self._undeliverable[member] = None
+        self.wake_at = self._clock()
+        self._host.set_timer()
+
+    # -- time
+
+    def handle_timeout(self, now: float) -> None:
+        """Handle the datagrams that no hub has forwarded, and leave hubs that have been stalled for too long."""
+        self.wake_at = now + _STALL_CHECK if self._stalled else inf
+        undeliverable, self._undeliverable = self._undeliverable, {}
+        for uuid in () if self._has_left else undeliverable:
+            self._give_up(uuid, now)
+        for hub in list(self._stalled):
+            record = self._table.records.get(hub)
+            if record is None or not record.is_evasive:
+                self._stalled.remove(hub)
+            # The last hub may just be overloaded, so it is kept until its connection times out.
+            elif now >= record.suspected_at + _STALL_TIME and (self.has_hub or not self.is_hub(hub)):
+                self._stalled.remove(hub)
+                self._leave_hub(hub, now)
+
+    def _give_up(self, uuid: UUID, now: float) -> None:
+        record = self._table.records.get(uuid)
+        if record is None or not record.is_ready:
+            self._finder.not_met(uuid)
+        if record is None or not record.is_left_to_hub or not record.is_suspect:
+            return
+        self._detector.not_at_hub(record)
+        due = max(max(record.suspected_at, self._reconnected_at) + _RECONNECT_TIME, self.kept_until(record))
+        if (
+            record.is_evasive
+            and not record.reporters
+            and now >= due
+            and not self._announcer.stop_forwarding(uuid)
+        ):
+            self._detector.reported(uuid, "hub", Suspicion.UNREACHABLE, now)

@@ -1,0 +1,90 @@
+"""What `Membership` needs from the node that it runs in."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from uuid import UUID
+
+from covey.discovery.announce.wire import Advertisement
+from covey.discovery.sighting import Place, Sighting
+
+from .record import PeerRecord
+
+
+class MembershipHost:
+    """Does the I/O that membership decides on. This base class has no connections, and admits every node."""
+
+    is_protected = False
+
+    def flush(self) -> None:
+        """Drain the queued actions, events and datagrams, and set the timer. Every input ends with this call."""
+
+    def set_timer(self) -> None:
+        """Only set the timer, in the middle of another input."""
+
+    # -- identity
+
+    def admits(self, uuid: UUID, public_key: bytes | None) -> bool:
+        """Whether a node that has proved its presence may use this UUID and key."""
+        return True
+
+    def permitted(self, advertisement: Advertisement, where: Sighting) -> Advertisement:
+        """Return an advertisement without the groups and services that its node may not use."""
+        return advertisement
+
+    def is_local(self, host: str) -> bool:
+        """Whether an address belongs to this machine, so that its ports need no check."""
+        return True
+
+    # -- connections
+
+    def check_port(
+        self, place: Place, timeout: float, owner: UUID | None, report: Callable[[OSError | None], None]
+    ) -> None:
+        """Connect to a port, and later report the error or None. With `owner`, another node's port counts as closed."""
+
+    def greet(self, sighting: Sighting) -> None:
+        """Pass a sighting to the ZRE core, which connects to an unknown node."""
+
+    def connect(self, uuid: UUID) -> None:
+        """Connect to a node that has a record."""
+
+    def reroute(self, record: PeerRecord) -> None:
+        """Replace the connections to a peer whose port has become reachable or unreachable."""
+
+    def dial_back(self, endpoint: str, ticket: bytes, target: int) -> None:
+        """Connect to a peer that cannot connect to this node."""
+
+    def has_relays(self) -> bool:
+        """Whether any hub could relay a connection."""
+        return False
+
+    def is_hub_of(self, uuid: UUID) -> bool:
+        """Whether a member is registered at a hub that this node runs."""
+        return False
+
+    def ask_hubs(self, uuid: UUID, on_found: Callable[[], None], *, ask_peers: bool) -> None:
+        """Ask the hubs whether a node is registered; `ask_peers` includes some peers that run one."""
+
+    # -- news
+
+    def verified(self, sighting: Sighting) -> None:
+        """Handle an address or a goodbye that an announcement has proved."""
+
+    def advertised(self, record: PeerRecord, advertisement: Advertisement, *, partial: bool) -> None:
+        """Handle a peer's first or changed advertisement."""
+
+    def expect(self, uuid: UUID) -> None:
+        """Handle a node that will probably enter soon."""
+
+    def stop_expecting(self, uuid: UUID) -> None:
+        """Handle a node that has entered, or will not."""
+
+    def suspected(self, uuid: UUID) -> None:
+        """Handle a peer that has fallen silent."""
+
+    def moved(self, uuid: UUID, endpoint: str) -> None:
+        """Handle a peer's new address."""
+
+    def relocated(self) -> None:
+        """Handle the loss of one of this node's addresses."""

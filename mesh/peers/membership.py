@@ -1,0 +1,378 @@
+"""`Membership` makes all of a node's decisions about finding, reaching, losing and retrying other nodes."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from itertools import islice
+from typing import TYPE_CHECKING, get_args
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.listener import AnnouncementListener
+from covey.discovery.announce.precautions import TokenBucket
+from covey.discovery.announce.wire import Advertisement, MemberStatus, Suspicion
+from covey.discovery.sighting import Place, Sighting
+from covey.unexpected import contained
+
+from ..peer import ExitReason, ExpulsionReason, Timings
+from .actions import Action, SendIndirectProbe, SendPing, SendReport
+from .finder import Finder
+from .host import MembershipHost
+from .path import MAILBOX, Cause, Datagrams, Relay
+from .ping_schedule import SLOW_RTT, OwnIntervals
+from .record import OwnGroups, PeerRecord, PeerState
+from .retry_schedule import Attempt
+from .table import PeerTable
+
+if TYPE_CHECKING:
+    from .forwarding import Forwarding
+
+_log = logging.getLogger(__name__)
+_MAX_NOTIFIED = 256
+"""Maximum peers notified of a new address; the rest notice it within a minute."""
+_FORGEABLE = frozenset({"beacon", "etcd"})
+"""Backends whose goodbyes are verified in an open mesh, because they may be forged."""
+_FINAL_REASONS = frozenset[ExitReason]({"goodbye", "withdrawn", "replaced", *get_args(ExpulsionReason)})
+_TIMING_LIMIT = (2.0, 10.0)
+"""Rate per second and burst of the pings that check whether a slow round trip was a passing overload."""
+_MAX_TIMINGS = 6
+
+
+def is_final(reason: ExitReason | None) -> bool:
+    """Whether a peer that has exited for this reason is not looked for again."""
+    return reason in _FINAL_REASONS
+
+
+class Membership(AnnouncementListener):
+    """A node's view of the mesh. It does no I/O; the package's docstring shows its parts.
+
+    Args:
+        own: this node's UUID.
+        new_announcer: returns the node's announcer, given its listener.
+        clock: returns monotonic seconds.
+        wall_offset: returns Unix time minus that clock.
+
+    Attributes:
+        table: the records of the peers, and the queues of actions and events.
+        own_groups: the groups of this node.
+    """
+
+    def __init__(
+        self,
+        own: UUID,
+        mesh: str,
+        timings: Timings,
+        host: MembershipHost,
+        new_announcer: Callable[[AnnouncementListener], Announcer],
+        *,
+        clock: Callable[[], float],
+        wall_offset: Callable[[], float] = float,
+    ) -> None:
+        self.announcer = new_announcer(self)
+        self.table = PeerTable(mesh, timings, self._intervals, wall_offset, self.announcer.rtt, own=own)
+        self.own_groups = OwnGroups()
+        self.finder = Finder(own, self.table, self.announcer, host, clock)
+        self._own = own
+        self._timings = timings
+        self._host = host
+        self._clock = clock
+        self._detector = self.table.detector
+        self._timing_limit = TokenBucket(*_TIMING_LIMIT)
+
+    def _intervals(self) -> OwnIntervals:
+        own = self.announcer.advertisement
+        return OwnIntervals() if own is None else OwnIntervals(own.interval, own.probe_interval)
+
+    @property
+    def groups(self) -> set[str]:
+        """The groups of this node."""
+        return self.own_groups.groups
+
+    @property
+    def forwarding(self) -> Forwarding | None:
+        """Exchanges datagrams with peers through hubs; None until `use_hubs`."""
+        return self.finder.forwarding
+
+    def use_hubs(self) -> Forwarding:
+        """Start using hubs. A node without any never imports their code."""
+        from .forwarding import Forwarding
+
+        self.finder.forwarding = Forwarding(
+            self._own, self.table, self.announcer, self.finder, self._host, self._clock
+        )
+        return self.finder.forwarding
+
+    # -- for the driver
+
+    def next_timeout(self) -> float:
+        """Return when to call `handle_timeout`; infinite for never."""
+        due, forwarding = min(self._detector.wake_at, self.finder.next_timeout()), self.finder.forwarding
+        return due if forwarding is None else min(due, forwarding.wake_at)
+
+    def handle_timeout(self, now: float) -> None:
+        """Run the timers that are due."""
+        if now >= self._detector.wake_at:
+            self._detector.handle_timeout(now)
+        self.finder.handle_timeout(now)
+        if self.forwarding is not None and now >= self.forwarding.wake_at:
+            self.forwarding.handle_timeout(now)
+
+    def perform(self, action: Action) -> bool:
+        """Turn an action into datagrams; return False if it needs a connection instead."""
+        match action:
+            case SendPing(uuid=uuid):
+                self.announcer.ping(uuid, self._clock())
+            case SendIndirectProbe(member=member, uuid=uuid):
+                self.announcer.send_indirect_probe(member, MemberStatus(uuid), self._clock())
+            case SendReport(uuid=uuid, suspicion=suspicion, recipients=recipients, broadcast=broadcast):
+                if self.forwarding is not None:
+                    recipients = self.forwarding.monitor.report_to_clients(uuid, suspicion, recipients)
+                self.announcer.report(uuid, suspicion, recipients, self._clock(), broadcast=broadcast)
+            case _:
+                return False
+        return True
+
+    def handle_changes(self) -> None:
+        """React to the records that have entered, fallen silent or gone. Call this before reporting an event."""
+        while self.table.changes:
+            record, state, reason = self.table.changes.popleft()
+            with contained("a change of a peer"):
+                if state is PeerState.ALIVE:
+                    self._host.stop_expecting(record.uuid)
+                    self.finder.entered(record, self._clock())
+                elif state is PeerState.EVASIVE:
+                    self._host.suspected(record.uuid)
+                elif record.uuid not in self.table.records:  # Otherwise a new record has taken its place.
+                    self._release(record, reason)
+                if self.forwarding is not None:
+                    self.forwarding.handle_change(record.uuid, state, reason)
+
+    def _release(self, record: PeerRecord, reason: ExitReason | None) -> None:
+        """Release all that is kept about a node, except the path of one that may return."""
+        uuid, announcer, now = record.uuid, self.announcer, self._clock()
+        place = announcer.direct_place(uuid)
+        announcer.forget(uuid, now + (self._timings.departed if reason == "goodbye" else 0.0))
+        self._host.stop_expecting(uuid)
+        self.finder.retries.cancel(Attempt.CHECK_PORT, uuid)
+        self.finder.retries.cancel(Attempt.QUERY_UDP, uuid)
+        if is_final(reason) or not record.path.sightings:
+            self.finder.forget(uuid)
+        elif reason is not None:
+            when = self.finder.lost(record, place if record.via == "beacon" else None, now)
+            _log.debug("%s (%s) will be tried again %s", uuid, record.name, when)
+
+    # -- from backends and connections
+
+    def sighted(self, sighting: Sighting) -> None:
+        """Handle a backend's report of a node, or of its departure."""
+        if sighting.endpoint is not None:
+            self.finder.sighted(sighting, self._clock())
+        elif not self._handle_departure(sighting):
+            self._host.greet(sighting)
+        self._host.flush()
+
+    def _handle_departure(self, sighting: Sighting) -> bool:
+        """Handle a reported departure; return False if the ZRE core must see it too."""
+        uuid, now = sighting.uuid, self._clock()
+        record = self.table.records.get(uuid)
+        is_connected = record is not None and record.is_connected
+        is_known = uuid in self.table and not is_connected
+        has_expired = sighting.out_of_reach and sighting.via == "etcd"
+        if record is None and not sighting.out_of_reach:
+            self.finder.forget(uuid)
+        if has_expired or (not self._host.is_protected and sighting.via in _FORGEABLE):
+            if has_expired and not is_connected:
+                self._detector.reported(uuid, sighting.via, Suspicion.UNREACHABLE, now)
+            elif not is_connected:  # Otherwise it is checked over the connection.
+                self._detector.said_goodbye(uuid, now)
+            return is_known
+        if sighting.via == "mdns" or sighting.out_of_reach:
+            return is_known  # A record that was not renewed in time proves nothing.
+        self.announcer.forget(uuid, now + self._timings.departed)
+        if record is not None and not is_connected:
+            self.table.exit(record, "goodbye")
+        return False
+
+    def connected(self, uuid: UUID, target: int, relay: Relay | None, *, is_direct: bool) -> None:
+        """Handle a new connection to a node, which is direct, dialed back, or relayed by a hub."""
+        if (record := self.table.records.get(uuid)) is None:
+            return
+        record.path.connected(target, relay, is_direct=is_direct)
+        if not is_direct:
+            self.finder.retries.add(Attempt.CHECK_PORT, uuid, self._clock())
+            if target == MAILBOX and self._host.is_hub_of(uuid):
+                self._detector.monitor(record, self._clock())
+            self._host.flush()
+
+    def probed(self, uuid: UUID) -> None:
+        """Connect to a peer that greets probes, but answers no datagram. One probe may just have overtaken them."""
+        record = self.table.records.get(uuid)
+        if record is not None and record.is_evasive and record.greetings > 1:
+            self._host.connect(uuid)
+        self._host.flush()
+
+    # -- from the announcer
+
+    def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:
+        """Handle a node that proved its presence; return False if it is refused."""
+        table, now, hub = self.table, self._clock(), place.relay
+        address = place if hub is None else self.finder.reported_place(uuid)
+        if address is None or not self._host.admits(uuid, advertisement.public_key):
+            return False
+        where = _as_sighting(uuid, advertisement, address, self.finder.found_by(uuid))
+        advertisement = self._host.permitted(advertisement, where)
+        self._host.verified(where)
+        record, is_pending = table.records.get(uuid), False
+        if record is not None and (record.is_ready or record.hello_size):  # It connected to this node before.
+            table.heard(uuid, advertisement, now)
+        elif partial:
+            self._host.greet(where)
+        else:
+            if hub is None and record is None:
+                table.replace_at(address.endpoint(advertisement.port), unless_up=True, is_proven=True)
+            is_reached = hub is None and self._host.is_local(address.host)
+            record = table.met(uuid, advertisement, address, now, where.via, is_reached=is_reached)
+            is_pending = not record.is_ready
+            if is_reached:
+                record.path.change(Cause.PORT_OPEN)
+        if (record := table.records.get(uuid)) is not None:
+            record.place = where
+            record.path.sighted(where)
+            self._detector.advertised(record, advertisement, now)
+            self._host.advertised(record, advertisement, partial=partial)
+            self._reroute(record, hub, now)
+            if is_pending and not record.is_ready:
+                place = Place(address.host, advertisement.port, address.interface, address.index)
+                self.finder.admit(record, where, place)
+            self._send_changes(record, now)
+        self._host.flush()
+        return True
+
+    def _send_changes(self, record: PeerRecord, now: float) -> None:
+        """Ping an off-link node that may lack our latest advertisement.
+
+        The change may have come during the handshake, or another datagram may have ended the retries of a lost ping.
+        """
+        if record.is_off_link and self.announcer.is_outdated(record.uuid):
+            self._detector.ping([record], now)
+
+    def rerouted(self, uuid: UUID, hub: UUID | None) -> None:
+        """Handle a peer whose datagrams now travel through this hub, or directly again."""
+        if (record := self.table.records.get(uuid)) is not None:
+            self._reroute(record, hub, self._clock())
+
+    def _reroute(self, record: PeerRecord, hub: UUID | None, now: float) -> None:
+        former, is_off_link = record.path.hub, self.announcer.is_off_link(record.uuid)
+        record.path.heard_by(Datagrams.HUB if hub else Datagrams.UDP if is_off_link else Datagrams.LINK, hub)
+        if hub != former and self.forwarding is not None:
+            self._detector.rerouted(record, now)
+            self.finder.rerouted(record, now, was_direct=former is None)
+            self.forwarding.rerouted(hub)
+
+    def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None:
+        """Handle a datagram from a peer, with its advertisement if that changed."""
+        record, now = self.table.records.get(uuid), self._clock()
+        if record is None or (where := record.place) is None:
+            self.announcer.forget(uuid, now)  # It was removed, so it must prove its presence again.
+            return
+        path = record.path
+        if path.datagrams is Datagrams.UDP and not self.announcer.is_off_link(uuid):
+            path.heard_by(Datagrams.LINK)
+            record.place = where = replace(where, via="beacon")
+            record.via = "beacon"
+            self._host.verified(where)
+        if partial and not record.is_connected:
+            self._host.connect(uuid)
+            return
+        if advertisement is not None:
+            self._host.advertised(record, advertisement, partial=partial)
+            if not record.is_connected:
+                advertisement = self._host.permitted(advertisement, where)
+        if record.failed_probes:
+            self.announcer.returned(uuid, now)
+        self.table.heard(uuid, advertisement, now)
+        self._send_changes(record, now)
+        if path.rtt > SLOW_RTT:
+            self._time_again(record, now)
+        self._host.flush()
+
+    def _time_again(self, record: PeerRecord, now: float) -> None:
+        """Measure a slow round trip again, with backoff, because it may have been a passing overload."""
+        count = len(record.path.round_trips)
+        is_due = count < _MAX_TIMINGS and now > record.path.timed_at + 2**count
+        if is_due and (record.is_neighbour or self._timing_limit.take(now)):
+            record.path.timed(None, now)
+            self.announcer.time_round_trip(record.uuid, now)
+
+    def timed(self, uuid: UUID, seconds: float) -> None:
+        """Handle a measured round trip."""
+        self.table.path_to(uuid).timed(seconds, self._clock())
+
+    def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
+        """Handle the new address of a peer."""
+        record = self.table.records.get(uuid)
+        if record is None or record.place is None:
+            return
+        record.place = where = _as_sighting(uuid, advertisement, place, record.place.via)
+        record.path.sighted(where)
+        self._host.verified(where)
+        self.table.moved(uuid, advertisement, place)
+        self._host.moved(uuid, place.endpoint(advertisement.port))
+        self._host.flush()
+
+    def relocated(self) -> None:
+        """Handle the loss of a local address by contacting peers, whose ARP entries for the new one may be stale."""
+        now = self._clock()
+        for record in islice(self.table.ready(), _MAX_NOTIFIED):
+            self.announcer.ping(record.uuid, now)
+        self.finder.retries.retry_all(Attempt.CHECK_PORT, now)
+        self._host.relocated()
+        self._host.flush()
+
+    def said_goodbye(self, uuid: UUID) -> None:
+        """Handle a forwarded goodbye like that of a beacon."""
+        self._host.verified(sighting := Sighting(uuid, "beacon", None))
+        self.sighted(sighting)
+
+    def called(self, caller: UUID, ticket: bytes, target: int) -> None:
+        """Connect to a node that cannot connect to this one."""
+        if (record := self.table.records.get(caller)) is not None:
+            self._host.dial_back(record.endpoint, ticket, target)
+
+    def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
+        """Verify another member's report about a peer."""
+        self._detector.reported(uuid, reporter, suspicion, self._clock())
+        self._host.flush()
+
+    def rejoined(self) -> None:
+        """Ping all peers, to find those that have dropped this node, and those that failed while it was offline."""
+        self._detector.ping_all(self._clock(), on_link=True)
+        self._host.flush()
+
+    def handle_indirect_probe(self, member: UUID, status: MemberStatus) -> None:
+        """Answer an indirect probe with the time at which this node last heard the peer."""
+        now = self._clock()
+        if (heard_at := self._detector.confirmed_at(status.uuid, now)) is not None:
+            self.announcer.send_indirect_ack(member, MemberStatus(status.uuid, max(0.0, now - heard_at)), now)
+            self._host.flush()
+
+    def handle_indirect_ack(self, member: UUID, status: MemberStatus) -> None:
+        """Handle the reply to an indirect probe."""
+        _log.debug("%s: heard by %s %.2f s ago", status.uuid, member, status.age)
+        self._detector.handle_indirect_ack(status.uuid, self._clock() - status.age)
+
+
+def _as_sighting(uuid: UUID, advertisement: Advertisement, place: Place, via: str) -> Sighting:
+    """Return an announcement as a sighting."""
+    return Sighting(
+        uuid,
+        via,
+        place.endpoint(advertisement.port),
+        advertisement.public_key,
+        interface=place.interface or None,
+        source=place.host,
+        interval=advertisement.interval,
+    )

@@ -1,0 +1,189 @@
+"""The path to one node: how its datagrams and its connections travel. Only this module changes a path.
+
+A path outlives its peer, because a node that needed a hub will probably need one again. Every transition is logged at
+debug level.
+"""
+
+from __future__ import annotations
+
+import enum
+import logging
+from collections.abc import Mapping
+from math import inf
+from types import MappingProxyType
+from typing import NamedTuple
+from uuid import UUID
+
+from covey.discovery.sighting import Place, Sighting
+
+_log = logging.getLogger(__name__)
+MAILBOX = 0
+"""The relay protocol's number for the mailbox connection; the other one is for topics."""
+_MAX_SIGHTINGS = 4
+_RTT_SAMPLES = 8
+"""Round trips of which the fastest counts, because a loss or a busy peer prolongs a single one."""
+_MAX_RTT = 4.0
+
+
+class Datagrams(enum.Enum):
+    """How a node's datagrams arrive."""
+
+    NONE = "none"
+    """They do not: it is lost or not met yet, or it is heard only over a connection."""
+    LINK = "link"
+    """By UDP, including its broadcasts."""
+    UDP = "udp"
+    HUB = "hub"
+
+
+class Connections(enum.Enum):
+    """How this node connects to a node's mailbox."""
+
+    UNKNOWN = "unknown"
+    DIRECT = "direct"
+    BLOCKED = "blocked"
+    """Its port is unreachable, so a connection will have to be dialed back or relayed."""
+    DIAL_BACK = "dial-back"
+    RELAYED = "relayed"
+
+
+class Cause(enum.Enum):
+    """What changes `Connections`."""
+
+    PORT_OPEN = "its port is open"
+    PORT_BLOCKED = "its port is unreachable"
+    DIALED_BACK = "it has dialed back"
+    RELAYED = "a hub relays the connection"
+    LOST = "it is gone"
+
+
+_C = Connections
+# fmt: off
+_TRANSITIONS = {
+    # from              UNKNOWN       DIRECT        BLOCKED       DIAL_BACK     RELAYED
+    Cause.PORT_OPEN:    (_C.DIRECT,    _C.DIRECT,    _C.DIRECT,    _C.DIRECT,    _C.DIRECT),
+    Cause.PORT_BLOCKED: (_C.BLOCKED,   _C.BLOCKED,   _C.BLOCKED,   _C.DIAL_BACK, _C.RELAYED),
+    Cause.DIALED_BACK:  (_C.DIAL_BACK, _C.DIAL_BACK, _C.DIAL_BACK, _C.DIAL_BACK, _C.DIAL_BACK),
+    Cause.RELAYED:      (_C.RELAYED,   _C.RELAYED,   _C.RELAYED,   _C.RELAYED,   _C.RELAYED),
+    Cause.LOST:         (_C.UNKNOWN,   _C.UNKNOWN,   _C.BLOCKED,   _C.BLOCKED,   _C.BLOCKED),
+}
+# fmt: on
+_COLUMNS = {state: column for column, state in enumerate(Connections)}
+
+
+class Relay(NamedTuple):
+    """The hub that carries a connection."""
+
+    uuid: UUID | None
+    host: str
+
+
+class Path:
+    """What this node knows about reaching another one. All times are monotonic seconds."""
+
+    datagrams = Datagrams.NONE
+    hub: UUID | None = None
+    """The hub that forwards its datagrams."""
+    prefers_udp = False
+    """Whether this node has moved the datagrams to a hub, and so moves them back. If both did, the path would flap."""
+    connections = Connections.UNKNOWN
+    is_indirect = False
+    """Whether its port is unreachable."""
+    relays: Mapping[int, Relay] = MappingProxyType({})
+    """The hub of each relayed connection, by target."""
+    failure: OSError | None = None
+    """Why the last attempt to connect failed; a TimeoutError if nothing answered."""
+    text = "none/unknown"
+    """Both states, as in `Peer.path`."""
+
+    sightings: tuple[Sighting, ...] = ()
+    """One for each of its endpoints, the newest first."""
+    on_link: Place | None = None
+    """Its address on the link, if it was last heard there."""
+    lost_at = reported_at = -inf
+    """When it was last a peer, and when a backend or member last suggested that it is alive."""
+
+    round_trips: tuple[float, ...] = ()
+    rtt = 0.0
+    timed_at = -inf
+    """When a round trip was last measured, or asked for."""
+
+    def __init__(self, uuid: UUID) -> None:
+        self.uuid = uuid
+
+    def heard_by(self, datagrams: Datagrams, hub: UUID | None = None) -> None:
+        """Record how its datagrams arrive now."""
+        if (datagrams, hub) == (self.datagrams, self.hub):
+            return
+        _log.debug("%s: datagrams %s -> %s %s", self.uuid, self.datagrams.value, datagrams.value, hub or "")
+        if self.hub is not None and hub is None and not self.is_indirect:
+            self.prefers_udp = False
+        self.datagrams, self.hub = datagrams, hub
+        self._describe()
+
+    def change(self, cause: Cause) -> None:
+        """Follow the transition table."""
+        state = _TRANSITIONS[cause][_COLUMNS[self.connections]]
+        if cause is Cause.PORT_OPEN:
+            self.failure = None
+        elif cause is Cause.PORT_BLOCKED:
+            self.prefers_udp = True
+        if state is not self.connections:
+            _log.debug(
+                "%s: connections %s -> %s: %s", self.uuid, self.connections.value, state.value, cause.value
+            )
+            self.connections, self.is_indirect = state, state not in (_C.UNKNOWN, _C.DIRECT)
+            self._describe()
+
+    def _describe(self) -> None:
+        self.text = f"{self.datagrams.value}/{(_C.RELAYED if self.relays else self.connections).value}"
+
+    def connected(self, target: int, relay: Relay | None, *, is_direct: bool) -> None:
+        """Record the route of a new connection. Only the mailbox's decides how later ones are tried."""
+        self.failure = None
+        others = {other: hub for other, hub in self.relays.items() if other != target}
+        self.relays = others if relay is None else {**others, target: relay}
+        if is_direct:
+            self.change(Cause.PORT_OPEN)
+        elif target == MAILBOX:
+            self.change(Cause.DIALED_BACK if relay is None else Cause.RELAYED)
+        self._describe()
+
+    def set_failure(self, failure: OSError | None) -> None:
+        """Record the result of an attempt to connect. It changes no state, because the node may just be dead."""
+        self.failure = failure
+
+    def tried_hubs(self) -> None:
+        """Record that this node has queried it through hubs because it was silent."""
+        self.prefers_udp = True
+
+    def uses(self, hub: UUID) -> bool:
+        """Whether a hub carries its datagrams or one of its connections."""
+        return self.hub == hub or any(relay.uuid == hub for relay in self.relays.values())
+
+    def close(self) -> None:
+        """Handle the removal of its record."""
+        self.relays = {}
+        self.heard_by(Datagrams.NONE)
+        self.change(Cause.LOST)
+
+    def sighted(self, sighting: Sighting) -> None:
+        """Add an endpoint at which to look for it."""
+        others = [other for other in self.sightings if other.endpoint != sighting.endpoint]
+        brief = Sighting(self.uuid, sighting.via, sighting.endpoint, sighting.public_key)
+        self.sightings = (brief, *others)[:_MAX_SIGHTINGS]
+
+    def reported(self, now: float) -> None:
+        """Record a hint that it is alive."""
+        self.reported_at = now
+
+    def lost(self, on_link: Place | None, now: float) -> None:
+        """Record that it has exited without a goodbye."""
+        self.on_link, self.lost_at = on_link, now
+
+    def timed(self, seconds: float | None, now: float) -> None:
+        """Record a round trip, or with None that one is being measured."""
+        self.timed_at = now
+        if seconds is not None:
+            self.round_trips = (min(seconds, _MAX_RTT), *self.round_trips)[:_RTT_SAMPLES]
+            self.rtt = min(self.round_trips)
