@@ -446,7 +446,9 @@ class Feed:
         ours, sender = self._retained.get(message.topic), message.sender.uuid
         if ours is None:
             return self.is_broker(sender) and self._retained.known_at(message.topic) >= message.sent
-        return ours.at >= message.sent or ours.keeper == sender
+        # An older broker dates a presumed will by itself, and keeps it without telling the others.
+        is_copy = self.is_broker(sender) and ours.batch.payloads[0] == message.data
+        return ours.at >= message.sent or ours.keeper == sender or is_copy
 
 
 def _shortened(name: str) -> Levels:
