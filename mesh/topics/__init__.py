@@ -27,7 +27,8 @@ Live delivery
 Checkpoint
     A MARK frame starts a checkpoint, from which both sides count messages for each topic. After a reconnect, the
     publisher reports how many it has published since then and cannot replay (SINCE). The subscriber subtracts those
-    that it received; the rest were lost.
+    that it received; the rest were lost. A connection may also break during a catch-up, before the next MARK. So
+    each catch-up begins with the number of earlier messages on each topic (TOTALS), to compare with the next one.
 
 Duplicates
     Messages can also arrive by a second route: a repeated catch-up, a keeper, or last words. Each subscription's
@@ -43,6 +44,6 @@ Flow control
     subscriber                                 publisher
     MARK, HELLO, SUBSCRIBE ..., MARK    --->
                                         <---   CLOCK, [SINCE ...]
-                                        <---   KEPT ..., RECENT ..., WILL ..., CURRENT     for each subscription
+                                        <---   TOTALS, KEPT ..., RECENT ..., WILL ..., CURRENT    for each subscription
                                         <---   MARK, MESSAGE, BLOCK, ...
 """

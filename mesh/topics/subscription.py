@@ -259,6 +259,12 @@ class Subscription(Generic[T]):
             self.missed += count
             self._lost_before_new.add(count, topic, publisher)
 
+    def recover(self, count: int, topic: str, publisher: UUID) -> None:
+        """Take back up to `count` losses that no message has reported yet, because they are being replayed."""
+        pending = self._lost_before_new.get((topic, publisher), 0)
+        self.missed -= min(count, pending)
+        self._lost_before_new.limit(max(0, pending - count), topic, publisher)
+
     @property
     def has_ended(self) -> bool:
         """Whether the subscription gets no more messages."""

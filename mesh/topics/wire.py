@@ -141,7 +141,9 @@ class Kind(enum.IntEnum):
     END = 36
     OVERTAKEN = 37
     GAP = 38
+    ASK_TOTALS = 39
     BUNDLE = 40
+    TOTALS = 41
     EXACT = 46
     SYNCHRONIZED = 47
     OFFER = 48

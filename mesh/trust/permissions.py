@@ -74,6 +74,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.SINCE: Action.PUBLISH,
     Kind.SKIPPED: Action.PUBLISH,
     Kind.GAP: Action.PUBLISH,
+    Kind.TOTALS: Action.PUBLISH,
     Kind.COUNTERS: Action.PUBLISH,
     Kind.FORGOT: None,  # every member may pass it on; the node that signed it must be permitted to publish
     Kind.NODE: None,
@@ -102,6 +103,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.SYNCHRONIZED: None,
     Kind.EXACT: None,
     Kind.OVERTAKEN: None,
+    Kind.ASK_TOTALS: None,
     Kind.ACK: None,
     Kind.PAUSE: None,
     Kind.RESUME: None,

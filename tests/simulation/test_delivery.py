@@ -1,0 +1,126 @@
+"""Connections to a publisher break at every step of a catch-up, and no gap goes uncounted."""
+
+import asyncio
+from itertools import pairwise
+
+import pytest
+
+from covey.mesh.topics.publishing import replay_buffer
+from covey.mesh.topics.wire import Kind
+from tests.simulation import TCP, simulated
+from tests.simulation.explorer.layouts import limits
+from tests.waiting import until
+
+
+class Pair:
+    """A publisher of numbers on two topics, and a subscriber."""
+
+    @classmethod
+    async def start(cls, world, size=0, interval=0.2):
+        self, lan = cls(), world.link()
+        self.world, self.count, self.size, self.streams = world, 0, size, []
+        self.publisher = await world.host("publisher", lan).start_node()
+        self.publisher.run(self._publish_forever(interval))
+        await asyncio.sleep(4)
+        self.subscriber = await world.host("subscriber", lan).start_node()
+        return self
+
+    async def publish(self, count=1):
+        for _ in range(count):
+            number, self.count = self.count, self.count + 1
+            await self.publisher.node.publish(f"t/{number % 2}", [number // 2, bytes(self.size)])
+
+    async def _publish_forever(self, interval):
+        while True:
+            await self.publish()
+            await asyncio.sleep(interval)
+
+    def subscribe(self):
+        async def read():
+            async with self.subscriber.node.subscribe("t/").on_message(received.append):
+                await self.subscriber.node.forever()
+
+        self.streams.append(received := [])
+        self.subscriber.run(read())
+        return received
+
+    async def outage(self, seconds):
+        self.subscriber.host.unplug()
+        await asyncio.sleep(seconds)
+        self.subscriber.host.plug()
+
+    async def check(self):
+        """Wait for current messages, check that each gap was reported, and return how many were lost."""
+        newest = self.count // 2
+        await until(
+            lambda: all(stream and stream[-1].value[0] > newest + 1 for stream in self.streams), interval=0.5
+        )
+        lost = 0
+        for stream in self.streams:
+            for topic in ("t/0", "t/1"):
+                for before, after in pairwise(message for message in stream if message.topic == topic):
+                    assert after.value[0] - before.value[0] - 1 == after.missed
+                    lost += after.missed
+        return lost
+
+
+@pytest.mark.parametrize("subscriptions", [1, 2])
+@pytest.mark.parametrize("received", [1, 10, 13])
+@pytest.mark.parametrize(("outage", "is_replayed"), [(12, True), (80, False)])
+@simulated
+async def test_an_outage_in_the_first_catch_up_is_replayed_or_counted(
+    world, subscriptions, received, outage, is_replayed
+):
+    pair = await Pair.start(world, size=20_000)
+    pair.subscriber.host.interface.bandwidth = 1e6
+    streams = [pair.subscribe() for _ in range(subscriptions)]
+    await until(lambda: sum(map(len, streams)) >= received, interval=0.001)
+    await pair.outage(outage)
+    assert (await pair.check() == 0) == is_replayed
+
+
+@simulated
+async def test_a_session_survives_a_connection_that_breaks_right_after_its_hello(world):
+    pair = await Pair.start(world)
+    pair.subscribe()
+    await asyncio.sleep(3)
+    await pair.outage(80)
+    hello, topics_port, cut = bytes((0, 41, Kind.HELLO)), pair.publisher.node.topics_port, []
+
+    def truncate_after_hello(packet):
+        if (
+            packet.protocol is TCP
+            and packet.destination[1] == topics_port
+            and not cut
+            and hello in packet.data
+        ):
+            cut.append(packet.source)
+            packet.data = packet.data[: packet.data.index(hello) + 43]
+
+    def follows_hello(packet, _):
+        return packet.source in cut and packet.data and hello not in packet.data
+
+    world.network.taps.append(truncate_after_hello)
+    with world.drop(follows_hello):
+        await until(lambda: cut, interval=0.001)
+        await asyncio.sleep(0.01)
+        pair.publisher.host.reset_connections()
+    assert await pair.check() > 0
+
+
+@pytest.mark.parametrize("pause", [3, 35])
+@simulated
+async def test_what_a_full_queue_dropped_is_counted_once(world, pause, monkeypatch):
+    """The longer pause includes a checkpoint."""
+    pair = await Pair.start(world, size=5000, interval=1)
+    with limits(world, tight=True):
+        pair.subscribe()
+        await asyncio.sleep(3)
+        pair.subscriber.host.interface.bandwidth = 2e4
+        await pair.publisher.run(pair.publish(400))
+        await asyncio.sleep(pause)
+        pair.subscriber.host.interface.bandwidth = None
+        await pair.check()
+        monkeypatch.setattr(replay_buffer, "_MAX_FRAMES", 4)
+        await pair.outage(15)
+        assert await pair.check() > 0
