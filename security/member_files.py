@@ -51,7 +51,7 @@ class Store(Value):
     scope: Literal["user", "sudo", "machine"]
     path: str
     holder: str
-    """Whose memberships these are, for messages."""
+    """The owner of these memberships, for messages."""
     group: int | None = None
     """For the machine's store: the group that is to read a membership; None for the default."""
 

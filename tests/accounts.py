@@ -13,11 +13,11 @@ import pytest
 from tests.conftest import missing
 from tests.lan.isolation import is_in_user_namespace
 
-ADA, SERVICE, STRANGER, GROUP = 1500, 1501, 1502, 1600
+ADA, SERVICE, BOB, GROUP = 1500, 1501, 1502, 1600
 
 
 class Machine:
-    """Root, `ada` and `stranger` have home folders. `service` has none, and is in the group `covey`."""
+    """Root, `ada` and `bob` have home folders. `service` has none, and is in the group `covey`."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         import grp
@@ -25,7 +25,7 @@ class Machine:
 
         self.folder, self.system = folder, folder / "etc" / "covey"
         self._monkeypatch = monkeypatch
-        self.names = {0: "root", ADA: "ada", SERVICE: "service", STRANGER: "stranger"}
+        self.names = {0: "root", ADA: "ada", SERVICE: "service", BOB: "bob"}
         users, groups = {}, {}
         (folder / "etc").mkdir()
         for uid, name in self.names.items():

@@ -20,7 +20,7 @@ from covey.security.member_files import (
     system_store,
 )
 from covey.security.secret import Secret
-from tests.accounts import ADA, GROUP, SERVICE, STRANGER, access, machine, root  # noqa: F401
+from tests.accounts import ADA, BOB, GROUP, SERVICE, access, machine, root  # noqa: F401
 
 # ruff: noqa: F811
 
@@ -63,12 +63,12 @@ def test_only_the_group_uses_the_machines_membership(machine):
     for context in (machine.user(SERVICE), machine.user(SERVICE, HOME="/dev/null"), machine.sudo(SERVICE)):
         with context:
             assert used() == SECRETS["machine"]
-    with machine.user(STRANGER):
-        with pytest.raises(KeyFileError, match="usermod -aG covey stranger"):
+    with machine.user(BOB):
+        with pytest.raises(KeyFileError, match="usermod -aG covey bob"):
             used()
         assert used(mode="open") is None
         assert stored_modes("other") == ()
-        SECRETS["root"].save(file := machine.folder / "stranger" / "file")
+        SECRETS["root"].save(file := machine.folder / "bob" / "file")
         options = read_trust("lab", {"secret_file": str(file)})
         assert (options.choice("lab"), options.stored_seeds("lab")) == (SECRETS["root"], ())
 

@@ -10,7 +10,7 @@ from covey.errors import KeyFileError
 from covey.security.secret import Secret, Successor
 from covey.system.files import locked
 from covey.system.private_files import write_file
-from tests.accounts import ADA, GROUP, SERVICE, STRANGER, access, machine, root  # noqa: F401
+from tests.accounts import ADA, BOB, GROUP, SERVICE, access, machine, root  # noqa: F401
 
 # ruff: noqa: F811
 
@@ -63,7 +63,7 @@ def test_a_reader_of_the_old_file_is_not_disturbed(tmp_path):
 def test_a_secret_is_not_written_into_a_file_that_others_can_read(machine, links):
     exposed = make(machine.folder / "etc" / "file", mode=0o644)
     (machine.folder / "etc").chmod(0o1777)
-    planted = make(machine.folder / "etc" / "planted", STRANGER, STRANGER)
+    planted = make(machine.folder / "etc" / "planted", BOB, BOB)
     for file in (exposed, planted):
         if links == 2:
             os.link(file, f"{file}.2")
@@ -71,10 +71,10 @@ def test_a_secret_is_not_written_into_a_file_that_others_can_read(machine, links
         assert access(file) == (0, 0, 0o600)
 
 
-@pytest.mark.parametrize("target", ["etc/file", "etc/missing", "stranger/file"])
+@pytest.mark.parametrize("target", ["etc/file", "etc/missing", "bob/file"])
 @pytest.mark.parametrize("is_folder_link", [False, True])
 def test_a_users_link_does_not_make_root_write_elsewhere(machine, target, is_folder_link):
-    victims = [make(machine.folder / "etc/file"), make(machine.folder / "stranger/file", STRANGER)]
+    victims = [make(machine.folder / "etc/file"), make(machine.folder / "bob/file", BOB)]
     path, target = machine.folder / "ada" / "link", machine.folder / target
     with machine.user(ADA):
         path.symlink_to(target.parent if is_folder_link else target)

@@ -13,7 +13,7 @@ import covey
 from covey.security.member_files import make_folder, stored_modes, system_store, user_store
 from covey.tools.commands import invite, join, leave, status  # noqa: F401 - other users cannot import them
 from covey.tools.main import run
-from tests.accounts import ADA, GROUP, SERVICE, STRANGER, access, machine, root  # noqa: F401
+from tests.accounts import ADA, BOB, GROUP, SERVICE, access, machine, root  # noqa: F401
 from tests.mesh.key_helpers import CertificateAuthority
 
 # ruff: noqa: F811
@@ -69,7 +69,7 @@ def test_leave_deletes_backups_but_not_other_files_or_the_targets_of_links(comma
 
 @pytest.mark.parametrize(
     ("option", "missing", "group"),
-    [("", [], GROUP), ("", ["covey"], ADA), ("--system-group stranger", [], STRANGER)],
+    [("", [], GROUP), ("", ["covey"], ADA), ("--system-group bob", [], BOB)],
 )
 def test_the_machines_membership_is_readable_by_one_group_whatever_the_umask(
     machine, command, option, missing, group
@@ -97,8 +97,8 @@ def test_a_service_uses_the_machines_certificate(machine, command, monkeypatch):
     covey.Node(mesh="lab")
     with machine.user(SERVICE):
         assert covey.Node(mesh="lab")._config.trust.certificate.name == "board"
-    with machine.user(STRANGER):
-        assert "usermod -aG covey stranger" in command("status")
+    with machine.user(BOB):
+        assert "usermod -aG covey bob" in command("status")
 
 
 def test_accept_does_not_break_a_membership_with_a_secret(command, tmp_path, monkeypatch):
