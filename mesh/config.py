@@ -234,10 +234,16 @@ def etcd_store(etcd: EtcdStore | str | Sequence[str] | None) -> EtcdStore | None
     return EtcdStore((etcd,) if isinstance(etcd, str) else tuple(etcd))
 
 
-def checked_timings(evasive: float, expired: float) -> Timings:
-    """Return the validated timeouts. Raises OptionError unless 0 < evasive <= expired."""
+def checked_timings(evasive: float | None, expired: float | None) -> Timings:
+    """Return the timeouts; None is the default. Raises OptionError unless 0 < evasive <= expired."""
     try:
-        return Timings(evasive=evasive, expired=expired)
+        if expired is not None:
+            suspect = min(EVASIVE_AFTER, expired / 2) if evasive is None else evasive
+            return Timings(suspect, expired, min_evasive=evasive or 0.0, min_expired=expired)
+        if evasive is not None:
+            expired = max(EXPIRED_AFTER, 2 * evasive)
+            return Timings(evasive, expired, min_evasive=evasive, min_expired=2 * evasive)
+        return Timings()
     except ValueError as error:
         raise OptionError("evasive", str(error)) from None
 

@@ -201,11 +201,20 @@ class Membership(AnnouncementListener):
         if (record := self.table.records.get(uuid)) is None:
             return
         record.path.connected(target, relay, is_direct=is_direct)
-        if not is_direct:
+        if (
+            is_direct
+            and record.state is PeerState.SIGHTED
+            and record.place is not None
+            and record.speaks_covey
+        ):
+            self.table.enter(
+                record, self._clock()
+            )  # Its port check has only timed out, as it does on a slow path.
+        elif not is_direct:
             self.finder.retries.add(Attempt.CHECK_PORT, uuid, self._clock())
             if target == MAILBOX and self._host.is_hub_of(uuid):
                 self._detector.monitor(record, self._clock())
-            self._host.flush()
+        self._host.flush()
 
     def probed(self, uuid: UUID) -> None:
         """Connect to a peer that greets probes, but answers no datagram. One probe may just have overtaken them."""
@@ -362,7 +371,8 @@ class Membership(AnnouncementListener):
     def handle_indirect_ack(self, member: UUID, status: MemberStatus) -> None:
         """Handle the reply to an indirect probe."""
         _log.debug("%s: heard by %s %.2f s ago", status.uuid, member, status.age)
-        self._detector.handle_indirect_ack(status.uuid, self._clock() - status.age)
+        delay = self.table.path_to(member).rtt  # The ack was on its way, and so was what the member heard.
+        self._detector.handle_indirect_ack(status.uuid, self._clock() - status.age - delay)
 
 
 def _as_sighting(uuid: UUID, advertisement: Advertisement, place: Place, via: str) -> Sighting:

@@ -93,10 +93,12 @@ class PingSchedule:
         return interval
 
     def heard(self, record: PeerRecord, now: float) -> None:
-        """Track whether a peer is heard in every interval without being asked."""
-        if record.is_neighbour or not record.is_off_link or record.is_connected:
+        """Track whether a peer is heard in every interval, although it is not a neighbour."""
+        if not record.is_off_link or record.is_connected:
             record.steady_since = inf
-        elif record.pings or now > record.heard_at + _STEADY_GAP * self.interval(record):
+        elif record.is_neighbour:
+            record.steady_since = -inf  # This node's own pings hide the peer's.
+        elif now > record.heard_at + _STEADY_GAP * self.interval(record):
             record.steady_since = now
         else:
             record.steady_since = min(record.steady_since, now)

@@ -152,7 +152,7 @@ async def test_idle_members_behind_nat_are_connected_only_to_their_seed(remote, 
 @pytest.mark.parametrize("fault", ["killed", "vanished"])
 async def test_a_seed_reports_a_failure_to_members_that_have_no_connection(remote, lan, layout, fault):
     server, *others = layout(lan)
-    _, observer, victim = await meet(remote, server, others, more=["expired=600"])
+    _, observer, victim = await meet(remote, server, others)
     if fault == "killed":
         victim.driver.program.kill()
     else:
@@ -167,8 +167,7 @@ async def test_a_second_seed_takes_over_the_members_of_one_that_has_failed(remot
     seeds = f"seeds={server.address},{hosts['spare'].address}"
     nodes = {name: await remote(name, host, *options, seeds) for name, host in hosts.items()}
     observer, victim = [
-        await remote(name, host, *options, seeds, "expired=600")
-        for name, host in (("m0", laptop), ("m1", robot))
+        await remote(name, host, *options, seeds) for name, host in (("m0", laptop), ("m1", robot))
     ]
     await observer.wait_alive("seed", "spare", "m1")
     await victim.wait_alive("seed", "spare", "m0")

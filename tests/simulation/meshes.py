@@ -87,7 +87,7 @@ class Mesh:
         deadline = self.world.now + within
         while self.missing(members) and self.world.now < deadline:  # noqa: ASYNC110 - virtual time
             await asyncio.sleep(0.1)
-        assert not self.missing(members)
+        assert not self.missing(members), self.missing(members)
 
     async def call_each_other(self, members=None):
         members = members or self.running
@@ -105,7 +105,7 @@ class Mesh:
         await asyncio.sleep(within)
         names = {observer.name for observer in observers}
         exits = sorted((report.observer, report.peer) for report in self.exits if report.observer in names)
-        assert exits == sorted((name, victim.name) for name in names)
+        assert exits == sorted((name, victim.name) for name in names), self.exits
 
     def exits_among_members(self):
         return [report for report in self.exits if "seed" not in report.observer + report.peer]
