@@ -17,7 +17,7 @@ from covey.values import Value
 from covey.version import __version__
 
 from .headers import HEADER_HUB, HEADER_VERSION, MAX_FRAME_SIZE, MAX_HEADERS, MAX_HELLO, MAX_STRING
-from .peer import Peer, Timings
+from .peer import EVASIVE_AFTER, EXPIRED_AFTER, Peer, Timings
 from .port_range import DEFAULT_PORTS, PortRange, PortsOption
 from .topics.pattern import without_mqtt
 

@@ -13,7 +13,7 @@ Routine pings are aligned to one tick per probe interval, because waking the pro
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import ceil, floor, inf
+from math import ceil, floor
 from typing import NamedTuple
 from uuid import UUID
 
@@ -36,7 +36,7 @@ _RELAYED_ROUND = 4       # rounds       between pings through a hub, whose repor
 _NAT_KEEPALIVE = 20.0    # seconds      at most per round if only pings keep the path through a NAT open
 SLOW_RTT = 0.4           # seconds      of a round trip above which a peer's interval grows in proportion
 _STEADY_GAP = 1.35       # intervals    between the pings of a peer that takes this node for its neighbour
-_STEADY_TIME = 1.8       # intervals    for which they must have kept coming until they are expected
+_STEADY = 2              # pings        of these after which the next one is expected
 _MIN_PING_SHARE = 1 / 3  # share        of the usual pings that suffices when slow round trips space them out
 # Peers that do not announce themselves: their interval is estimated.
 _MIN_ESTIMATE = 0.2      # evasive      is the minimum estimate: one second by default
@@ -95,13 +95,15 @@ class PingSchedule:
     def heard(self, record: PeerRecord, now: float) -> None:
         """Track whether a peer is heard in every interval, although it is not a neighbour."""
         if not record.is_off_link or record.is_connected:
-            record.steady_since = inf
+            record.steadiness = 0
         elif record.is_neighbour:
-            record.steady_since = -inf  # This node's own pings hide the peer's.
-        elif now > record.heard_at + _STEADY_GAP * self.interval(record):
-            record.steady_since = now
-        else:
-            record.steady_since = min(record.steady_since, now)
+            record.steadiness = max(record.steadiness, _STEADY)  # This node's own pings hide the peer's.
+        elif (gap := (now - record.heard_at) / self.interval(record)) > _STEADY_GAP:
+            record.steadiness = max(
+                record.steadiness - 1, 0
+            )  # Any datagram to the peer postpones its next ping.
+        elif gap > _STEADY_GAP / 2:
+            record.steadiness = min(record.steadiness + 1, 2 * _STEADY)
 
     def _announcement_interval(self, record: PeerRecord) -> float:
         """Return a peer's interval, at least our own, because nodes on a link slow down at different times."""
@@ -123,7 +125,7 @@ class PingSchedule:
             if self._ring.is_ahead(record):
                 return self._tick(since + _LATEST_TICK * interval, interval, floor)
             return since + PING_AFTER * interval + self.delay
-        if record.is_on_ring and record.heard_at > record.steady_since + _STEADY_TIME * interval:
+        if record.is_on_ring and record.steadiness >= _STEADY:
             return since + _STEADY_GAP * interval + self.delay  # No other member may be monitoring it.
         if record.is_off_link and (record.is_on_ring or not record.is_connected):
             spread = (phase_of(record.uuid) - self._phase) % 1

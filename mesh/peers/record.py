@@ -120,8 +120,8 @@ class PeerRecord:
     needs_ping = False
     """Whether to ping it even if it is not silent."""
     pinged_at = suspected_at = reported_at = goodbye_at = detoured_at = -inf
-    steady_since = inf
-    """Since when it has pinged this node in every interval, as it does if it takes this node for a neighbour."""
+    steadiness = 0
+    """How regularly it has pinged this node, as it does if it takes this node for a neighbour."""
     is_shown_evasive = False
     """Whether applications have been told that it is evasive, which `evasive=` may delay."""
 
