@@ -494,7 +494,8 @@ async def next_event(events):
 async def test_a_new_stream_gets_all_kept_values_or_their_count(http, monkeypatch, has_room):
     monkeypatch.setattr(api, "MAX_BACKLOG_BYTES", 0)
     monkeypatch.setattr(api, "_MIN_BACKLOG_BYTES", 10_000)
-    monkeypatch.setattr(api, "MAX_BODY_BYTES", 1 << 20 if has_room else -1)
+    monkeypatch.setattr(api, "_SMALL_BODY", 0)
+    monkeypatch.setattr(api, "MAX_BODY_BYTES", 20_000 if has_room else -1)
     async with http() as (session, node, _):
         for number in range(50):
             await node.publish(f"u/{number:02}", "x" * 1000, keep=True)

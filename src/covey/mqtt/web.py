@@ -292,28 +292,24 @@ class WebApi:
         finally:
             self._body_bytes -= size
 
-    async def _send_event(self, output: _Output, message: TopicMessage[Any], missed: int) -> None:
-        # Slow readers free their share when they finish or are disconnected, so this wait ends.
-        while len(message.data) > _SMALL_BODY and self._body_bytes > MAX_BODY_BYTES:  # noqa: ASYNC110
-            await asyncio.sleep(_MEMORY_POLL_INTERVAL)
-        with self._holding(len(event := _message_json(message, missed))):
-            await output.add(b"data: ", event, b"\n\n")
-
     async def _follow(
         self, request: web.Request, guest: Guest, messages: Subscription[Any]
     ) -> web.StreamResponse:
         """Send messages as server-sent events."""
         if self._stream_count >= MAX_STREAMS:
             raise _busy(f"There are {MAX_STREAMS} event streams already.")
-        reported = 0
+        output, reported = _Output(request, "text/event-stream"), 0
 
-        async def send(batch: list[TopicMessage[Any]]) -> None:
+        async def send(batch: list[TopicMessage[Any]], *, is_counted: bool = False) -> None:
             # A message's own count covers only its topic, which may never have another message.
             nonlocal reported
             lost = messages.missed + messages.dropped
             for message in batch:
                 if guest.may_read_from_mesh(message.topic):
-                    await self._send_event(output, message, lost - reported)
+                    if not is_counted:  # Otherwise, the stream could wait for memory that it holds itself.
+                        await self._wait_for_memory(len(message.data))
+                    with self._holding(len(event := _message_json(message, lost - reported))):
+                        await output.add(b"data: ", event, b"\n\n")
                     reported = lost
             await output.flush()
 
@@ -321,17 +317,15 @@ class WebApi:
         try:
             async with AsyncExitStack() as stack:
                 batch = await self._open_stream(messages, stack)
-                output = _Output(request, "text/event-stream")
                 with self._holding(size_of(batch)):
                     await stack.enter_async_context(output)
-                    await send(batch)
-                del batch
+                    await send(batch, is_counted=True)
                 while True:
+                    batch = []
                     try:
                         async with asyncio.timeout(_HEARTBEAT):
                             batch = await messages.next_many()
                     except TimeoutError:
-                        batch = []
                         await output.add(b":\n\n")
                     except StopAsyncIteration:
                         break
@@ -339,6 +333,11 @@ class WebApi:
             return output.response
         finally:
             self._stream_count -= 1
+
+    async def _wait_for_memory(self, size: int) -> None:
+        # Slow readers free their share when they finish or are disconnected, so this wait ends.
+        while size > _SMALL_BODY and self._body_bytes > MAX_BODY_BYTES:  # noqa: ASYNC110
+            await asyncio.sleep(_MEMORY_POLL_INTERVAL)
 
     async def _open_stream(
         self, messages: Subscription[Any], stack: AsyncExitStack
