@@ -26,6 +26,25 @@ def test_the_fan_out_benchmark_runs_every_program() -> None:
 
 
 @pytest.mark.lan
+@pytest.mark.needs("nats")
+@pytest.mark.needs("zenoh")
+def test_the_traffic_benchmark_runs_every_program() -> None:
+    programs = "covey,zenoh,nats,covey-authority,covey-blocking"
+    command = [
+        sys.executable,
+        "-m",
+        "benchmarks.traffic",
+        "small-array",
+        "call",
+        "--rounds=1",
+        "--programs",
+        programs,
+    ]
+    rows = subprocess.check_output(command, text=True, cwd=Path(__file__).parents[1]).splitlines()[2:]
+    assert [row.count("(") for row in rows] == [4, 4]
+
+
+@pytest.mark.lan
 def test_the_fan_out_benchmark_applies_its_faults() -> None:
     scenarios = ["loss", "full-link", "forgotten", "1"]
     assert {row[0] for row in fan_out(*scenarios, "--programs", "covey")[2:]} == set(scenarios)

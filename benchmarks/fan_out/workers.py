@@ -15,7 +15,6 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from multiprocessing.connection import Connection
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.lan import Host
@@ -65,11 +64,16 @@ class Received(NamedTuple):
     """Messages that had not arrived in the end, including those of the warm-up."""
 
 
+def cpu_time_of(pid: int) -> float:
+    """Return the CPU seconds that a process has used, including its threads that have ended."""
+    return time.clock_gettime(~pid << 3 | 2)  # This is the clock that clock_getcpuclockid(3) returns.
+
+
 class Worker:
     """A process that runs `main(pipe, *arguments)` on a host."""
 
     def __init__(
-        self, host: Host, main: Callable[..., Coroutine[Any, Any, None]], *arguments: object
+        self, host: Host, main: Callable[..., Coroutine[Any, Any, None] | None], *arguments: object
     ) -> None:
         self._pipe, pipe = multiprocessing.Pipe()
 
@@ -78,10 +82,12 @@ class Worker:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
             limit_socket_buffers()
             with host.inside():
-                asyncio.run(main(pipe, *arguments))
+                if (coroutine := main(pipe, *arguments)) is not None:
+                    asyncio.run(coroutine)
 
         self._process = multiprocessing.get_context("fork").Process(target=run, daemon=True)
         self._process.start()
+        self.pid: int = self._process.pid or 0
         pipe.close()
 
     def send(self, order: object) -> None:
@@ -96,11 +102,7 @@ class Worker:
 
     def cpu_time(self) -> float:
         """Return the CPU seconds used by its threads."""
-        total = 0
-        for thread in Path(f"/proc/{self._process.pid}/task").glob("*/schedstat"):
-            with suppress(OSError):  # The thread may have ended meanwhile.
-                total += int(thread.read_text().split()[0])
-        return total / 1e9
+        return cpu_time_of(self.pid)
 
     def kill(self) -> None:
         """End the process."""

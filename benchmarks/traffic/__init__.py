@@ -1,0 +1,1 @@
+"""The CPU time of ordinary traffic: values, many topics and calls."""

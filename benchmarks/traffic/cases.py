@@ -1,0 +1,98 @@
+"""What is sent, and how programs without a codec of their own encode it."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import msgspec
+import numpy
+
+
+@dataclass
+class Reading:
+    """A typical small value."""
+
+    sequence: int
+    volts: float
+    amperes: float
+    mode: str
+    is_valid: bool
+
+
+class Payload(NamedTuple):
+    """A kind of value. `make` gets the message's number. covey is given the values themselves."""
+
+    make: Callable[[int], Any]
+    encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
+    decode: Callable[[bytes], Any] = msgspec.msgpack.Decoder().decode
+
+
+def _bytes(sizes: list[int]) -> Payload:
+    pool = [bytes(size) for size in sizes]
+    return Payload(lambda number: pool[number % len(pool)], bytes, bytes)
+
+
+def _array(shape: tuple[int, ...], dtype: str) -> Payload:
+    array = numpy.zeros(shape, dtype)
+    return Payload(
+        lambda _: array, numpy.ndarray.tobytes, lambda data: numpy.frombuffer(data, dtype).reshape(shape)
+    )
+
+
+_MODES = ("idle", "discharging", "balancing")
+DICT = Payload(
+    lambda n: {"sequence": n, "volts": 48.2, "amperes": 3.5, "mode": _MODES[n % 3], "is_valid": True}
+)
+DATACLASS = Payload(
+    lambda n: Reading(n, 48.2, 3.5, _MODES[n % 3], is_valid=True),
+    decode=msgspec.msgpack.Decoder(Reading).decode,
+)
+
+
+class Stream(NamedTuple):
+    """Published messages, sent in bursts that rotate through the topics."""
+
+    payload: Payload
+    bursts: int
+    burst_length: int
+    topics: int = 1
+    rate: float = 0
+    """Bursts per second. With 0, each begins when the previous one has arrived, so that nothing is lost."""
+    keep: bool = False
+
+    @property
+    def count(self) -> int:
+        """The number of messages."""
+        return self.bursts * self.burst_length
+
+    def topic_names(self) -> list[str]:
+        """Return the topics. Their first level tells covey's receiver which subscription gets them."""
+        return [f"{'typed' if self.payload is DATACLASS else 'any'}/cell/{n}" for n in range(self.topics)]
+
+
+class Calls(NamedTuple):
+    """Calls of a service that returns its argument, a dict."""
+
+    count: int
+    in_flight: int
+    is_map: bool = False
+
+
+CASES: dict[str, Stream | Calls] = {
+    "equal-bytes": Stream(_bytes([32]), 25, 2000),
+    "varying-bytes": Stream(_bytes(random.Random(0).choices(range(20, 1000), k=500)), 10, 2000),
+    "dict": Stream(DICT, 10, 2000),
+    "dataclass": Stream(DATACLASS, 10, 2000),
+    "100-topics": Stream(DICT, 10, 2000, topics=100),
+    "100-topics-keep": Stream(DICT, 10, 2000, topics=100, keep=True),
+    "100-topics-50Hz": Stream(DICT, 25, 100, topics=100, rate=50),
+    "dict-100Hz": Stream(DICT, 60, 1, rate=100),
+    "small-array": Stream(_array((64,), "f4"), 10, 1000),
+    "frame-30Hz": Stream(_array((480, 640, 3), "u1"), 15, 1, rate=30),
+    "call": Calls(300, 1),
+    "call-32": Calls(1600, 32),
+    "map": Calls(1600, 16, is_map=True),
+}

@@ -1,0 +1,290 @@
+"""Both ends of each program. An object is created before the processes fork, and each of them then opens one end."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import json
+import threading
+import time
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from functools import partial
+from itertools import cycle, islice
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import covey
+import covey.blocking
+from covey.mqtt.tls import client_context
+from tests.mesh.key_helpers import CertificateAuthority
+
+from .cases import DATACLASS, DICT, Calls, Reading, Stream
+
+_ZENOH_PORT, NATS_PORT = 7447, 4222
+
+
+class Site(NamedTuple):
+    """What the programs need to know about the test network."""
+
+    folder: Path
+    receiver: str
+    broker: str
+    certificate: str
+    key: str
+
+
+class Program:
+    """A middleware. `receive` calls `arrived` after each burst, and decodes every value."""
+
+    is_blocking = False
+
+    def __init__(self, site: Site) -> None:
+        self.site = site
+
+    async def open_sender(self, stack: AsyncExitStack) -> None:
+        """Connect, and wait for the receiver."""
+
+    async def open_receiver(self, stack: AsyncExitStack) -> None:
+        """Subscribe to all topics, and offer the service `echo`."""
+
+    def prepare(self, stream: Stream) -> None:
+        """Do what precedes a measurement at the sender."""
+        self.topics: Any = cycle(stream.topic_names())
+
+    async def send(self, stream: Stream, numbers: range) -> None:
+        """Publish one burst."""
+
+    async def receive(self, stream: Stream, arrived: Callable[[], object]) -> None:
+        """Read all messages of a stream."""
+
+    async def call(self, value: object) -> Any:
+        """Return the answer of `echo`."""
+
+    async def run_calls(self, calls: Calls) -> None:
+        """Make all calls of a case."""
+
+        async def caller() -> None:
+            for number in range(calls.count // calls.in_flight):
+                assert (await self.call(DICT.make(number)))["sequence"] == number
+
+        await asyncio.gather(*(caller() for _ in range(calls.in_flight)))
+
+
+class Covey(Program):
+    """A mesh with a secret, or with an authority."""
+
+    def __init__(self, site: Site, *, has_authority: bool = False) -> None:
+        super().__init__(site)
+        roles = ("sender", "receiver")
+        if has_authority:
+            authority = CertificateAuthority(site.folder)
+            self.options = {role: {"mesh": authority.mesh, "trust": authority.member(role)} for role in roles}
+        else:
+            secret = covey.Secret.generate()
+            self.options = {role: {"mesh": type(self).__name__, "secret": secret} for role in roles}
+
+    async def open_sender(self, stack: AsyncExitStack) -> None:
+        self.node: Any = await stack.enter_async_context(covey.Node("sender", **self.options["sender"]))
+        await self.node.wait_subscribed("typed/cell/0")
+        await self.node.wait_for_service("echo")
+
+    async def open_receiver(self, stack: AsyncExitStack) -> None:
+        node = await stack.enter_async_context(covey.Node("receiver", **self.options["receiver"]))
+        self.untyped: Any = await stack.enter_async_context(node.subscribe("any/"))
+        self.typed: Any = await stack.enter_async_context(node.subscribe("typed/", type=Reading))
+        await stack.enter_async_context(node.serve("echo", lambda call: call.value))
+
+    async def send(self, stream: Stream, numbers: range) -> None:
+        publish, make, keep = self.node.publish, stream.payload.make, stream.keep
+        for number, topic in zip(numbers, self.topics, strict=False):
+            await publish(topic, make(number), keep)
+
+    async def receive(self, stream: Stream, arrived: Callable[[], object]) -> None:
+        for _ in range(stream.bursts):
+            left = stream.burst_length
+            async for message in self.typed if stream.payload is DATACLASS else self.untyped:
+                _ = message.topic, message.value
+                if not (left := left - 1):
+                    break
+            arrived()
+
+    async def call(self, value: object) -> Any:
+        return await self.node.call("echo", value)
+
+    async def run_calls(self, calls: Calls) -> None:
+        if not calls.is_map:
+            return await super().run_calls(calls)
+        async for result in self.node.map("echo", map(DICT.make, range(calls.count))):
+            assert result.value
+        return None
+
+
+class CoveyBlocking(Covey):
+    """`covey.blocking` with a secret. Concurrent calls need a thread each."""
+
+    is_blocking = True
+
+    async def open_sender(self, stack: AsyncExitStack) -> None:
+        self.node = stack.enter_context(covey.blocking.Node("sender", **self.options["sender"]))
+        self.node.wait_subscribed("typed/cell/0")
+        self.node.wait_for_service("echo")
+
+    async def open_receiver(self, stack: AsyncExitStack) -> None:
+        node = stack.enter_context(covey.blocking.Node("receiver", **self.options["receiver"]))
+        self.untyped = stack.enter_context(node.subscribe("any/"))
+        self.typed = stack.enter_context(node.subscribe("typed/", type=Reading))
+        stack.enter_context(node.serve("echo", lambda call: call.value))
+
+    async def send(self, stream: Stream, numbers: range) -> None:
+        publish = partial(self.node.publish, keep=True) if stream.keep else self.node.publish
+        for number, topic in zip(numbers, self.topics, strict=False):
+            publish(topic, stream.payload.make(number))
+
+    async def receive(self, stream: Stream, arrived: Callable[[], object]) -> None:
+        for _ in range(stream.bursts):
+            for message in islice(
+                self.typed if stream.payload is DATACLASS else self.untyped, stream.burst_length
+            ):
+                _ = message.topic, message.value
+            arrived()
+
+    async def run_calls(self, calls: Calls) -> None:
+        def caller() -> None:
+            for number in range(calls.count // calls.in_flight):
+                assert self.node.call("echo", DICT.make(number))["sequence"] == number
+
+        if calls.is_map:
+            assert all(
+                result.value for result in self.node.map("echo", [*map(DICT.make, range(calls.count))])
+            )
+            return
+        threads = [threading.Thread(target=caller) for _ in range(calls.in_flight)]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+
+
+class Zenoh(Program):
+    """Peers over TLS, with the blocking calls, which are the binding's fastest."""
+
+    is_blocking = True
+
+    def __init__(self, site: Site) -> None:
+        super().__init__(site)
+        self.zenoh = importlib.import_module("zenoh")
+
+    def _open(self, role: str) -> Any:
+        site = self.site
+        tls = {
+            "root_ca_certificate": site.certificate,
+            "listen_certificate": site.certificate,
+            "listen_private_key": site.key,
+        }
+        settings = {
+            "scouting": {"multicast": {"enabled": False}},
+            "listen": {"endpoints": []},
+            role: {"endpoints": [f"tls/{site.receiver}:{_ZENOH_PORT}"]},
+            # Real hosts would not share memory.
+            "transport": {"shared_memory": {"enabled": False}, "link": {"tls": tls}},
+        }
+        return self.zenoh.open(self.zenoh.Config.from_json5(json.dumps(settings)))
+
+    async def open_sender(self, stack: AsyncExitStack) -> None:
+        self.session = self._open("connect")
+        self.querier = self.session.declare_querier("echo")
+        while not self.querier.matching_status.matching:
+            time.sleep(0.05)  # noqa: ASYNC251 - it runs without an event loop
+
+    async def open_receiver(self, stack: AsyncExitStack) -> None:
+        def answer(queries: Any) -> None:
+            for query in queries:
+                with query:
+                    query.reply("echo", DICT.encode(DICT.decode(query.payload.to_bytes())))
+
+        self.session = self._open("listen")
+        self.samples = self.session.declare_subscriber("*/cell/*")
+        threading.Thread(target=answer, args=(self.session.declare_queryable("echo"),), daemon=True).start()
+
+    def prepare(self, stream: Stream) -> None:
+        declare = partial(
+            self.session.declare_publisher, congestion_control=self.zenoh.CongestionControl.BLOCK
+        )
+        self.topics = cycle([declare(name) for name in stream.topic_names()])
+        time.sleep(0.05)  # The declarations are not part of the measurement.
+
+    async def send(self, stream: Stream, numbers: range) -> None:
+        make, encode, _ = stream.payload
+        for number, publisher in zip(numbers, self.topics, strict=False):
+            publisher.put(encode(make(number)))
+
+    async def receive(self, stream: Stream, arrived: Callable[[], object]) -> None:
+        decode = stream.payload.decode
+        for _ in range(stream.bursts):
+            for sample in islice(self.samples, stream.burst_length):
+                _ = str(sample.key_expr), decode(sample.payload.to_bytes())
+            arrived()
+
+    async def run_calls(self, calls: Calls) -> None:
+        for number in range(calls.count // calls.in_flight):
+            asked = [self.querier.get(payload=DICT.encode(DICT.make(number))) for _ in range(calls.in_flight)]
+            for replies in asked:
+                assert DICT.decode(replies.recv().ok.payload.to_bytes())["sequence"] == number
+
+
+class Nats(Program):
+    """nats.py and one server, over TLS."""
+
+    def __init__(self, site: Site) -> None:
+        super().__init__(site)
+        self.nats = importlib.import_module("nats")
+
+    async def open_sender(self, stack: AsyncExitStack) -> None:
+        tls = client_context(self.site.certificate, None, None)
+        self.client = await self.nats.connect(f"tls://{self.site.broker}:{NATS_PORT}", tls=tls)
+
+    async def open_receiver(self, stack: AsyncExitStack) -> None:
+        async def answer(request: Any) -> None:
+            await request.respond(DICT.encode(DICT.decode(request.data)))
+
+        async def count(message: Any) -> None:
+            _ = message.subject, self.decode(message.data)
+            self.left -= 1
+            if not self.left:
+                self.has_burst.set()
+
+        await self.open_sender(stack)
+        self.has_burst = asyncio.Event()
+        await self.client.subscribe("echo", cb=answer)
+        await self.client.subscribe("*.cell.*", cb=count)
+        await self.client.flush()
+
+    def prepare(self, stream: Stream) -> None:
+        self.topics = cycle([name.replace("/", ".") for name in stream.topic_names()])
+
+    async def send(self, stream: Stream, numbers: range) -> None:
+        publish, (make, encode, _) = self.client.publish, stream.payload
+        for number, subject in zip(numbers, self.topics, strict=False):
+            await publish(subject, encode(make(number)))
+
+    async def receive(self, stream: Stream, arrived: Callable[[], object]) -> None:
+        # A stream with a rate does not wait for its bursts, so they may run together.
+        lengths = [stream.count] if stream.rate else [stream.burst_length] * stream.bursts
+        self.decode = stream.payload.decode
+        for self.left in lengths:
+            await self.has_burst.wait()
+            self.has_burst.clear()
+            arrived()
+
+    async def call(self, value: object) -> Any:
+        return DICT.decode((await self.client.request("echo", DICT.encode(value), timeout=60)).data)
+
+
+PROGRAMS: dict[str, Callable[[Site], Program]] = {
+    "covey": Covey,
+    "zenoh": Zenoh,
+    "nats": Nats,
+    "covey-authority": partial(Covey, has_authority=True),
+    "covey-blocking": CoveyBlocking,
+}
