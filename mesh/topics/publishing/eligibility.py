@@ -31,7 +31,7 @@ class _Candidate:
     def __init__(self) -> None:
         self.link: Interface | None = None
         self.lag: ConnectionLag | None = None
-        """None until its connection is measured."""
+        """None until its connection is measured, and while it is admitted to a feed."""
         self.failure: Failure | str = ""
         self.failed_at = self.retry_at = -inf
         self.retry_delay = 0.0
@@ -60,7 +60,7 @@ class Eligibility:
         """
         links, best, lags = self._permitted(subscribers, now), dict(feed_lags), dict[TopicSubscriber, float]()
         for subscriber, link in links.items():
-            if subscriber.membership is None:
+            if subscriber.membership is None or self._candidates[subscriber].lag is not None:
                 lags[subscriber] = self._lag_of(subscriber).seconds()
                 best[link] = min(best.get(link, inf), lags[subscriber])
         for subscriber, lag in lags.items():
@@ -78,9 +78,9 @@ class Eligibility:
         return candidate.lag
 
     def measure(self) -> None:
-        """Measure the connections that are outside feeds. This is most telling just after a write."""
-        for subscriber, candidate in list(self._candidates.items()):
-            if candidate.lag is not None and subscriber.membership is None:
+        """Measure the connections that no feed has admitted. This is most telling just after a write."""
+        for candidate in list(self._candidates.values()):
+            if candidate.lag is not None:
                 candidate.lag.measure()
 
     def note_blocked_loop(self, now: float) -> None:

@@ -191,20 +191,21 @@ class Feed:
     def can_serve(self, subscriber: TopicSubscriber) -> bool:
         """Return whether a new member's messages would wait no longer in the queue than on its connection."""
         queue, now = self.sender.queue, self._loop.time()
-        if self._group != self.sender.feed and not can_move(subscriber.pipe):
-            return False
         return queue.age(now) <= _MAX_NEWCOMER_WAIT or 2 * backlog_of(subscriber.pipe) >= queue.size
 
-    def offer(self, subscriber: TopicSubscriber, member_id: int) -> Membership:
+    def offer(self, subscriber: TopicSubscriber, member_id: int) -> None:
         """Invite a subscriber. It is admitted when it has reported a probe."""
         assert subscriber.pipe is not None
+        if self._group != self.sender.feed and not can_move(subscriber.pipe):
+            self._move(self.sender.feed)
+            if self._group != self.sender.feed:
+                return
         subscriber.membership = membership = Membership(self, subscriber, subscriber.pipe, member_id)
         self.memberships[membership.member] = membership
         self.sender.offer(membership.member)
         if self._group != self.sender.feed:
             self.sender.move([membership.member], self._group)
         self.write_output()
-        return membership
 
     def admit(self, membership: Membership) -> None:
         """Send a subscriber's messages through the feed from now on. If it has not answered yet, they wait for that."""
@@ -224,7 +225,7 @@ class Feed:
         if subscriber.was_cut_off and not membership.is_connected:
             subscriber.in_transit += sum(entry.messages for entry in self.sender.unacknowledged(member))
         is_slow = member.is_reached and member.failure in (Failure.SLOW, Failure.LOSSY)
-        self._must_move |= is_slow
+        self._must_move |= member.has_joined and membership.is_connected
         skips = subscriber.conflates if is_slow and subscriber.latest else None
         self.sender.dismiss(member, is_connected=membership.is_connected, skips=skips)
         self.write_output()
@@ -337,7 +338,8 @@ class Feed:
         is_link_busy = self._is_loaded and self._socket.is_busy
         self.pace.resume(now, len(self.memberships), is_link_busy=is_link_busy)
         if self._must_move:
-            self._move(now)
+            # A switch would go on flooding the port of a former member for seconds, or for as long as it is stopped.
+            self._move(int.from_bytes(os.urandom(4)))
         socket, has_room = self._socket, not self._yields and now >= self._moving_until
         while not socket.is_blocked and (datagrams := sender.next_datagrams(has_room=has_room)):
             sent += len(datagrams)
@@ -357,9 +359,9 @@ class Feed:
             self._is_waited_for = False
             self._on_room(self)
 
-    def _move(self, now: float) -> None:
-        """Change the group, because a switch would go on flooding the port of a slow former member for seconds."""
-        self._must_move, group = False, int.from_bytes(os.urandom(4))
+    def _move(self, group: int) -> None:
+        """Change the multicast group, if all members can follow."""
+        self._must_move = False
         if not self.memberships or not all(
             can_move(membership.pipe) for membership in self.memberships.values()
         ):
@@ -367,7 +369,7 @@ class Feed:
         with suppress(ResourceError):
             old, self._socket = self._socket, network.open_sender(self.link, group, self.send)
             old.close()
-            self._group, self._moving_until = group, now + _JOIN_TIME
+            self._group, self._moving_until = group, self._loop.time() + _JOIN_TIME
             self.sender.move(self.sender.members, group)
             self._loop.call_at(self._moving_until, self._end_move)
 

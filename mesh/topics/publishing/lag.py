@@ -81,7 +81,9 @@ class ConnectionLag:
         """Send a SYNC frame if there is a reason to doubt the connection, unless one is still unanswered."""
         subscriber = self._subscriber
         self._collect()
-        if not self._token and subscriber.has_acks and (self._is_suspect or self.seconds() > _TOLERANCE):
+        # An open offer puts the feed's traffic on its port, in addition to its own copy.
+        is_doubtful = self._is_suspect or subscriber.membership is not None or self.seconds() > _TOLERANCE
+        if is_doubtful and subscriber.has_acks and not self._token:
             self._token = subscriber.request_ack()
 
     def _collect(self) -> None:
