@@ -51,22 +51,32 @@ _LEFT = "the node left the mesh during the call"
 
 
 class Providers:
-    """The providers of each service, in round-robin order."""
+    """The providers of each service.
+
+    Attributes:
+        turns: counts the calls of each service, for round-robin.
+        snapshots: the providers of each service as long as all of them are alive, which saves looking them up.
+    """
 
     def __init__(self) -> None:
         self._by_service: dict[str, dict[UUID, None]] = {}
+        self.turns: dict[str, int] = {}
+        self.snapshots: dict[str, list[Peer]] = {}
         self.capacities: dict[UUID, dict[str, int]] = {}
         """Each connected peer's capacities by service, once it has sent its offers; empty for older nodes."""
 
     def offered(self, uuid: UUID, service: str) -> None:
         """Add a provider of a service."""
         self._by_service.setdefault(service, {})[uuid] = None
+        self.snapshots.pop(service, None)
 
     def withdrew(self, uuid: UUID, service: str) -> None:
         """Remove a provider of a service."""
         offering = self._by_service.get(service, {})
         offering.pop(uuid, None)
+        self.snapshots.pop(service, None)
         if not offering:
+            self.turns.pop(service, None)
             self._by_service.pop(service, None)
 
     def withdrew_all(self, uuid: UUID) -> None:
@@ -75,18 +85,15 @@ class Providers:
             self.withdrew(uuid, service)
 
     def of(self, service: str) -> tuple[UUID, ...]:
-        """Return the providers of a service in round-robin order."""
+        """Return the providers of a service."""
         return tuple(self._by_service.get(service, ()))
+
+    def __contains__(self, service: str) -> bool:
+        return service in self._by_service
 
     def services(self) -> tuple[str, ...]:
         """Return all services that have a provider."""
         return tuple(sorted(self._by_service))
-
-    def rotate(self, uuid: UUID, service: str) -> None:
-        """Move a provider to the end of the round-robin order."""
-        offering = self._by_service.get(service, {})
-        if len(offering) > 1 and uuid in offering:
-            offering[uuid] = offering.pop(uuid)
 
 
 class NotStarted(Exception):
@@ -179,7 +186,7 @@ class Caller:
         tried: tuple[UUID, ...] = ()
         refusal: CallFailed | None = None
         try:
-            while (provider := self._choose(service, peer, tried)) is not None:
+            while (provider := self._choose(service, tried) if peer is None else peer) is not None:
                 try:
                     if not self.can_send(provider, service):
                         await self._wait_for(provider, service, deadline, is_chosen=peer is not None)
@@ -188,6 +195,8 @@ class Caller:
                     )
                 except NotStarted as refused:
                     tried, refusal = (*tried, provider.uuid), refused.error or refusal
+                    if peer is not None:
+                        break
             raise refusal or NoService(service, peer.name if peer is not None else "")
         except TimeoutError:
             self.failed += 1
@@ -196,23 +205,25 @@ class Caller:
             self.failed += 1
             raise
 
-    def _choose(self, service: str, peer: Peer | None, tried: Collection[UUID]) -> Peer | None:
-        if peer is not None:
-            return None if tried else peer
-        evasive = None
-        for provider in self.candidates(service):
-            if tried and provider.uuid in tried:
-                continue
-            if provider.liveness is Liveness.ALIVE:
-                self.providers.rotate(provider.uuid, service)
-                return provider
-            evasive = evasive or provider
-        if evasive is not None:
-            self.providers.rotate(evasive.uuid, service)
-        return evasive
+    def _choose(self, service: str, tried: Collection[UUID]) -> Peer | None:
+        """Return the next provider in round-robin order; an evasive one only if there is no other."""
+        providers = self.providers
+        peers = None if tried else providers.snapshots.get(service)
+        if peers is None:
+            untried = [peer for peer in self.candidates(service) if peer.uuid not in tried]
+            alive = [peer for peer in untried if peer.liveness is Liveness.ALIVE]
+            if not (peers := alive or untried):
+                return None
+            if len(alive) == len(providers.of(service)):
+                providers.snapshots[service] = alive
+        turn = providers.turns[service] = providers.turns.get(service, -1) + 1
+        if self._may_offer(chosen := peers[turn % len(peers)], service):
+            return chosen
+        providers.snapshots.clear()
+        return self._choose(service, tried)
 
     def candidates(self, service: str) -> Iterator[Peer]:
-        """Yield the peers that offer a service and are permitted to, in round-robin order."""
+        """Yield the peers that offer a service and are permitted to."""
         for uuid in self.providers.of(service):
             provider = self._peer_of(uuid)
             if provider is not None and self._may_offer(provider, service):
@@ -220,7 +231,9 @@ class Caller:
 
     async def _call_provider(self, call: _AwaitedCall, data: bytes, encoding: int, deadline: float) -> Answer:
         call.outcome = self._loop.create_future()
-        timeout = 0.0 if deadline == inf else min(max(deadline - self._loop.time(), 0.001), MAX_TIMEOUT)
+        timeout = deadline - self._loop.time()
+        if not 0 < timeout <= MAX_TIMEOUT:
+            timeout = 0.0 if timeout > 0 else 0.001  # 0 means no limit.
         self._deadlines.add(call, deadline)
         try:
             self.send(call, data, encoding, timeout)

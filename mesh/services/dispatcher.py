@@ -8,7 +8,7 @@ from uuid import UUID
 
 from covey.errors import ProtocolError
 
-from ..events import Event, Exited, Offered, Whisper, Withdrew
+from ..events import Evasive, Event, Exited, Offered, Whisper, Withdrew
 from ..headers import HEADER_DETAILS, HEADER_MESH
 from ..links.links import Links
 from ..peer import Peer
@@ -91,6 +91,8 @@ class ServiceDispatcher:
         elif isinstance(event, Withdrew):
             self.caller.providers.withdrew(event.peer.uuid, event.service)
             self.caller.notify()
+        elif isinstance(event, Evasive):
+            self.caller.providers.snapshots.clear()
         elif isinstance(event, Exited):
             self.caller.exited(event.peer.uuid)
             self.provider.exited(event.peer.uuid)

@@ -292,9 +292,10 @@ class Jobs(Generic[J, R]):
         if self._reader is not None:
             self._has_demand.set()
             return
-        while self._needs_job() and isinstance(self._source, Iterator):
+        if isinstance(source := self._source, Iterator):
             try:
-                self._add(next(self._source))
+                while self._needs_job():
+                    self._add(next(source))
             except StopIteration:
                 self._end_source(None)
             except Exception as error:
@@ -389,12 +390,13 @@ class Jobs(Generic[J, R]):
         """Assign jobs round-robin, least loaded worker first; return whether any job was sent."""
         queued = len(self._queue) + len(self._last_tries)
         free = sorted(workers, key=lambda worker: len(worker.running))
-        while free:
-            free = [
-                worker
-                for worker in free
-                if len(worker.running) < min(worker.capacity, share) and self._assign(worker, now)
-            ]
+        turns = deque((worker, min(worker.capacity, share)) for worker in free)
+        while turns:
+            worker, limit = turns[0]
+            if len(worker.running) < limit and self._assign(worker, now):
+                turns.rotate(-1)
+            else:
+                turns.popleft()
         return len(self._queue) + len(self._last_tries) < queued
 
     def _is_ramping_up(self, now: float) -> bool:
@@ -604,8 +606,9 @@ class Jobs(Generic[J, R]):
         while job.attempts:
             self._cancel(job.attempts[-1])
         request: Any = job.request
+        if not self._results:
+            self._changed.set()
         self._results.append(JobResult(request, value, error, worker))
-        self._changed.set()
         self._schedule()
 
     def _cancel(self, attempt: _Attempt) -> None:

@@ -78,8 +78,8 @@ class Services:
         provider, providers = None, self._caller.providers
         if peer is not None:
             provider = self._checked(await self.find_provider(peer, service, timeout), service)
-        elif not providers.of(service):
-            await self._wait_for(lambda: providers.of(service), timeout)
+        elif service not in providers:
+            await self._wait_for(lambda: service in providers, timeout)
         answer = await self._caller.call(service, request, provider, timeout, code)
         return read_value(answer.encoding, answer.data, kind)
 

@@ -123,7 +123,8 @@ class Provider:
         self._services: dict[str, Serving] = {}
         self._draining: dict[Serving, float] = {}
         """Withdrawn services that have running calls, with the loop time at which those are cancelled."""
-        self._clients: dict[UUID, _Client] = {}
+        self._clients: dict[int, _Client] = {}
+        """By `UUID.int`, which is much faster to hash."""
         self._lost_callers: BoundedTable[UUID, int] = BoundedTable(_MAX_LOST_CALLERS)
         """The latest call of each caller that exited, and may come back without having noticed."""
         self._older_caller_at = -inf
@@ -242,10 +243,10 @@ class Provider:
         if self._clients:
             with suppress(TimeoutError):
                 async with asyncio.timeout(DEFAULT_DRAIN):
-                    await self.sender.wait_sent(list(self._clients))
+                    await self.sender.wait_sent([client.uuid for client in self._clients.values()])
 
     def _send_leaving(self, uuid: UUID) -> None:
-        client = self._clients.get(uuid)
+        client = self._clients.get(uuid.int)
         self.sender.send(
             uuid, Failure(client.last_number if client else 0, LEAVING, "its provider is leaving")
         )
@@ -285,7 +286,7 @@ class Provider:
     def handle_call(self, peer: Peer, request: Request) -> None:
         """Start a call, or refuse it."""
         uuid, number = peer.uuid, request.number
-        client = self._clients.get(uuid) or self._clients.setdefault(uuid, _Client(uuid))
+        client = self._clients.get(uuid.int) or self._clients.setdefault(uuid.int, _Client(uuid))
         client.last_number = number
         serving = self._services.get(request.service)
         if not self._may_call(peer, request.service):
@@ -308,7 +309,7 @@ class Provider:
 
     def handle_forget(self, uuid: UUID, message: Forget) -> None:
         """Cancel a call whose caller has stopped waiting, or return one that it recalls and that has not started."""
-        client = self._clients.get(uuid)
+        client = self._clients.get(uuid.int)
         if client is None or (call := client.calls.get(message.number)) is None:
             return
         if not message.is_recall:
@@ -366,7 +367,7 @@ class Provider:
 
     def _calls_from(self, uuid: UUID) -> list[_Incoming]:
         """Return a peer's calls, newest first: stopping an older one could start a newer one."""
-        client = self._clients.get(uuid)
+        client = self._clients.get(uuid.int)
         return [] if client is None else list(reversed(client.calls.values()))
 
     def keys_of(self, serving: Serving) -> list[tuple[UUID, int]]:
@@ -377,13 +378,13 @@ class Provider:
 
     def is_serving(self, uuid: UUID) -> bool:
         """Whether a call from a peer is running or waiting."""
-        return uuid in self._clients and bool(self._clients[uuid].calls)
+        return uuid.int in self._clients and bool(self._clients[uuid.int].calls)
 
     def exited(self, uuid: UUID) -> None:
         """Cancel the calls of a peer that exited."""
         for call in self._calls_from(uuid):
             call.serving._runner.stop(call)
-        if (client := self._clients.pop(uuid, None)) is not None:
+        if (client := self._clients.pop(uuid.int, None)) is not None:
             self._lost_callers[uuid] = client.last_number
 
     def introduce(self, uuid: UUID) -> None:

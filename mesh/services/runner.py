@@ -65,13 +65,13 @@ class Execution:
         is_stopped: whether nobody waits for its answer any more.
     """
 
-    __slots__ = ("call", "is_stopped", "is_tracked", "started_at", "work")
+    __slots__ = ("call", "has_deadline", "is_stopped", "is_tracked", "started_at", "work")
 
     def __init__(self, call: Call, is_tracked: bool) -> None:  # noqa: FBT001 - keywords are slower
         self.call = call
         self.is_tracked = is_tracked
         self.started_at: float | None = None
-        self.is_stopped = False
+        self.is_stopped = self.has_deadline = False
         self.work: tuple[asyncio.Task[None], Awaitable[object]] | None = None
 
     def report_start(self) -> None:
@@ -113,15 +113,18 @@ class Runner:
         """False while the handler is assumed to do all its work in the event loop, one call at a time."""
         self._is_fast = self._has_warned = self._is_starting = self._is_yielding = False
         self._short_calls = 0
-        """Short calls since the last long one."""
+        """Short calls since the last long one, up to the number that allows the most prefetching."""
         self._loop = asyncio.get_running_loop()
         self._deadlines = Deadlines(self.stop)
-        self._changed = asyncio.Event()
+        self._watchers: list[asyncio.Event] = []
+        """Set when a call ends or is stopped."""
 
     def capacity(self, *, allow_queue: bool) -> int:
         """Implement `Serving.capacity`."""
-        prefetch = min(self._short_calls // _CALLS_PER_PREFETCH, _MAX_PREFETCH) if allow_queue else 0
-        return min((self.limit if self._is_concurrent else 1) + prefetch, MAX_CAPACITY)
+        capacity = self.limit if self._is_concurrent else 1
+        if allow_queue:
+            capacity += self._short_calls // _CALLS_PER_PREFETCH
+        return capacity if capacity < MAX_CAPACITY else MAX_CAPACITY
 
     def submit(self, execution: Execution, timeout: float) -> None:
         """Run a call when it has its turn, and stop it after `timeout` seconds unless that is 0."""
@@ -130,6 +133,7 @@ class Runner:
         else:
             self._start(execution)
         if timeout and (execution in self.running or execution in self.waiting):
+            execution.has_deadline = True
             self._deadlines.add(execution, self._loop.time() + timeout)
 
     def stop(self, execution: Execution) -> None:
@@ -143,15 +147,20 @@ class Runner:
             task, awaitable = execution.work
             task.cancel()
             task.add_done_callback(lambda _: self._end_unstarted_task(execution, awaitable))
-        self._changed.set()
+        for changed in self._watchers:
+            changed.set()
 
     async def wait_idle(self, until: float) -> None:
         """Wait until no call is left whose answer is wanted, or until a time of the event loop."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout_at(None if until == inf else until):
-                while self.waiting or not all(execution.is_stopped for execution in self.running):
-                    self._changed.clear()
-                    await self._changed.wait()
+        self._watchers.append(changed := asyncio.Event())
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(None if until == inf else until):
+                    while self.waiting or not all(execution.is_stopped for execution in self.running):
+                        changed.clear()
+                        await changed.wait()
+        finally:
+            self._watchers.remove(changed)
 
     def stop_all(self) -> None:
         """Cancel all calls. Handlers in threads are left running, and their calls end now."""
@@ -296,13 +305,17 @@ class Runner:
     def _end(self, execution: Execution, outcome: Outcome) -> None:
         if self.running.pop(execution, True) and self.waiting.pop(execution, True):
             return  # It has ended before.
-        self._deadlines.discard(execution)
+        if execution.has_deadline:
+            self._deadlines.discard(execution)
         if execution.started_at is not None:
-            is_short = time.monotonic() - execution.started_at < _SHORT_CALL_TIME
-            self._short_calls = self._short_calls + 1 if is_short else 0
+            if time.monotonic() - execution.started_at >= _SHORT_CALL_TIME:
+                self._short_calls = 0
+            elif self._short_calls < _MAX_PREFETCH * _CALLS_PER_PREFETCH:
+                self._short_calls += 1
         execution.work = None
         execution.finish(outcome)
-        self._changed.set()
+        for changed in self._watchers:
+            changed.set()
         if self.waiting:
             self._start_waiting()
 

@@ -19,6 +19,7 @@ _BUNDLE_SIZE = 32 << 10
 _MAX_BACKLOG = 1 << 17
 """Messages that may wait for one peer; more than a peer's capacity can cause. Further ones go to its send queue."""
 _POLL_INTERVAL = 0.01
+_UNBUNDLED = Offers, Failure
 
 
 class _Outbox:
@@ -55,7 +56,8 @@ class Sender:
         self._links = links
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
-        self._outboxes: dict[UUID, _Outbox] = {}
+        self._outboxes: dict[int, _Outbox] = {}
+        """By `UUID.int`, which is much faster to hash."""
         self._unsent: dict[_Outbox, None] = {}
         self._is_scheduled = self._is_closed = False
 
@@ -65,7 +67,7 @@ class Sender:
 
     def connected(self) -> list[UUID]:
         """Return the peers that have got a message."""
-        return list(self._outboxes)
+        return [outbox.uuid for outbox in self._outboxes.values()]
 
     def use_bundles(self, uuid: UUID) -> None:
         """Record that a peer accepts bundles."""
@@ -73,16 +75,16 @@ class Sender:
 
     def accepts_bundles(self, uuid: UUID) -> bool:
         """Whether a peer accepts bundles, and the other additions that came with them."""
-        return uuid in self._outboxes and self._outboxes[uuid].accepts_bundles
+        return uuid.int in self._outboxes and self._outboxes[uuid.int].accepts_bundles
 
     def has_room(self, uuid: UUID) -> bool:
         """Whether a peer's send queue has room for further calls."""
-        outbox = self._outboxes.get(uuid)
+        outbox = self._outboxes.get(uuid.int)
         return outbox is None or outbox.waiter is None
 
     def backlog(self, uuid: UUID) -> int:
         """Return the number of messages that wait for room in a peer's send queue."""
-        outbox = self._outboxes.get(uuid)
+        outbox = self._outboxes.get(uuid.int)
         return 0 if outbox is None else outbox.backlog_length
 
     def send(self, uuid: UUID, message: ServiceMessage, size: int = 0, *, is_last: bool = False) -> None:
@@ -92,8 +94,8 @@ class Sender:
             size: the bytes of its data.
             is_last: whether no further message is expected in this iteration, so that it is sent at once.
         """
-        outbox = self._outboxes.get(uuid) or self._outbox(uuid)
-        if not outbox.accepts_bundles or size > _BUNDLE_SIZE or type(message) in (Offers, Failure):
+        outbox = self._outboxes.get(uuid.int) or self._outbox(uuid)
+        if not outbox.accepts_bundles or size > _BUNDLE_SIZE or type(message) in _UNBUNDLED:
             self._send_bundle(outbox)
             self._post(outbox, encode(message), 1)
             return
@@ -127,7 +129,7 @@ class Sender:
 
     def exited(self, uuid: UUID) -> None:
         """Drop the messages for a peer that exited."""
-        if (outbox := self._outboxes.pop(uuid, None)) is not None:
+        if (outbox := self._outboxes.pop(uuid.int, None)) is not None:
             outbox.bundle.clear()
             outbox.backlog.clear()
             if outbox.waiter is not None:
@@ -136,14 +138,14 @@ class Sender:
     def close(self) -> None:
         """Send nothing any more."""
         self._is_closed = True
-        for uuid in list(self._outboxes):
+        for uuid in self.connected():
             self.exited(uuid)
 
     def _outbox(self, uuid: UUID) -> _Outbox:
-        if (outbox := self._outboxes.get(uuid)) is None:
+        if (outbox := self._outboxes.get(uuid.int)) is None:
             outbox = _Outbox(uuid)
             if uuid in self._links.table and not self._is_closed:
-                self._outboxes[uuid] = outbox
+                self._outboxes[uuid.int] = outbox
         return outbox
 
     def _send_bundle(self, outbox: _Outbox) -> None:
@@ -169,7 +171,11 @@ class Sender:
         links, uuid = self._links, outbox.uuid
         if self._is_closed or not links.send(uuid, frames, at_once=True):
             return
-        if outbox.waiter is None and not links.outgoing.has_room(uuid) and self._outboxes.get(uuid) is outbox:
+        if (
+            outbox.waiter is None
+            and not links.outgoing.has_room(uuid)
+            and self._outboxes.get(uuid.int) is outbox
+        ):
             outbox.waiter = self._tasks.create_task(self._resume(outbox), name="service messages")
 
     async def _resume(self, outbox: _Outbox) -> None:

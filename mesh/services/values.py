@@ -6,8 +6,9 @@ from typing import Any
 
 from covey.errors import InvalidValue
 
-from ..topics.encoding import encode_message
-from ..topics.values import Encoding, EncodingName, decode_value
+from ..config import content
+from ..headers import MAX_FRAME_SIZE
+from ..topics.values import Encoding, EncodingName, decode_value, encode_value
 
 
 def encode_content(value: object, encoding: EncodingName | None) -> tuple[int, bytes]:
@@ -18,7 +19,8 @@ def encode_content(value: object, encoding: EncodingName | None) -> tuple[int, b
         OptionError: the encoding is unknown.
         MessageTooLarge: the peer would not accept it.
     """
-    return encode_message(value, encoding, None)
+    number, data = encoded = encode_value(value, encoding)
+    return encoded if type(data) is bytes and len(data) <= MAX_FRAME_SIZE else (number, content(data))
 
 
 def read_value(encoding: int, data: bytes, kind: Any) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from functools import lru_cache
 from typing import Final, Self
 
 from covey.errors import ProtocolError
@@ -38,6 +39,23 @@ class Action(enum.Enum):
     """Whisper to a member."""
 
 
+_FIELDS = {
+    Action.PUBLISH: "publish",
+    Action.SUBSCRIBE: "subscribe",
+    Action.GROUP: "groups",
+    Action.OFFER: "offer",
+    Action.CALL: "call",
+    Action.WHISPER: "whisper",
+}
+_OF_SERVICES = Action.CALL, Action.OFFER
+_MAX_CACHED_NAME = 255
+
+
+@lru_cache(1024)  # Both ends check every call, and matching takes a step for each character.
+def _allows_service(given: tuple[str, ...], name: str | bytes) -> bool:
+    return Patterns(given).allows(name)
+
+
 class Permissions(Value):
     """One list of patterns for each kind of action; by default, everything is permitted."""
 
@@ -56,17 +74,14 @@ class Permissions(Value):
 
     def of(self, action: Action) -> Patterns:
         """Return the patterns for one kind of action."""
-        return {
-            Action.PUBLISH: self.publish,
-            Action.SUBSCRIBE: self.subscribe,
-            Action.GROUP: self.groups,
-            Action.OFFER: self.offer,
-            Action.CALL: self.call,
-            Action.WHISPER: self.whisper,
-        }[action]
+        patterns: Patterns = getattr(self, _FIELDS[action])
+        return patterns
 
     def allow(self, action: Action, subject: str | bytes) -> bool:
         """Whether the action is permitted on a topic, group or service; for subscriptions, a prefix."""
+        if action in _OF_SERVICES and len(subject) <= _MAX_CACHED_NAME:
+            given = (self.call if action is _OF_SERVICES[0] else self.offer).given
+            return given is None or _allows_service(given, subject)
         patterns = self.of(action)
         if action is Action.SUBSCRIBE:
             return patterns.overlaps(subject)
