@@ -55,7 +55,7 @@ class PeerDriver:
     def process_actions(self) -> None:
         """Perform all queued actions, report all queued events, and set the timer."""
         while True:
-            while (action := self._next_action()) is not None:
+            while self.table.actions and (action := self._next_action()) is not None:
                 try:
                     if not self.membership.perform(action):
                         self._perform(action)
@@ -69,8 +69,10 @@ class PeerDriver:
                 self._report(self.table.events.popleft())
             else:
                 break
-        with contained("queries to peers"):
+        try:
             self.announcer.transmit()
+        except Exception as error:
+            note("queries to peers", error)
         self.set_timer(self._loop.time())
 
     def _next_action(self) -> Action | None:

@@ -153,6 +153,10 @@ class PeerSession:
                 self._last_content = 0
         return self._replies
 
+    def has_answered(self, ping: int) -> bool:
+        """Whether the reply to a PING has arrived."""
+        return self._replies >= ping
+
     @property
     def unconfirmed(self) -> int:
         """The number of unacknowledged application messages."""

@@ -156,8 +156,6 @@ class ServiceDispatcher:
                 sender.use_bundles(peer.uuid)
             else:
                 messages = [decode(event.frames)]
-                if isinstance(messages[0], Request) and not sender.accepts_bundles(peer.uuid):
-                    self.provider.heard_older_caller()
         except ProtocolError:
             self._links.core.malformed += 1
             return

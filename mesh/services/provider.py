@@ -13,7 +13,6 @@ import asyncio
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
-from math import inf
 from statistics import median
 from uuid import UUID
 
@@ -45,8 +44,8 @@ from .sender import Sender
 from .server import Call, Serving
 
 _MAX_LOST_CALLERS = 1024
-_QUIET_PERIOD, _MAX_LINGER = 0.1, 0.5
-"""A leaving node waits until older callers, which do not know `LEAVING`, have been quiet; both are in seconds."""
+_MAX_LINGER = 2.0
+"""Seconds that a leaving node waits for older callers, which do not know `LEAVING`, to read its withdrawal."""
 
 
 class _Client:
@@ -127,7 +126,6 @@ class Provider:
         """By `UUID.int`, which is much faster to hash."""
         self._lost_callers: BoundedTable[UUID, int] = BoundedTable(_MAX_LOST_CALLERS)
         """The latest call of each caller that exited, and may come back without having noticed."""
-        self._older_caller_at = -inf
         self._is_leaving = self._has_left = False
 
     @property
@@ -236,14 +234,17 @@ class Provider:
 
     async def _wait_for_callers(self) -> None:
         """Wait for the calls that older nodes have in flight, and until the last answers have been sent."""
-        clock = self._loop.time
-        limit = clock() + _MAX_LINGER
-        while (left := min(self._older_caller_at + _QUIET_PERIOD, limit) - clock()) > 0:  # noqa: ASYNC110 - it moves
-            await asyncio.sleep(left)
-        if self._clients:
+        callers = [client.uuid for client in self._clients.values()]
+        if older := [uuid for uuid in callers if not self.sender.accepts_bundles(uuid)]:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_MAX_LINGER):
+                    # A caller may answer the first PING before its tasks have sent the calls that they had prepared.
+                    await self.sender.wait_read(older)
+                    await self.sender.wait_read(older)
+        if callers:
             with suppress(TimeoutError):
                 async with asyncio.timeout(DEFAULT_DRAIN):
-                    await self.sender.wait_sent([client.uuid for client in self._clients.values()])
+                    await self.sender.wait_sent(callers)
 
     def _send_leaving(self, uuid: UUID) -> None:
         client = self._clients.get(uuid.int)
@@ -302,10 +303,6 @@ class Provider:
         else:
             client.calls[number] = call = _Incoming(self, serving, client, peer, request)
             serving._runner.submit(call, request.timeout)
-
-    def heard_older_caller(self) -> None:
-        """Record that a node has called which does not know `LEAVING`."""
-        self._older_caller_at = self._loop.time()
 
     def handle_forget(self, uuid: UUID, message: Forget) -> None:
         """Cancel a call whose caller has stopped waiting, or return one that it recalls and that has not started."""

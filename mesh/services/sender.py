@@ -71,7 +71,7 @@ class Sender:
 
     def use_bundles(self, uuid: UUID) -> None:
         """Record that a peer accepts bundles."""
-        self._outbox(uuid).accepts_bundles = True
+        (self._outboxes.get(uuid.int) or self._outbox(uuid)).accepts_bundles = True
 
     def accepts_bundles(self, uuid: UUID) -> bool:
         """Whether a peer accepts bundles, and the other additions that came with them."""
@@ -118,6 +118,14 @@ class Sender:
         self._is_scheduled = self.will_flush = False
         while self._unsent:
             self._send_bundle(self._unsent.popitem()[0])
+
+    async def wait_read(self, peers: Collection[UUID]) -> None:
+        """Wait until some peers have read all messages so far. What they sent before that has then arrived."""
+        self.flush()
+        tests = [self._links.core.ping(uuid) for uuid in peers]
+        self._links.process_actions()
+        while not all(has_read() for has_read in tests):  # noqa: ASYNC110 - no event reports this
+            await asyncio.sleep(_POLL_INTERVAL)
 
     async def wait_sent(self, peers: Collection[UUID]) -> None:
         """Wait until the kernel has accepted all messages for some peers, except for silent ones."""

@@ -28,7 +28,6 @@ from covey.transports.zmtp.events import PeerProperties
 from covey.unexpected import contained, keep_running
 
 from ..events import Entered, Event, Exited, Offence, Refused, Whisper
-from ..headers import SERVICE_PREFIX
 from ..peer import ExitReason, Peer, Timings
 from ..services.messages import Offers
 from ..streams import EventHub
@@ -173,8 +172,6 @@ class Authorization:
         if not isinstance(event, Whisper):
             return False
         first = event.frames[0] if event.frames else b""
-        if first == SERVICE_PREFIX and len(event.frames) > 1:
-            return False  # services have their own permissions
         if MAGIC.startswith(first[: len(MAGIC)]) and (sealed_group := group_of(event.data)) is not None:
             # A key message: the group consumes it if this node is a member. Applications must never see it.
             return NODE_GROUP + sealed_group.decode(errors="replace") not in self._groups()

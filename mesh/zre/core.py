@@ -22,6 +22,7 @@ connection's key before any message arrives here (`may_claim`), and a HELLO with
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from functools import lru_cache
 from math import inf
 from types import MappingProxyType
 from uuid import UUID
@@ -107,7 +108,8 @@ class ZreCore:
         self.table = table or PeerTable(own.mesh, timings)
         self._own = own
         self._timings = timings
-        self._wake_at, self._scanned_at = inf, -inf
+        self.scan_at, self._scanned_at = inf, -inf
+        """When the connections must be checked next, and when they last were."""
         self._claims = Claims(MAX_PEERS + MAX_CANDIDATES)
         self._foreign = Quarantine(MAX_REMEMBERED)
         self._unknown_nodes = RateLimits(*_UNKNOWN_NODE_LIMITS)
@@ -144,7 +146,7 @@ class ZreCore:
 
         The result may be early, because any sign of life extends a deadline.
         """
-        wake_at = min(self._wake_at, self.table.detector.wake_at)
+        wake_at = min(self.scan_at, self.table.detector.wake_at)
         return None if wake_at == inf else wake_at
 
     # -- connected peers
@@ -252,8 +254,8 @@ class ZreCore:
         if len(identity) != IDENTITY_LENGTH or not identity.startswith(IDENTITY_PREFIX):
             self.malformed += 1
             return
-        uuid = UUID(bytes=bytes(identity[1:]))
-        if uuid == self._own.uuid:
+        uuid = _uuid_in(bytes(identity))
+        if uuid.int == self._own.uuid.int:
             return
         try:
             message, sequence = decode(frames[1:])
@@ -342,9 +344,9 @@ class ZreCore:
     def handle_timeout(self, now: float) -> None:
         """Run due timers: ping silent peers, report evasive ones, remove dead ones, and check connections."""
         self.table.detector.handle_timeout(now)
-        if now < min(self._wake_at, self._scanned_at + _SCAN_INTERVAL):
+        if now < min(self.scan_at, self._scanned_at + _SCAN_INTERVAL):
             return
-        self._wake_at, self._scanned_at = inf, now
+        self.scan_at, self._scanned_at = inf, now
         for record in [record for record in self.table.records.values() if record.is_connected]:
             try:
                 self._check_connection(record, now)
@@ -368,7 +370,7 @@ class ZreCore:
 
     def _wake_for(self, record: PeerRecord) -> None:
         due = self._checks.next_timeout(record) if record.is_ready else inf
-        self._wake_at = min(self._wake_at, due, self._redirect_at(record))
+        self.scan_at = min(self.scan_at, due, self._redirect_at(record))
 
     # -- HELLO
 
@@ -499,13 +501,14 @@ class ZreCore:
         if not (is_new or _is_missing_change(record, message)) or not self._accepts(record, message):
             return
         match message:
+            case WhisperMessage() | ShoutMessage() | Join() | Leave():
+                self._emit(record, self._event_of(record, message))
             case Ping(has_no_subscriptions=flag):
                 if flag is not None:
                     record.has_no_subscriptions = flag
                 self._outbound.send(record, PingOk())
             case PingOk():
-                if record.session.answered() >= record.check_ping:
-                    record.answer_by = inf
+                _handle_ping_reply(record)
             case IndirectProbe(uuid=uuid):
                 if (heard_at := self.table.detector.confirmed_at(uuid, now)) is not None:
                     self._outbound.send(record, IndirectAck(uuid, max(0.0, now - heard_at)))
@@ -514,8 +517,6 @@ class ZreCore:
             case Goodbye():
                 self._outbound.departed(record.uuid, now)
                 self.table.exit(record, "goodbye")
-            case _:
-                self._emit(record, self._event_of(record, message))
 
     def _emit(self, record: PeerRecord, event: Event | None) -> None:
         if record.is_ready and event is not None:
@@ -547,8 +548,8 @@ class ZreCore:
 
     def _event_of(self, record: PeerRecord, message: Message) -> Event | None:
         match message:
-            case WhisperMessage(content=content):
-                return Whisper(self.table.value(record), content)
+            case WhisperMessage():
+                return Whisper(self.table.value(record), message.content)
             case ShoutMessage(group=group, content=content) if group in self._outbound.own_groups.groups:
                 return Shout(self.table.value(record), group, content)
             case Join(group=group, status=status) if record.join(group, status):
@@ -587,9 +588,19 @@ class ZreCore:
         record = self.table.records.get(uuid)
         if record is None or not record.is_ready or not record.is_connected:
             return False
+        was_confirmed = record.session.is_confirmed
         self._outbound.send(record, WhisperMessage(tuple(content)), self.post)
-        self._wake_for(record)
+        if was_confirmed:  # Only the first unconfirmed message brings the check of the connection forward.
+            self._wake_for(record)
         return True
+
+    def ping(self, uuid: UUID) -> Callable[[], bool]:
+        """Send PING to a connected peer; return a test for whether it has read all earlier messages, or is gone."""
+        record = self.table.records.get(uuid)
+        if record is None or not record.is_connected:
+            return lambda: True
+        number = self._outbound.ping(record)
+        return lambda: not record.is_ready or record.session.has_answered(number)
 
     def shout(self, group: str, content: Sequence[bytes], *, to: Collection[UUID]) -> int:
         """Send a message to the members of a group that are in `to`; return their number."""
@@ -611,6 +622,16 @@ class ZreCore:
         for record in self.table.records.values():
             if record.is_connected and (record.speaks_covey or not record.is_ready or record.via != "beacon"):
                 self._outbound.send(record, Goodbye())
+
+
+@lru_cache(MAX_PEERS)
+def _uuid_in(identity: bytes) -> UUID:
+    return UUID(bytes=identity[1:])
+
+
+def _handle_ping_reply(record: PeerRecord) -> None:
+    if record.session.answered() >= record.check_ping:
+        record.answer_by = inf
 
 
 def _is_missing_change(record: PeerRecord, message: Message) -> bool:

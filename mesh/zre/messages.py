@@ -223,10 +223,11 @@ def _encode_fields(message: Message) -> bytes:
 
 def encode(message: Message, sequence: int) -> list[bytes]:
     """Return the frames of a message. Raises ValueError if a string is longer than 255 bytes."""
-    first = _HEADER.pack(SIGNATURE, message.id, VERSION, sequence) + _encode_fields(message)
-    if isinstance(message, (WhisperMessage, ShoutMessage)):
+    first = _HEADER.pack(SIGNATURE, message.id, VERSION, sequence)
+    if isinstance(message, WhisperMessage):
         return [first, *message.content]
-    return [first]
+    first += _encode_fields(message)
+    return [first, *message.content] if isinstance(message, ShoutMessage) else [first]
 
 
 def _decode_hello(fields: Fields) -> Hello:
@@ -245,7 +246,6 @@ def _decode_ping(fields: Fields) -> Ping:
 
 _DECODERS: dict[int, Callable[[Fields, tuple[bytes, ...]], Message]] = {
     Hello.id: lambda fields, content: _decode_hello(fields),
-    WhisperMessage.id: lambda fields, content: WhisperMessage(content),
     ShoutMessage.id: lambda fields, content: ShoutMessage(fields.text(), content),
     Join.id: lambda fields, content: Join(fields.text(), fields.number(1)),
     Leave.id: lambda fields, content: Leave(fields.text(), fields.number(1)),
@@ -271,6 +271,8 @@ def decode(frames: Sequence[bytes]) -> tuple[Message, int]:
     signature, number, version, sequence = _HEADER.unpack_from(first)
     if signature != SIGNATURE or version != VERSION:
         raise ProtocolError(f"not a ZRE version {VERSION} message: starts with {first[:4].hex()}")
+    if number == WhisperMessage.id:  # It has no fields.
+        return WhisperMessage(tuple(frames[1:])), sequence
     decoder = _DECODERS.get(number)
     if decoder is None:
         raise ProtocolError(f"unknown ZRE message {number}")
