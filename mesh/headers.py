@@ -20,6 +20,8 @@ HEADER_ADDRESS = "X-COVEY-ADDRESS"
 """HELLO header: the machine's IP address, for peers that know only its link-local or loopback address."""
 HEADER_DETAILS = "X-COVEY-DETAILS"
 """Announcement header: the addresses of the sender's machine and ports. Over connections, they follow its services."""
+HEADER_REVOCATIONS = "X-COVEY-REVOCATIONS"
+"""Announcement and HELLO header: the number of the sender's revocation list or next secret."""
 HEADER_VERSION = "X-COVEY-VERSION"
 """Announcement and HELLO header: the sender's version of covey."""
 HEADER_WIFI = "X-COVEY-WIFI"
@@ -46,6 +48,12 @@ SERVICE_PREFIX = b"\0covey services 1"
 def size_of(headers: Mapping[str, str]) -> int:
     """Return the total number of characters in all header names and values."""
     return sum(len(name) + len(value) for name, value in headers.items())
+
+
+def list_number_in(headers: Mapping[str, str]) -> int:
+    """Return the number in `HEADER_REVOCATIONS`; 0 if there is none."""
+    text = headers.get(HEADER_REVOCATIONS, "")
+    return int(text) if text.isascii() and text.isdigit() and len(text) < 20 else 0
 
 
 def key_text(key: bytes) -> str:

@@ -19,6 +19,7 @@ _CALL_TIME = 3.0
 """Seconds that a leaving node allows for a connection through a hub, if whispers or shouts wait for it."""
 _FLUSH_RESERVE = 0.2
 """Seconds of `Timings.leaving` that are reserved for sending queued messages."""
+_POLL_INTERVAL = 0.02
 
 
 class Shutdown:
@@ -51,6 +52,13 @@ class Shutdown:
         """Start the timeout. A cancelled or interrupted program gets no extensions."""
         self._deadline = self._loop.time() + self._timeout
         self._is_cancelled = is_cancelled
+
+    async def wait_while(self, condition: Callable[[], bool], limit: float) -> None:
+        """Wait for at most `limit` seconds while a condition holds, on top of the usual limit."""
+        started_at = self._loop.time()
+        while not self._is_cancelled and self._loop.time() < started_at + limit and condition():  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_INTERVAL)
+        self._deadline += self._loop.time() - started_at
 
     async def say_goodbye(self, links: Links, farewell: Callable[[], float]) -> None:
         """Wait for subscribers and queued messages, then send GOODBYE. Reserve `farewell()` seconds for discovery."""

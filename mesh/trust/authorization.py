@@ -73,6 +73,7 @@ class Authorization:
         self._workers: list[asyncio.Task[None]] = []
         self.refused_by: set[str] = set()
         """Endpoints of nodes that refused this node's key; only the first few dozen."""
+        self.has_received_list = False
         self.on_stop: Callable[[], None] = lambda: None
 
     # -- lifecycle
@@ -185,6 +186,7 @@ class Authorization:
                 return True
         before = self.trust.list_number
         is_consumed = self._exchange.handle_whisper(event.peer, event.frames)
+        self.has_received_list |= is_consumed
         is_consumed = is_consumed or not self.permissions.may_whisper(event.peer)
         if self.trust.list_number != before:
             # Delay forwarding, because most peers will get the list from the same sender.

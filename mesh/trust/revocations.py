@@ -13,14 +13,13 @@ from uuid import UUID
 
 from covey.errors import ProtocolError
 
+from ..headers import HEADER_REVOCATIONS, list_number_in
 from ..peer import Peer
 from .key_checks import HEADER_MACHINE
 
 if TYPE_CHECKING:
     from ..trust_mode import Trust
 
-HEADER_REVOCATIONS = "X-COVEY-REVOCATIONS"
-"""HELLO header: the number of the list."""
 REVOCATIONS_PREFIX = b"\0covey revocations 1"
 """First frame of a whisper that carries a list in its second frame. Hidden from applications."""
 
@@ -59,7 +58,7 @@ class RevocationExchange:
 
     def entered(self, uuid: UUID, headers: Mapping[str, str]) -> None:
         """Send the list to a new peer if it has an older one."""
-        self._known[uuid] = _number_in(headers)
+        self._known[uuid] = list_number_in(headers)
         if HEADER_MACHINE not in headers:
             self._legacy_peers.add(uuid)
         self._send_if_outdated(uuid)
@@ -68,7 +67,7 @@ class RevocationExchange:
         """Store the number that a peer announces."""
         if uuid in self._known:
             floor = self._known[uuid] if self._trust.has_ordered_numbers else 0
-            self._known[uuid] = max(floor, _number_in(headers))
+            self._known[uuid] = max(floor, list_number_in(headers))
 
     def exited(self, uuid: UUID) -> None:
         """Discard the state of a peer that has exited."""
@@ -135,8 +134,3 @@ class RevocationExchange:
         self._whisper(
             uuid, [ROTATED_REVOCATIONS_PREFIX, data, rotation] if rotation else [REVOCATIONS_PREFIX, data]
         )
-
-
-def _number_in(headers: Mapping[str, str]) -> int:
-    text = headers.get(HEADER_REVOCATIONS, "")
-    return int(text) if text.isascii() and text.isdigit() and len(text) < 20 else 0

@@ -173,6 +173,20 @@ async def test_a_member_cannot_postpone_a_rotation(tmp_path: Path, loopback: str
         await until(lambda: all_begin_at(Secret.load(tmp_path / "other").successor.begins))
 
 
+@pytest.mark.integration
+async def test_a_node_that_leaves_as_soon_as_it_has_a_peer_saves_the_next_secret(
+    tmp_path: Path, loopback: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("covey.mesh.runtime._LIST_WAIT", 60)  # for a starved machine
+    secret, now = Secret(bytes(32)), int(time.time())
+    secret.save(tmp_path / "s")
+    secret.succeed(Successor(b"N" * 32, now + 5000, now + 6000), now)
+    async with Node(secret=secret, interface=loopback, discover="beacon"):
+        async with Node(secret=Secret.load(tmp_path / "s"), interface=loopback, discover="beacon") as short:
+            await short.wait_for_peers(1, timeout=60)
+        assert Secret.load(tmp_path / "s").successor == secret.successor
+
+
 @pytest.mark.parametrize("leaves_at_once", [False, True])
 @pytest.mark.parametrize("is_replaced", [False, True])
 async def test_a_next_secret_is_saved_when_it_arrives_unless_the_file_was_replaced(
