@@ -137,5 +137,14 @@ def _nodes_of_machine(node: Node, name: str) -> list[Peer]:
 
 
 async def find_peer(node: Node, name: str, service: str, wait: float) -> Peer:
-    """Return the peer that `Node.call` would choose by a name, after up to `wait` seconds. Raises NoRoute."""
-    return await node._running.services.find_provider(name, service, wait, patience=wait)
+    """Return the peer that `Node.call` would choose by a name, after up to `wait` seconds.
+
+    `cellar` and `cellar-serve` find `cellar-serve-1234` too.
+
+    Raises:
+        NoRoute: no peer has that name, or several have it.
+    """
+    from .main import VERBS
+
+    suffix = rf"(-({'|'.join(VERBS)}))?-\d+"
+    return await node._running.services.find_provider(name, service, wait, patience=wait, suffix=suffix)

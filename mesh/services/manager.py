@@ -84,13 +84,19 @@ class Services:
         return read_value(answer.encoding, answer.data, kind)
 
     async def find_provider(
-        self, peer: Peer | UUID | str, service: str, timeout: float | None, patience: float = 0.0
+        self,
+        peer: Peer | UUID | str,
+        service: str,
+        timeout: float | None,
+        patience: float = 0.0,
+        suffix: str = "",
     ) -> Peer:
         """Return the peer that a caller has chosen. Until discovery is complete, wait for it to offer the service.
 
         Args:
             timeout: the longest time to wait, in seconds.
             patience: seconds to wait even if discovery is complete.
+            suffix: a regular expression for an ending that may have been omitted from a name.
 
         Raises:
             NoRoute: there is no such peer, or several have that name.
@@ -98,7 +104,7 @@ class Services:
 
         def search() -> list[Peer]:
             if isinstance(peer, str):
-                return matching(self._links.peers(), peer, service, self._authority)
+                return matching(self._links.peers(), peer, service, self._authority, suffix)
             known = self._links.peer(peer.uuid if isinstance(peer, Peer) else peer)
             return [] if known is None else [known]
 

@@ -15,10 +15,15 @@ def name_of(peer: Peer, authority: Trust | None) -> str:
     return peer.name if authority is None else authority.name_of(peer.public_key or b"") or peer.uuid.hex
 
 
-def matching(peers: Sequence[Peer], name: str, service: str, authority: Trust | None) -> list[Peer]:
+def matching(
+    peers: Sequence[Peer], name: str, service: str, authority: Trust | None, suffix: str = ""
+) -> list[Peer]:
     """Return the peers that a name or uuid stands for; of several, those that offer the service.
 
-    `cellar` also finds `cellar-1234`, a name with a process id. A certified name takes precedence over chosen ones.
+    A certified name takes precedence over chosen ones.
+
+    Args:
+        suffix: a regular expression for an ending that may have been omitted from the name.
     """
     if authority is not None and (member := [peer for peer in peers if name_of(peer, authority) == name]):
         offering = [peer for peer in member if service in peer.services] or member
@@ -26,7 +31,8 @@ def matching(peers: Sequence[Peer], name: str, service: str, authority: Trust | 
     found = [peer for peer in peers if _is_id_of(peer.uuid, name)] or [
         peer for peer in peers if peer.name == name
     ]
-    found = found or [peer for peer in peers if re.fullmatch(rf"{re.escape(name)}-\d+", peer.name)]
+    if suffix and not found:
+        found = [peer for peer in peers if re.fullmatch(re.escape(name) + suffix, peer.name)]
     return [peer for peer in found if service in peer.services] or found
 
 

@@ -40,9 +40,9 @@ _INTERNAL = {
     "EventStream": "end attach_reader put",
     "Keeper": "deliver_to find forget",
     "Offer": "reconfigure stop_checks",
-    "Serving": "capacity end is_full run start",
-    "Subscription": "end has_ended has_spare_room is_crowded is_full lose narrow_gap put put_many put_replayed "
-    "put_stored read_position stir take_all",
+    "Serving": "capacity end is_full limit run start tasks",
+    "Subscription": "end has_ended has_spare_room is_crowded is_full lose narrow_gap note_topic put put_many "
+    "put_replayed put_stored read_position stir take_all",
     "TrafficWatch": "forget_publisher handle_report",
 }
 """Members that only covey itself uses."""

@@ -76,6 +76,23 @@ async def test_certified_members_discover_each_other_and_exchange_messages(
     assert a.certificate_of(replace(sender, public_key=None)) is None
 
 
+async def test_providers_are_named_and_chosen_by_their_certificates(
+    ca: CertificateAuthority, enter: Factory, loopback: str
+) -> None:
+    caller, real = await enter(ca.member("a")), await enter(ca.member("db1"))
+    async with (
+        Node("db1", trust=ca.member("guest"), interface=loopback, discover="beacon") as guest,
+        guest.serve("who", lambda _: "guest"),
+        real.serve("who", lambda _: "db1"),
+    ):
+        await caller.wait_for_service("who", 2, timeout=60)
+        results = [result async for result in caller.call_all("who")]
+        assert {result.worker for result in results} == {"db1", "guest"}
+        results += [result async for result in caller.map("who", range(4))]
+        assert all(result.worker == result.value for result in results)
+        assert [await caller.call("who", peer=name) for name in ("db1", "guest")] == ["db1", "guest"]
+
+
 async def test_flush_returns_although_a_subscriber_may_not_get_every_topic(
     ca: CertificateAuthority, enter: Factory
 ) -> None:
@@ -496,7 +513,7 @@ async def test_a_revoked_member_is_neither_called_nor_answered(
         await asyncio.Event().wait()
         return b""
 
-    async with a.serve("ours", waits), bad.serve("theirs", waits):
+    async with a.serve("ours", waits, drain=0), bad.serve("theirs", waits, drain=0):
         await asyncio.gather(a.wait_for_service("theirs"), bad.wait_for_service("ours"))
         calls = [asyncio.create_task(a.call("theirs")), asyncio.create_task(bad.call("ours"))]
         async with asyncio.timeout(60):

@@ -196,10 +196,9 @@ async def test_a_new_node_calls_a_peer_by_name(world):
         await server.enter(server.node.serve("who", lambda _, name=name: name))
     await asyncio.sleep(5)
     host = world.host("caller", lan)
-    for peer in ("scope", "scope-12"):
-        caller = await host.start_node()
-        assert await caller.run(caller.node.call("who", peer=peer)) == "scope-12"
+    caller = await host.start_node()
+    assert await caller.run(caller.node.call("who", peer="scope-12")) == "scope-12"
     await until(lambda: len(caller.node.services()["who"]) == 3)
-    for peer, reason in (("twin", "2 nodes have the name 'twin'"), ("twim", "did you mean 'twin'")):
+    for peer, reason in (("twin", "2 nodes have the name 'twin'"), ("scope", "did you mean 'scope-12'")):
         with pytest.raises(covey.NoRoute, match=reason):
             await caller.run(caller.node.call("who", peer=peer))

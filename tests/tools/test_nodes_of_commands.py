@@ -33,7 +33,8 @@ async def test_peers_see_the_name_and_version_of_a_command(covey_network, tmp_pa
         await client.wait_for_peers(1, timeout=60)
         (peer,), host = client.peers(), socket.gethostname()
         assert peer.name == f"{host}-serve-{os.getpid()}"
-        assert {find_peer(client, name) for name in (host, f"{host}-serve")} == {server.uuid}
+        for name in (host, f"{host}-serve"):
+            assert (await find_peer(client, name, "any", 0.01)).uuid == server.uuid
         assert peer_fields(peer)["version"] == peer_line(peer).split("\t")[-1] == covey.__version__
         assert ("unencrypted" in mesh_title(client)) != is_encrypted
 

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 @click.option(
     "--peer",
     metavar="NAME",
-    help="Call this node, by name or uuid; `cellar` finds `cellar-1234`. Default: round-robin over all providers.",
+    help="Call this node, by name or uuid; `cellar` finds `cellar-serve-1234`. Default: all providers in turn.",
 )
 @click.option(
     "--all",
