@@ -125,6 +125,23 @@ def public_key_of(secret: bytes) -> bytes:
     return bytes(ffi.buffer(public, KEY_SIZE))
 
 
+def shared_secret(secret: bytes, public: bytes) -> bytes | None:
+    """Return the result of X25519; None if the public key has low order. Raises ValueError for a wrong size."""
+    if len(secret) != KEY_SIZE or len(public) != KEY_SIZE:
+        raise ValueError(f"a key has {KEY_SIZE} bytes")
+    if _bound is None:
+        from nacl.bindings import crypto_scalarmult
+        from nacl.exceptions import CryptoError
+
+        try:
+            return crypto_scalarmult(secret, public)
+        except CryptoError:
+            return None
+    ffi, lib = _bound
+    shared = ffi.new("unsigned char[]", KEY_SIZE)
+    return None if lib.crypto_scalarmult(shared, secret, public) else bytes(ffi.buffer(shared, KEY_SIZE))
+
+
 def signing_pair_of(seed: bytes) -> tuple[bytes, bytes]:
     """Return a public and a secret key for Ed25519. Raises ValueError if the seed is not 32 bytes long."""
     if len(seed) != KEY_SIZE:
@@ -139,4 +156,4 @@ def signing_pair_of(seed: bytes) -> tuple[bytes, bytes]:
     return bytes(ffi.buffer(public, KEY_SIZE)), bytes(ffi.buffer(secret, 2 * KEY_SIZE))
 
 
-_bound = bind("crypto_aead_xchacha20poly1305_ietf_encrypt", "crypto_sign_seed_keypair")
+_bound = bind("crypto_aead_xchacha20poly1305_ietf_encrypt", "crypto_scalarmult", "crypto_sign_seed_keypair")

@@ -59,6 +59,6 @@ class Generation:
         return header + self._encrypt((self._salt ^ number).to_bytes(_SALT_SIZE, "big"), content, header)
 
     def open(self, record: bytes, number: int) -> bytes:
-        """Return a record's content. Raises InvalidTag if the key or number is wrong, or the data was altered."""
+        """Return a record's content. Raises one of `tag_errors` if the key, number or data is wrong."""
         nonce = (self._salt ^ number).to_bytes(_SALT_SIZE, "big")
         return self._decrypt(nonce, memoryview(record)[HEADER.size :], record[: HEADER.size])

@@ -231,14 +231,14 @@ class GroupReceiver:
         self, record: bytes, number: int, epoch: _Epoch, generation: Generation
     ) -> list[Message] | None:
         """Return the messages of a record, or None if it does not belong to this epoch."""
-        from cryptography.exceptions import InvalidTag
+        from ..noise.ciphers import tag_errors
 
         try:
             content = generation.open(record, number)
             if epoch.verifying_key:
                 content = self._verify_signature(record[: HEADER.size], content, epoch.verifying_key)
             messages = unpack(content)
-        except (InvalidTag, ProtocolError):
+        except (*tag_errors(), ProtocolError):
             return None
         epoch.window.take(number)
         epoch.is_used = True

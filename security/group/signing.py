@@ -1,28 +1,38 @@
-"""The senders' signatures: Ed25519, from the `cryptography` package."""
+"""The senders' signatures: Ed25519, from libsodium."""
 
 from __future__ import annotations
 
-from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+import os
+
+from nacl.bindings import crypto_sign, crypto_sign_open
+from nacl.exceptions import CryptoError
+
+from ..sodium import KEY_SIZE, signing_pair_of
+
+_SIGNATURE_SIZE = 64
 
 
 class Ed25519Signer:
-    """Signs with a new key pair."""
+    """Signs with a new key pair.
+
+    Attributes:
+        public: the verifying key, 32 bytes.
+    """
 
     def __init__(self) -> None:
-        self._private = Ed25519PrivateKey.generate()
-        self.public = self._private.public_key().public_bytes_raw()
-        """The verifying key, 32 bytes."""
+        self.public, self._private = signing_pair_of(os.urandom(KEY_SIZE))
 
     def sign(self, statement: bytes) -> bytes:
         """Return the signature, 64 bytes."""
-        return self._private.sign(statement)
+        return crypto_sign(statement, self._private)[:_SIGNATURE_SIZE]
 
 
 def verify(verifying_key: bytes, signature: bytes, statement: bytes) -> bool:
     """Return whether `signature` of `statement` was made with the private key for `verifying_key`."""
+    if len(verifying_key) != KEY_SIZE or len(signature) != _SIGNATURE_SIZE:
+        return False  # libsodium would read past the end of a short key.
     try:
-        Ed25519PublicKey.from_public_bytes(verifying_key).verify(signature, statement)
-    except (InvalidSignature, ValueError):
+        crypto_sign_open(signature + statement, verifying_key)
+    except CryptoError:
         return False
     return True

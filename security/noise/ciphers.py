@@ -5,12 +5,10 @@ from __future__ import annotations
 import functools
 import hashlib
 import platform
+import sys
 from collections.abc import Callable
 from struct import Struct
 from typing import Any, Final, Protocol
-
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
 from covey.errors import HandshakeFailed, OptionError
 from covey.values import Value
@@ -51,6 +49,16 @@ REKEY_INTERVAL: Final = 120.0
 BytesLike = bytes | memoryview
 
 
+class InvalidTag(Exception):
+    """A ciphertext failed authentication in libsodium."""
+
+
+def tag_errors() -> tuple[type[Exception], ...]:
+    """Return what the ciphers raise for a ciphertext that fails authentication, without loading `cryptography`."""
+    loaded = sys.modules.get("cryptography.exceptions")
+    return (InvalidTag,) if loaded is None else (InvalidTag, loaded.InvalidTag)
+
+
 class Aead(Protocol):
     """A keyed AEAD cipher with the interface of those in `cryptography`."""
 
@@ -59,7 +67,7 @@ class Aead(Protocol):
         ...
 
     def decrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None, /) -> bytes:
-        """Return the plaintext, or raise `cryptography.exceptions.InvalidTag`."""
+        """Return the plaintext, or raise one of `tag_errors`."""
         ...
 
     def encrypt_into(
@@ -95,13 +103,96 @@ class CopyingAead:
         return len(buf)
 
 
-def with_buffer_output(cipher: type[AESGCM | ChaCha20Poly1305]) -> Callable[[bytes], Aead]:
+def with_buffer_output(cipher: Callable[[bytes], Any]) -> Callable[[bytes], Aead]:
     """Return a factory for keyed ciphers that can write into buffers."""
     if hasattr(cipher, "encrypt_into"):
         return cipher
     return lambda key: CopyingAead(cipher(key))
 
 
+class SodiumAead:
+    """AES-256-GCM or ChaCha20-Poly1305 from libsodium, for handshakes.
+
+    `cryptography` is faster for long messages, but takes 9 MB of memory, which most nodes thus never need.
+
+    Args:
+        name: the cipher's name in libsodium's functions.
+    """
+
+    def __init__(self, name: str, key: bytes) -> None:
+        if len(key) != KEY_SIZE:
+            raise ValueError(f"a key must have {KEY_SIZE} bytes, not {len(key)}")
+        self._key = key
+        self._encrypt = getattr(_lib, f"crypto_aead_{name}_encrypt")
+        self._decrypt = getattr(_lib, f"crypto_aead_{name}_decrypt")
+
+    def encrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None) -> bytes:
+        sealed, associated = bytearray(len(data) + TAG_SIZE), associated or b""
+        _check_short_nonce(nonce)
+        self._encrypt(
+            _pointer(sealed),
+            _NULL,
+            bytes(data),
+            len(data),
+            associated,
+            len(associated),
+            _NULL,
+            nonce,
+            self._key,
+        )
+        return bytes(sealed)
+
+    def decrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None) -> bytes:
+        opened, associated = bytearray(max(len(data) - TAG_SIZE, 0)), associated or b""
+        _check_short_nonce(nonce)
+        if len(data) < TAG_SIZE or self._decrypt(
+            _pointer(opened),
+            _NULL,
+            _NULL,
+            bytes(data),
+            len(data),
+            associated,
+            len(associated),
+            nonce,
+            self._key,
+        ):
+            raise InvalidTag
+        return bytes(opened)
+
+
+def _check_short_nonce(nonce: bytes) -> None:
+    if len(nonce) != _SHORT_NONCE_SIZE:
+        raise ValueError(f"a nonce must have {_SHORT_NONCE_SIZE} bytes, not {len(nonce)}")
+
+
+def _is_in_sodium(name: str) -> bool:
+    """Whether libsodium has a cipher. Its AES needs the CPU's instructions."""
+    is_available = getattr(_lib, f"crypto_aead_{name}_is_available", lambda: name != "aes256gcm")
+    return hasattr(_lib, f"crypto_aead_{name}_encrypt") and bool(is_available())
+
+
+def _handshake_aead(name: str, key: bytes) -> Aead:
+    """Return the cipher that is cheapest to load."""
+    return CopyingAead(SodiumAead(name, key)) if _is_in_sodium(name) else _bulk_aead(name, key)
+
+
+def _bulk_aead(name: str, key: bytes) -> Aead:
+    """Return the fastest cipher, or libsodium's if a running process can no longer import anything."""
+    try:
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+    except (ImportError, OSError):
+        if not _is_in_sodium(name):
+            raise
+        return CopyingAead(SodiumAead(name, key))
+    return with_buffer_output(AESGCM if name == "aes256gcm" else ChaCha20Poly1305)(key)
+
+
+def needs_cryptography() -> bool:
+    """Whether ordinary connections use the `cryptography` package on this machine."""
+    return fast_stream_cipher() != "AEGIS" or not _is_in_sodium("aes256gcm")
+
+
+_SHORT_NONCE_SIZE: Final = 12
 AEGIS_TAG_SIZE: Final = 32
 """The longer of the two tag sizes in RFC 10032, in bytes."""
 _KEY_SIZE: Final = 16
@@ -240,10 +331,22 @@ class Cipher(Value):
     nonce: Struct
     """Zero padding followed by the counter, which is little-endian for ChaChaPoly and big-endian for AESGCM."""
     tag_size: int = TAG_SIZE
+    sodium_name: str = ""
+    """Its name in libsodium, if `aead` comes from `cryptography`."""
+
+    def handshake_aead(self, key: bytes) -> Aead:
+        """Like `aead`, for a few short messages."""
+        return _handshake_aead(self.sodium_name, key) if self.sodium_name else self.aead(key)
 
 
-_CHACHAPOLY = Cipher("ChaChaPoly", 1, with_buffer_output(ChaCha20Poly1305), Struct("<4xQ"))
-_AESGCM = Cipher("AESGCM", 2, with_buffer_output(AESGCM), Struct(">4xQ"))
+def _noise_cipher(name: str, code: int, nonce: str, sodium_name: str) -> Cipher:
+    return Cipher(
+        name, code, functools.partial(_bulk_aead, sodium_name), Struct(nonce), TAG_SIZE, sodium_name
+    )
+
+
+_CHACHAPOLY = _noise_cipher("ChaChaPoly", 1, "<4xQ", "chacha20poly1305_ietf")
+_AESGCM = _noise_cipher("AESGCM", 2, ">4xQ", "aes256gcm")
 _AEGIS = Cipher("AEGIS", 3, new_aegis, Struct(">8xQ"), AEGIS_TAG_SIZE)
 _CIPHERS = {
     "ChaChaPoly": (_CHACHAPOLY, _CHACHAPOLY),

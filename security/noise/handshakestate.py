@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
-
 from covey.errors import HandshakeFailed, ProtocolError, Tampered
 from covey.values import Value
 
+from ..sodium import new_key_pair, public_key_of, shared_secret
 from ..z85 import is_canonical_key
-from .ciphers import KEY_SIZE, MAX_MESSAGE, MAX_NONCE, TAG_SIZE, Cipher, Suite
+from .ciphers import KEY_SIZE, MAX_MESSAGE, MAX_NONCE, TAG_SIZE, Cipher, Suite, tag_errors
 
 
 class CipherState:
@@ -24,7 +22,8 @@ class CipherState:
     def __init__(self, suite: Suite, key: bytes) -> None:
         self._suite = suite
         self._cipher = suite.cipher
-        self._aead = suite.cipher.aead(key)
+        self._key = key
+        self._aead = suite.cipher.handshake_aead(key)
         self._pack = suite.cipher.nonce.pack
         self.nonce = 0
         """The number of messages sealed or opened; read-only for others."""
@@ -44,6 +43,8 @@ class CipherState:
             self._cipher = records
             self.rekey()
             self._pack = records.nonce.pack
+        else:
+            self._aead = records.aead(self._key)
 
     def encrypt(self, associated: bytes, plaintext: bytes | memoryview) -> bytes:
         """Return ciphertext and tag."""
@@ -66,7 +67,7 @@ class CipherState:
         nonce = self._next_nonce()
         try:
             plaintext = self._aead.decrypt(self._pack(nonce), ciphertext, associated)
-        except InvalidTag as error:
+        except tag_errors() as error:
             raise ProtocolError("NOISE: a ciphertext failed authentication") from error
         self.nonce = nonce + 1
         return plaintext
@@ -79,7 +80,7 @@ class CipherState:
         nonce = self._next_nonce()
         try:
             self._aead.decrypt_into(self._pack(nonce), ciphertext, None, out)
-        except InvalidTag as error:
+        except tag_errors() as error:
             raise Tampered(
                 "NOISE: a record failed authentication: altered, replayed or out of order"
             ) from error
@@ -87,8 +88,8 @@ class CipherState:
 
     def rekey(self) -> None:
         """Replace the key with one that does not reveal the old one; the counter continues (section 4.2)."""
-        key = self._aead.encrypt(self._pack(MAX_NONCE), bytes(KEY_SIZE), b"")[:KEY_SIZE]
-        self._aead = self._cipher.aead(key)
+        self._key = self._aead.encrypt(self._pack(MAX_NONCE), bytes(KEY_SIZE), b"")[:KEY_SIZE]
+        self._aead = self._cipher.aead(self._key)
 
     def _next_nonce(self) -> int:
         if self.nonce >= MAX_NONCE:
@@ -188,8 +189,8 @@ class StaticKey:
     """A long-term key pair, loaded from its 32-byte secret key once for all handshakes."""
 
     def __init__(self, secret: bytes) -> None:
-        self.private = X25519PrivateKey.from_private_bytes(secret)
-        self.public = self.private.public_key().public_bytes_raw()
+        self.private = secret
+        self.public = public_key_of(secret)
 
 
 class HandshakeState(SymmetricState):
@@ -218,7 +219,7 @@ class HandshakeState(SymmetricState):
         self._random = random
         self._step = 0
         self._static = static
-        self._ephemeral: X25519PrivateKey | None = None
+        self._ephemeral: bytes | None = None
         self._remote_ephemeral: bytes | None = None
         self._psk = psk
         self.remote_static = remote_static
@@ -266,8 +267,8 @@ class HandshakeState(SymmetricState):
 
     def _write(self, token: str) -> bytes:
         if token == "e":
-            self._ephemeral = X25519PrivateKey.from_private_bytes(self._random(KEY_SIZE))
-            public = self._ephemeral.public_key().public_bytes_raw()
+            self._ephemeral = self._random(KEY_SIZE)
+            public = public_key_of(self._ephemeral)
             self._mix_ephemeral(public)
             return public
         if token == "s":
@@ -304,19 +305,18 @@ class HandshakeState(SymmetricState):
 def is_public_key(key: bytes) -> bool:
     """Whether the 32-byte `key` is a valid public key: canonically encoded and not of low order."""
     try:  # any key of ours will do: whether a point is of low order does not depend on it
-        _shared(X25519PrivateKey.generate(), key)
+        _shared(new_key_pair()[1], key)
     except HandshakeFailed:
         return False
     return True
 
 
-def _shared(secret: X25519PrivateKey, public: bytes) -> bytes:
+def _shared(secret: bytes, public: bytes) -> bytes:
     if not is_canonical_key(public):
         raise HandshakeFailed("NOISE: a public key with a non-canonical encoding")
-    try:
-        return secret.exchange(X25519PublicKey.from_public_bytes(public))
-    except ValueError as error:  # a key of low order
-        raise HandshakeFailed("NOISE: a low-order public key") from error
+    if (shared := shared_secret(secret, public)) is None:
+        raise HandshakeFailed("NOISE: a low-order public key")
+    return shared
 
 
 def _take(data: bytes, size: int) -> tuple[bytes, bytes]:

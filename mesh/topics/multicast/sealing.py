@@ -19,10 +19,8 @@ from hmac import compare_digest
 from struct import Struct
 from typing import Final, cast
 
-from cryptography.exceptions import InvalidTag
-
 from covey.errors import OptionError, ProtocolError
-from covey.security.noise.ciphers import aead_by_code, fast_cipher, suite_by_names
+from covey.security.noise.ciphers import aead_by_code, fast_cipher, suite_by_names, tag_errors
 from covey.security.trust.signing import SIGNATURE_SIZE, Signer, is_signed
 
 MAX_MACS: Final = 16
@@ -95,7 +93,7 @@ class Opener:
             return None
         try:
             return self._aead.decrypt(nonce, record[:end], None)
-        except InvalidTag:
+        except tag_errors():
             return None
 
     def is_count_proven(self, published: int, proof: bytes) -> bool:

@@ -6,10 +6,17 @@ import sys
 from pathlib import Path
 
 import pytest
-from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
-from covey.security.noise.ciphers import AEGIS_TAG_SIZE, Aegis, BindingsAegis, CopyingAead, with_buffer_output
+from covey.security.noise.ciphers import (
+    AEGIS_TAG_SIZE,
+    Aegis,
+    BindingsAegis,
+    CopyingAead,
+    suite_by_names,
+    tag_errors,
+    with_buffer_output,
+)
 
 KEY, NONCE = bytes(range(32)), bytes(12)
 
@@ -30,7 +37,7 @@ def test_every_cipher_writes_to_buffers(cipher: type[AESGCM | ChaCha20Poly1305])
     assert bytes(sealed) == aead.encrypt(NONCE, b"text", b"with")
     assert aead.decrypt_into(NONCE, sealed, b"with", text) == 4
     assert bytes(text) == b"text"
-    with pytest.raises(InvalidTag):
+    with pytest.raises(tag_errors()):
         aead.decrypt_into(NONCE, sealed, b"without", text)
 
 
@@ -59,7 +66,7 @@ def test_aegis_matches_the_test_vector(vector: dict[str, str], kind: type[Aegis 
     )
     sealed = field_bytes(vector, "ct", "tag256")
     if "error" in vector:
-        with pytest.raises(InvalidTag):
+        with pytest.raises(tag_errors()):
             aead.decrypt(nonce, sealed, associated)
         return
     assert aead.encrypt(nonce, field_bytes(vector, "msg"), associated) == sealed
@@ -80,10 +87,10 @@ def test_modified_input_fails_authentication() -> None:
     for position in range(len(sealed)):
         forged = bytearray(sealed)
         forged[position] ^= 1
-        with pytest.raises(InvalidTag):
+        with pytest.raises(tag_errors()):
             Aegis(AEGIS_KEY).decrypt(AEGIS_NONCE, memoryview(forged), b"with")
     for size in range(len(sealed)):
-        with pytest.raises(InvalidTag):
+        with pytest.raises(tag_errors()):
             Aegis(AEGIS_KEY).decrypt(AEGIS_NONCE, sealed[:size], b"with")
 
 
@@ -139,3 +146,23 @@ def test_noise_works_without_pynacls_private_module(hidden: str, cipher: str) ->
         assert bytes(opened[0]) == b"sealed"
         """
     subprocess.run([sys.executable, "-c", code], check=True, cwd=Path(__file__).parents[3])
+
+
+@pytest.mark.parametrize("name", ["AESGCM", "ChaChaPoly"])
+@pytest.mark.parametrize("size", [0, 1, 32, 1000])
+def test_handshakes_and_records_use_the_same_cipher(name, size):
+    cipher = suite_by_names(name, "SHA256").cipher
+    light, bulk, nonce = cipher.handshake_aead(KEY), cipher.aead(KEY), cipher.nonce.pack(size)
+    sealed = bulk.encrypt(nonce, bytes(size), b"context")
+    assert light.encrypt(nonce, memoryview(bytes(size)), b"context") == sealed
+    assert light.decrypt(nonce, sealed, b"context") == bytes(size)
+    for forged, context in ((sealed, None), (sealed[:-1], b"context"), (b"", b"context")):
+        with pytest.raises(tag_errors()):
+            light.decrypt(nonce, forged, context)
+
+
+def test_a_process_that_cannot_import_cryptography_still_has_a_cipher(monkeypatch):
+    cipher = suite_by_names("ChaChaPoly", "SHA256").cipher
+    sealed = cipher.aead(KEY).encrypt(bytes(12), b"text", None)
+    monkeypatch.setitem(sys.modules, "cryptography.hazmat.primitives.ciphers.aead", None)
+    assert cipher.aead(KEY).decrypt(bytes(12), sealed, None) == b"text"
