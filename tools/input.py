@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import codecs
 import re
-import shutil
 import threading
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
@@ -65,6 +64,8 @@ def found_program(program: Sequence[str]) -> tuple[str, ...]:
     """Resolve a command's program to its path, which Windows needs. Raises OptionError if it is not found."""
     if not program or any("\0" in word for word in program):
         raise OptionError("command", 'must be a program with its arguments, such as ["uptime", "-p"]')
+    import shutil  # It loads three compression libraries, and few commands need it.
+
     if (path := shutil.which(program[0])) is None:
         raise OptionError("command", f"program {program[0]!r} was not found, or is not executable")
     return (path, *program[1:])

@@ -5,6 +5,8 @@ from __future__ import annotations
 import gc
 import sys
 
+_SHORT_COMMANDS = frozenset({"call", "find", "get", "peers", "pub"})
+
 
 def main() -> int:
     """Run the command line and return its exit status."""
@@ -13,6 +15,10 @@ def main() -> int:
     from covey.tools.main import run
 
     raise_file_limit()
+    if not _SHORT_COMMANDS.isdisjoint(sys.argv[1:3]):
+        from covey.mesh.preload import expect_short_life
+
+        expect_short_life()
     status = run(sys.argv[1:])
     gc.freeze()  # otherwise the final collection at exit would traverse everything that the imports created
     return status
