@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from binascii import crc32
 from collections.abc import Callable
+from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -29,12 +30,15 @@ from covey.security.trust.node_ids import belongs_to
 from ..sighting import Place, announces
 from .announcer import Announcer
 from .listener import AnnouncementListener
-from .precautions import ProvenNode
+from .precautions import Challenge, ProvenNode
 from .wire import (
     BEHIND,
     BRIEF,
+    CONTENT_AT,
     KIND_ADVERTISEMENT,
     NO_TOKEN,
+    SEQUENCE_AT,
+    UUID_AT,
     WANTS_REPLY,
     Advertisement,
     Notice,
@@ -48,6 +52,16 @@ if TYPE_CHECKING:
 
 _INTERVAL_AT = slice(4, 8)
 """Position of the interval in an advertisement. It changes on its own, which is not worth a query."""
+_STATUS_AT = slice(8, 12)
+_BEACON_UUID_AT, _BEACON_PORT_AT = slice(0, 16), slice(56, 58)
+"""Positions in the content of a `SealedBeacon`."""
+_REDUNDANT_FOR = 3.0
+"""Seconds after a neighbour's datagram in which its unchanged broadcasts are dropped unchecked during an overload."""
+_SLOW_ANSWER, _PROGRESS_TIME, _MAX_QUEUE_TIME = 0.1, 2.0, 20.0
+"""After an answer that took longer than the first, queries are not retried for the second, up to an age of the third.
+All are in seconds."""
+_MANY_QUERIES = 6
+"""With fewer outstanding queries, a slow answer more likely means a lost datagram than an overload."""
 _MAX_KEYS = 8192
 """Maximum nodes whose keys are kept; the least recently heard is evicted first."""
 
@@ -74,6 +88,11 @@ class MemberAnnouncer(Announcer):
         self._refused = refused
         self._keys: BoundedTable[UUID, bytes] = BoundedTable(_MAX_KEYS)
         self._brief = b""
+        self._progress_at = -inf
+        """When a queried node last gave a slow answer."""
+        self._is_overloaded = False
+        self._introduced: BoundedTable[UUID, None] = BoundedTable(_MAX_KEYS)
+        """The nodes that are being queried, and were sent our full advertisement."""
 
     # -- sending
 
@@ -116,6 +135,11 @@ class MemberAnnouncer(Announcer):
 
     # -- receiving
 
+    def is_redundant_beacon(self, beacon: bytes) -> bool:
+        """Whether a datagram is a known node's beacon and not a goodbye, at a time when CPU time is scarce."""
+        body = self._members.peek_beacon(beacon) if self._is_overloaded else b""
+        return body[_BEACON_UUID_AT] in self._raw_known and any(body[_BEACON_PORT_AT])
+
     def beacon_heard(self, uuid: UUID, place: Place, now: float, key: bytes | None = None) -> bool:
         """Handle a signed beacon; return False if we must connect to its sender.
 
@@ -137,6 +161,9 @@ class MemberAnnouncer(Announcer):
 
     def receive(self, datagram: bytes, place: Place, now: float) -> None:
         """Handle a datagram that begins with `PREFIX`. Never raises."""
+        self._is_overloaded = now < self._progress_at + _PROGRESS_TIME
+        if self._is_overloaded and self._is_redundant(self._members.peek(datagram), place, now):
+            return
         opened = self._members.open_from(datagram)
         if opened is None:
             self.discarded += 1
@@ -150,6 +177,19 @@ class MemberAnnouncer(Announcer):
                 self._examine(notice, (sender, certificate), place, now)
         except ProtocolError:
             self.discarded += 1
+
+    def _is_redundant(self, body: bytes, place: Place, now: float) -> bool:
+        """Whether an unverified broadcast repeats what a neighbour has just said, so that it can be dropped."""
+        known = self._raw_known.get(body[UUID_AT])
+        if known is None or body[0] != KIND_ADVERTISEMENT or known.is_off_link:
+            return False
+        if int.from_bytes(body[SEQUENCE_AT], "big") <= known.highest:
+            return True  # A unicast has overtaken it.
+        return (
+            now < known.seen_at + _REDUNDANT_FOR
+            and place.host == known.place.host
+            and int.from_bytes(body[CONTENT_AT:][_STATUS_AT], "big") == _digest(known.content)
+        )
 
     def _examine(
         self, notice: Notice, proof: tuple[bytes | None, bytes | None], place: Place, now: float
@@ -181,17 +221,44 @@ class MemberAnnouncer(Announcer):
     def _challenge(self, notice: Notice, place: Place, now: float) -> None:
         """Query an unknown node, or connect if it could not decrypt the query, so that it learns why."""
         if not notice.flags & BEHIND:
+            challenge = self._challenges.get(notice.uuid)
+            if (
+                notice.is_for_all
+                and challenge is not None
+                and challenge.echo != NO_TOKEN
+                and self._is_queued(challenge, now)
+            ):
+                return
             super()._challenge(notice, place, now)
         elif self._query_limit.take(now):
             self._listener.met(notice.uuid, decode_advertisement(notice.content), place, partial=True)
 
+    def _is_queued(self, challenge: Challenge, now: float) -> bool:
+        """Whether a query is more likely queued than lost, because slow answers to others keep arriving.
+
+        When many members start on a few cores, retries would add to the load that delays the answers.
+        """
+        return now < self._progress_at + _PROGRESS_TIME and now < challenge.sent_at + _MAX_QUEUE_TIME
+
+    def _retry_challenge(self, uuid: UUID, challenge: Challenge, now: float) -> None:
+        if challenge.place.relay is None and not challenge.has_failed and self._is_queued(challenge, now):
+            challenge.due = self._progress_at + _PROGRESS_TIME
+        else:
+            super()._retry_challenge(uuid, challenge, now)
+
     def _meet(self, notice: Notice, place: Place, now: float) -> None:
         uuid = notice.uuid
         challenge = self._challenges.get(uuid)
+        is_crowded = self._is_overloaded or len(self._challenges) >= _MANY_QUERIES
+        if is_crowded and challenge is not None and now > challenge.sent_at + _SLOW_ANSWER:
+            self._progress_at = now
         if notice.flags & BRIEF:
-            # It is present, but did not yet know that we are a member.
-            self._send_challenge(uuid, place, notice.token, now)
+            # It is present, but did not yet know that we are a member. Our answer may already be on its way.
+            if challenge is None or uuid not in self._introduced or not self._is_queued(challenge, now):
+                self._introduced[uuid] = None
+                self._send_challenge(uuid, place, notice.token, now)
             return
+        self._introduced.pop(uuid, None)
         super()._meet(notice, place, now)
         if (
             notice.flags & WANTS_REPLY

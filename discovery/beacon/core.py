@@ -310,6 +310,9 @@ class BeaconCore:
 
     def _count_nodes(self) -> None:
         met = self._announcer.met if self._announcer is not None else 0
+        if self._announcer is not None and not self._announcer.is_open:
+            # Waiting for the handshakes would keep the interval short just while the link is busiest.
+            met += len(self._announcer.being_verified())
         self._pace.nodes_known(
             self._audience.regular + met, self._audience.total + met, on_ring=self.is_all_on_ring
         )

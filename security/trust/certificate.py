@@ -18,6 +18,7 @@ import hashlib
 from collections.abc import Iterable
 from typing import ClassVar, Self
 
+from covey.bounded import BoundedTable
 from covey.errors import OptionError, ProtocolError
 from covey.values import Value
 
@@ -39,6 +40,8 @@ CERTIFICATE_TITLE = "CERTIFICATE"
 REVOCATIONS_TITLE = "REVOCATIONS"
 ROTATION_TITLE = "ROTATION"
 _CERTIFICATE, _LIST, _ROTATION = b"CVC\x01", b"CVL\x02", b"CVR\x01"
+_encoded: BoundedTable[bytes, tuple[Certificate, bytes]] = BoundedTable(256)
+"""Recently encoded certificates, by signature."""
 _SERIAL_SIZE = 8
 _KEY_SIZE = 32
 _MAX_ROLES = 32
@@ -66,6 +69,13 @@ class Certificate(Document):
     """Its Ed25519 public key, 32 bytes."""
     roles: tuple[str, ...] = ()
     permissions: Permissions = UNRESTRICTED
+
+    def encode(self) -> bytes:
+        """Return the encoded certificate. Each handshake datagram needs two, so the result is cached."""
+        cached = _encoded.get(self.signature)
+        if cached is None or cached[0] is not self:
+            cached = _encoded[self.signature] = self, super().encode()
+        return cached[1]
 
     def body(self) -> bytes:
         """Return the signed bytes. Raises OptionError if a field has an invalid value."""

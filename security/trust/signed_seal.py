@@ -110,14 +110,7 @@ class SignedSealer:
 
     def open_from(self, data: bytes, location: bytes = b"") -> Opened | None:
         """Return the content and sender of an announcement, or None if it is not from a member."""
-        if not data.startswith(MAGIC) or not SIGNED_OVERHEAD <= len(data) <= _MAX_SIZE:
-            return None
-        nonce = data[len(MAGIC) : _CONTENT_OFFSET]
-        key = self._keys.opening_key(nonce)
-        if key is None:
-            return None
-        content = AeadKey(key).open(data[_CONTENT_OFFSET:], MAGIC + location, nonce)
-        if content is None:
+        if (content := self._decrypt(data, location)) is None:
             return None
         identity, signature = content[:_ID_SIZE], content[_ID_SIZE : _ID_SIZE + SIGNATURE_SIZE]
         body = content[_ID_SIZE + SIGNATURE_SIZE :]
@@ -128,6 +121,17 @@ class SignedSealer:
         if not self._verify_signature(data, signing_key, signature, _signed_bytes(location, body)):
             return None
         return Opened(body, curve_key)
+
+    def peek(self, data: bytes, location: bytes = b"") -> bytes:
+        """Return the body without checking its signature, or empty bytes. It may only decide to drop the data."""
+        return (self._decrypt(data, location) or b"")[_ID_SIZE + SIGNATURE_SIZE :]
+
+    def _decrypt(self, data: bytes, location: bytes) -> bytes | None:
+        if not data.startswith(MAGIC) or not SIGNED_OVERHEAD <= len(data) <= _MAX_SIZE:
+            return None
+        nonce = data[len(MAGIC) : _CONTENT_OFFSET]
+        key = self._keys.opening_key(nonce)
+        return None if key is None else AeadKey(key).open(data[_CONTENT_OFFSET:], MAGIC + location, nonce)
 
     def _verify_signature(self, data: bytes, signing_key: bytes, signature: bytes, statement: bytes) -> bool:
         if self._verified.get(data) == signing_key:
@@ -233,6 +237,16 @@ class MemberAnnouncements:
         """Return the body, or None if the datagram is not from a member, or not for us."""
         opened = self.open_from(datagram)
         return None if opened is None else opened[0]
+
+    def peek(self, datagram: bytes) -> bytes:
+        """Return the unverified body of a broadcast announcement; empty for any other datagram."""
+        if not datagram.startswith(_BROADCAST_MAGIC):
+            return b""
+        return self._sealer.peek(MAGIC + datagram[len(_BROADCAST_MAGIC) :], _LOCATION)
+
+    def peek_beacon(self, datagram: bytes) -> bytes:
+        """Return the unverified content of a signed beacon; empty for any other datagram."""
+        return self._sealer.peek(datagram)
 
     def open_from(self, datagram: bytes) -> tuple[bytes, bytes | None, bytes | None] | None:
         """Return (body, sender, certificate), or None if the datagram is not from a member, or not for us.

@@ -1,0 +1,50 @@
+"""Members that start together on too few cores do not add to the load by repeating their queries."""
+
+import asyncio
+import time
+from collections import Counter
+
+from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.precautions import Challenge
+from covey.security.trust import signed_seal
+from tests.mesh.key_helpers import CertificateAuthority
+from tests.simulation import simulated
+from tests.simulation.world.loop import PROCESS
+from tests.waiting import until
+
+NODES = 12
+COST = 0.08
+"""Seconds for each cryptographic operation: twelve such nodes are as busy as a hundred on two cores."""
+
+
+@simulated
+async def test_a_pair_needs_few_datagrams_under_overload(world, tmp_path, monkeypatch):
+    counts, debts = Counter(), {}
+
+    def slow_down(owner, name, cost=COST):
+        function = getattr(owner, name)
+
+        def slow(*arguments, **options):
+            counts[name] += 1
+            process = PROCESS.get()
+            if process not in debts:
+                # Blocking in a timer lets the other timers run first, as they do in a real event loop.
+                asyncio.get_running_loop().call_later(1e-6, lambda: time.sleep(debts.pop(process)))
+            debts[process] = debts.get(process, 0) + cost
+            return function(*arguments, **options)
+
+        monkeypatch.setattr(owner, name, slow)
+
+    slow_down(signed_seal, "is_signed")
+    slow_down(signed_seal.MemberAnnouncements, "seal_to")
+    slow_down(signed_seal.MemberAnnouncements, "_open_private")
+    slow_down(Announcer, "_send_challenge", 0)
+    slow_down(Challenge, "retry", 0)
+    monkeypatch.setattr("covey.discovery.beacon.sockets._DATAGRAMS_PER_WAKEUP", 8)
+    authority, lan, members = CertificateAuthority(tmp_path), world.link(), []
+    for number in range(NODES):
+        members.append(await world.host(f"n{number}", lan).start_node(trust=authority.member(f"n{number}")))
+        await asyncio.sleep(0.1)
+    await until(lambda: all(len(member.node.peers()) == NODES - 1 for member in members), timeout=60)
+    pairs = NODES * (NODES - 1) / 2
+    assert counts["_send_challenge"] + counts["retry"] < 4.2 * pairs  # Two suffice.
