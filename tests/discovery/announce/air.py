@@ -78,6 +78,9 @@ class Speaker:
     def rejoined(self) -> None:
         pass
 
+    def timed(self, uuid: UUID, seconds: float) -> None:
+        pass
+
     def called(self, caller: UUID, ticket: bytes, target: int) -> None:
         self.calls.append((caller, ticket, target))
 
