@@ -28,13 +28,11 @@ _STOP_SIGNALS = ("SIGINT", "SIGTERM", "SIGHUP", "SIGBREAK")
 _hangup_handlers: list[Callable[[], object]] = []
 
 
-def run_interruptible(main: Main, *, grace: float = GRACE, stopped: int | None = None) -> int:
+def run_interruptible(main: Main, *, grace: float = GRACE) -> int:
     """Run a command that ends by itself, and return its status, or 128 plus the number of the signal that stopped it.
 
     Its cleanup is cancelled after `grace` seconds.
     """
-    if stopped is not None:
-        return run_daemon(main)
     return _run(main, is_daemon=False, grace=grace)
 
 

@@ -66,6 +66,7 @@ class FakeNode:
         events: Iterable[Event] = (),
         messages: Iterable[TopicMessage] = (),
         subscribers: int = 0,
+        dropped: int = 0,
     ) -> None:
         self.name = "me"
         self.mesh = "lab"
@@ -82,6 +83,7 @@ class FakeNode:
         self._peers = list(peers)
         self._events = list(events)
         self._messages = list(messages)
+        self._dropped = dropped
 
     async def __aenter__(self) -> Self:
         self.is_entered = True
@@ -155,7 +157,7 @@ class FakeNode:
             peers=len(self._peers),
             published=len(self.published),
             published_to=0,
-            publish_dropped=0,
+            publish_dropped=self._dropped,
             received=0,
             received_dropped=0,
             events_missed=0,

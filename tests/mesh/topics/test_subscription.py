@@ -16,6 +16,7 @@ from covey.mesh.topics.message import MessageBlock, TopicMessage
 from covey.mesh.topics.subscription import MESSAGES_LIMIT, Subscription
 from covey.mesh.topics.values import Encoding
 from covey.mesh.topics.wire import BLOCK, encode_times, read_block
+from tests.waiting import until
 
 SENDER = Peer(UUID(int=1), "a", "tcp://10.0.0.1:1")
 
@@ -184,3 +185,18 @@ async def test_a_message_for_a_task_that_was_just_cancelled_is_not_lost() -> Non
     await asyncio.wait([reading])
     assert reading.cancelled()
     assert (await anext(subscription)).data == b"x"
+
+
+async def test_a_callback_that_awaits_a_cancelled_task_gets_the_next_message(caplog):
+    seen = []
+
+    async def callback(message):
+        seen.append(message.data)
+        (future := asyncio.get_running_loop().create_future()).cancel()
+        await future
+
+    async with Subscription("", lambda _: None, lambda _: None).on_message(callback) as subscription:
+        for data in (b"1", b"2"):
+            subscription.put(TopicMessage("t", data, Peer(UUID(int=1), "a", "")))
+        await until(lambda: seen == [b"1", b"2"])
+    assert "the callback for '' failed" in caplog.text

@@ -1,12 +1,13 @@
 from __future__ import annotations
 
 import json
+from datetime import datetime
 
 import pytest
 
 from covey.mesh.topics.message import TopicMessage
 from covey.tools.commands.sub import print_messages
-from tests.tools.fakes import FakeNode, peer
+from tests.tools.fakes import FakeNode, FakeSubscription, peer
 
 MESSAGES = [
     TopicMessage("temp/kitchen", b"21.5", peer()),
@@ -20,6 +21,19 @@ async def test_messages_are_printed_until_the_count_is_reached(capfd: pytest.Cap
     await print_messages(node, "temp/", 2, as_json=False)
     assert node.patterns == ["temp/"]
     assert capfd.readouterr().out == "temp/kitchen 21.5\ntemp/cellar \\x00\\xff\n"
+
+
+async def test_timestamps_begin_each_line(capfd: pytest.CaptureFixture[str]) -> None:
+    message = TopicMessage("t", b"1", peer(), published=1_700_000_000_250_000_000)
+    await print_messages(FakeNode(messages=[message]), "", 1, as_json=False, timestamps=True)
+    time, line = capfd.readouterr().out.split(" ", 1)
+    assert (datetime.fromisoformat(time).timestamp(), line) == (1_700_000_000.25, "t 1\n")
+
+
+async def test_losses_are_reported_once(capfd: pytest.CaptureFixture[str], monkeypatch) -> None:
+    monkeypatch.setattr(FakeSubscription, "missed", 7)
+    await print_messages(FakeNode(messages=MESSAGES), "", 2, as_json=False)
+    assert capfd.readouterr().err.count("7 messages missed") == 1
 
 
 async def test_json_keeps_every_byte(capfd: pytest.CaptureFixture[str]) -> None:
