@@ -1,4 +1,4 @@
-"""What `covey call` and `covey map` share: how requests are sent, and how answers are printed."""
+"""What the commands for services share: their options, and how answers are printed."""
 
 from __future__ import annotations
 
@@ -6,8 +6,18 @@ import json
 
 import click
 
+from covey.mesh.services import DEFAULT_DRAIN
+
 from .output import data_fields, data_text
 
+drain_option = click.option(
+    "--drain",
+    type=click.FloatRange(min=0),
+    default=DEFAULT_DRAIN,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long running calls of a service may take to finish after Ctrl-C or SIGTERM.",
+)
 value_option = click.option(
     "--value",
     "encoding",

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Self
 from covey.errors import CoveyError, OptionError, PermissionDenied, ResourceError
 from covey.mesh.catalog.offer import Offer, OfferSettings
 from covey.mesh.headers import MAX_GROUPS
+from covey.mesh.services import DEFAULT_DRAIN
 from covey.mesh.services.messages import MAX_SERVICES
 from covey.mesh.services.server import Call, Serving
 from covey.security.trust.permissions import UNRESTRICTED, Action, Permissions
@@ -34,6 +35,7 @@ class Configured:
         fixed: the command line, which takes precedence if the file offers the same port.
         file: the path of the file, or None.
         answer: runs a program for a call, and returns its output.
+        drain: seconds for which running calls may finish when their service is withdrawn.
     """
 
     def __init__(
@@ -44,15 +46,18 @@ class Configured:
         answer: Callable[[tuple[str, ...], Call], Awaitable[bytes]],
         *,
         interval: float = POLL_INTERVAL,
+        drain: float = DEFAULT_DRAIN,
     ) -> None:
         self._node = node
         self._fixed = fixed
         self._file = file
         self._answer = answer
         self._interval = interval
+        self._drain = drain
         self._applied = AgentConfig()
         self._offers: dict[tuple[str, str, int], Offer] = {}
         self._servings: dict[str, Serving] = {}
+        self._programs: dict[str, tuple[str, ...]] = {}
         self._task: asyncio.Task[None] | None = None
         self._is_reload_requested = False
 
@@ -150,11 +155,13 @@ class Configured:
         for tag in set(self._applied.tags) - tags:
             await node.leave(tag)
         self._applied = AgentConfig(tuple(tags), tuple(offers.values()), config.programs)
-        for name in self._servings.keys() - config.programs.keys():
-            await self._servings.pop(name).__aexit__()
+        self._programs |= config.programs  # A service that is removed needs its program until it is drained.
+        removed = [self._servings.pop(name) for name in self._servings.keys() - config.programs.keys()]
+        await asyncio.gather(*(serving.__aexit__() for serving in removed))
+        self._programs = dict(config.programs)
         await self._apply_offers(offers)
         for name in config.programs.keys() - self._servings.keys():
-            self._servings[name] = await node.serve(name, self._handle).__aenter__()
+            self._servings[name] = await node.serve(name, self._handle, drain=self._drain).__aenter__()
 
     async def _apply_offers(self, wanted: dict[tuple[str, str, int], OfferSettings]) -> None:
         added = [settings for key, settings in wanted.items() if key not in self._offers]
@@ -173,7 +180,7 @@ class Configured:
         self._offers[settings.key] = await self._node.offer(**settings.arguments()).__aenter__()
 
     async def _handle(self, call: Call) -> bytes:
-        return await self._answer(self._applied.programs[call.service], call)
+        return await self._answer(self._programs[call.service], call)
 
 
 def _read(file: str) -> bytes:

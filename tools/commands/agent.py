@@ -18,6 +18,7 @@ from covey.errors import OptionError
 from covey.mesh.catalog.offer import OfferSettings, offer_settings
 from covey.mesh.config import checked_group
 from covey.mesh.headers import HEADER_MQTT
+from covey.tools.calls import drain_option
 from covey.tools.catalog.config_file import AgentConfig
 from covey.tools.catalog.configured import Configured
 from covey.tools.catalog.domain import domain_of
@@ -122,6 +123,7 @@ if TYPE_CHECKING:
     multiple=True,
     help="With --http: also accept requests for this host name, such as kitchen.fritz.box; repeatable.",
 )
+@drain_option
 @access_options
 @json_option
 def command(
@@ -129,6 +131,7 @@ def command(
     groups: tuple[str, ...],
     offers: tuple[str, ...],
     file: str | None,
+    drain: float,
     *,
     as_json: bool,
     **given: Any,
@@ -159,7 +162,9 @@ def command(
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(node)
             # The agent's own ports come first, so that no answer lacks them.
-            configured = await stack.enter_async_context(Configured(node, fixed, file, run_program))
+            configured = await stack.enter_async_context(
+                Configured(node, fixed, file, run_program, drain=drain)
+            )
             if file is not None:
                 stack.enter_context(on_hangup(configured.request_reload))
             if dns is not None:

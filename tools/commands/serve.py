@@ -12,7 +12,6 @@ from contextlib import suppress
 import click
 
 from covey.errors import ServiceError
-from covey.mesh.services import DEFAULT_DRAIN
 from covey.mesh.services.server import Call, Handler
 from covey.mesh.topics.json_values import to_payload
 from covey.system.processes import kill_group, start_detached
@@ -20,6 +19,7 @@ from covey.system.terminal import unbuffered
 from covey.system.threads import run_in_thread
 from covey.tools import nodes
 from covey.tools.advice import printable
+from covey.tools.calls import drain_option
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import data_fields, data_text, write_json, write_line, write_notice
 from covey.tools.signals import run_daemon
@@ -41,14 +41,7 @@ _STDERR_TIMEOUT = 1.0
     show_default=True,
     help="Maximum number of concurrent calls; 1000 more can wait.",
 )
-@click.option(
-    "--drain",
-    type=click.FloatRange(min=0),
-    default=DEFAULT_DRAIN,
-    show_default=True,
-    metavar="SECONDS",
-    help="How long running calls may take to finish after Ctrl-C or SIGTERM.",
-)
+@drain_option
 @click.option(
     "--newline",
     is_flag=True,

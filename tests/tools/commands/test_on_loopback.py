@@ -7,13 +7,16 @@ import os
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+import covey.blocking
 from tests.tools.cli import TIMEOUT, covey_command, covey_environment, run_covey
+from tests.waiting import blocking_until
 
 pytestmark = pytest.mark.integration
 
@@ -151,6 +154,27 @@ def test_a_publisher_without_listeners_says_so(options: list[str]) -> None:
 def test_peers_are_listed(start: Start, options: list[str]) -> None:
     start("agent", "--json", "--name", "resident").event("started")
     assert [peer["name"] for peer in list_peers(options)] == ["resident"]
+
+
+@pytest.mark.parametrize("command", ["serve", "agent"])
+def test_a_served_program_reads_json_and_finishes_after_sigterm(options, tmp_path, command) -> None:
+    started, may_end, file = tmp_path / "started", tmp_path / "end", tmp_path / "agent.toml"
+    program = ["sh", "-c", f"touch {started}; while [ ! -e {may_end} ]; do sleep 0.05; done; cat"]
+    file.write_text(f"[serve]\nwork = {json.dumps(program)}\n")
+    words = ["work", "--", *program] if command == "serve" else ["--config", str(file)]
+    with ExitStack() as stack:
+        serving = Running(command, "--drain", "60", *options, *words)
+        stack.callback(serving.end)
+        node = stack.enter_context(
+            covey.blocking.Node(interface=options[1], mesh=options[3], secret=covey.Secret.load(options[5]))
+        )
+        node.wait_for_service("work", timeout=TIMEOUT)
+        calling = stack.enter_context(ThreadPoolExecutor()).submit(node.call, "work", 49, timeout=TIMEOUT)
+        blocking_until(started.exists)
+        serving.process.terminate()
+        blocking_until(lambda: "work" not in node.services())
+        may_end.touch()
+        assert (calling.result(), serving.process.wait(TIMEOUT)) == (b"49", 0)
 
 
 def test_a_program_answers_calls(options: list[str]) -> None:
