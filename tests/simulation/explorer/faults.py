@@ -285,10 +285,12 @@ class Faults:
         await asyncio.sleep(random.uniform(0, seconds))
         *others, last = [member for member in scenario.members if not member.is_seed]
         if scenario.security.can_rotate:
-            member, delay = self._any_member(), random.choice((2, 10, 30))
-            self._note(f"FAULT {member.name} rotates the secret in {delay} s")
-            scenario.security.rotate(member.name, delay)
-            await asyncio.sleep(delay)
+            # A secret spreads for a month before it takes effect. Either step may meet the other faults.
+            members, delay = random.choice((([self._any_member()], 30 * 86_400), (scenario.members, 10)))
+            self._note(
+                f"FAULT {[member.name for member in members]} learn of a secret that begins in {delay} s"
+            )
+            scenario.security.rotate([member.name for member in members], delay)
         elif scenario.security.can_revoke and len(others) > 1:
             self._note(f"FAULT {last.name} is revoked")
             last.revoked_at = self._world.now

@@ -14,6 +14,7 @@ from .layouts import Layout, limits
 from .members import Member
 from .security import MODES
 
+_MODES = ("open", "secret", "pinned", "authority", "open", "secret", "open")
 _FAULT_TIME = 30.0
 _LONG_OUTAGE, _LONG_OUTAGE_EVERY = 3600.0, 100
 """Every hundredth seed has an outage of an hour, in a small mesh."""
@@ -34,7 +35,7 @@ class Scenario:
         self.has_long_outage = self.seed % _LONG_OUTAGE_EVERY == 0
         usual_size = 2 if self.has_long_outage else self.random.choice((2, 3, 3, 4, 6))
         self.layout = Layout(world, self.random, size or usual_size)
-        self.mode = self.random.choice(("open", "open", "secret", "secret", "pinned", "authority"))
+        self.mode = _MODES[self.seed % len(_MODES)]
         self.has_tight_limits = self.random.random() < 0.5
         self.faults = Faults(self, random.Random(f"faults {self.seed}"))
         self.invariants = Invariants(self)

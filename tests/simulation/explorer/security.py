@@ -46,13 +46,17 @@ class SharedSecret(Open):
     def credentials(self, name):
         return {"secret": covey.Secret.load(self._folder / f"{name}.secret")}
 
-    def rotate(self, name, delay):
-        """Do what `covey secret rotate` does on one member."""
-        path = self._folder / f"{name}.secret"
-        secret, begins = covey.Secret.load(path), int(time.time() + delay)
-        secret.succeed(Successor(os.urandom(32), begins, begins + _DAY))
-        secret.save(path, overwrite=True)
-        os.utime(path, ns=(time.time_ns(),) * 2)  # The real clock may not have ticked since the last change.
+    def rotate(self, names, delay):
+        """Add the next secret to the files of some members, as `covey secret rotate` does."""
+        begins = int(time.time() + delay)
+        successor = Successor(os.urandom(32), begins, begins + _DAY)
+        for path in (self._folder / f"{name}.secret" for name in names):
+            secret = covey.Secret.load(path)
+            secret.succeed(successor)
+            secret.save(path, overwrite=True)
+            os.utime(
+                path, ns=(time.time_ns(),) * 2
+            )  # The real clock may not have ticked since the last change.
 
 
 class PinnedKeys(Open):

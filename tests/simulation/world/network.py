@@ -1,6 +1,6 @@
 """Links, and the way of a packet from its sender through routers to its receivers.
 
-The whole way is computed when the packet is sent, so that it costs one event however many hops it has.
+Unless a packet has to queue, its whole way is computed when it is sent, so that it costs one event.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ MTU = 1500
 _HEADER_SIZE = 66
 _LOOPBACK_DELAY = 2e-5
 _MAX_HOPS = 8
+_SHORT_QUEUE = 1e-4
 
 
 @lru_cache(4096)
@@ -158,36 +159,47 @@ class Network:
             return now
         if host.firewall is not None:
             host.firewall.note_outgoing(packet)
-        return self._route(host, packet)
+        return self._route(now, packet, host)
 
     def _flood(self, packet, interface):
-        link = interface.link
         left_at = self._leave(packet, interface, self._loop.now)
         if left_at is None:
             return self._loop.now
+        self._continue_at(left_at, self._spread, packet, interface)
+        return left_at
+
+    def _spread(self, when, packet, interface):
+        link = interface.link
         if link.carries_multicast if packet.is_multicast else link.carries_broadcast:
             group = packet.destination[0] if packet.is_multicast else None
             for other in link.interfaces.values():
                 if other is not interface and (group is None or other.is_forwarded(group)):
-                    self._deliver(packet, other, self._cross(packet, other, left_at))
+                    self._deliver(packet, other, self._cross(packet, other, when))
+
+    def _route(self, when, packet, host, hops=0):
+        interface, neighbour = host.next_hop(packet.destination[0])
+        if neighbour is None or hops > _MAX_HOPS or (left_at := self._leave(packet, interface, when)) is None:
+            return when
+        if left_at == when:
+            self._pass_on(when, packet, neighbour, hops)
+        else:
+            self._continue_at(left_at, self._pass_on, packet, neighbour, hops)
         return left_at
 
-    def _route(self, host, packet):
-        when, left_at = self._loop.now, None
-        for _ in range(_MAX_HOPS):
-            interface, neighbour = host.next_hop(packet.destination[0])
-            if neighbour is None or (when := self._leave(packet, interface, when)) is None:
-                break
-            left_at = left_at or when
-            if (when := self._cross(packet, neighbour, when)) is None:
-                break
-            host = neighbour.host
-            if not host.is_router:
-                self._deliver(packet, neighbour, when)
-                break
-            if not host.forward(packet, neighbour):
-                break
-        return left_at or self._loop.now
+    def _pass_on(self, when, packet, interface, hops):
+        if (when := self._cross(packet, interface, when)) is None:
+            return
+        if not interface.host.is_router:
+            self._deliver(packet, interface, when)
+        elif interface.host.forward(packet, interface):
+            self._route(when, packet, interface.host, hops + 1)
+
+    def _continue_at(self, when, step, *arguments):
+        """Take the next step now, unless the packet is queued: it would hold up others that arrive before it."""
+        if when > self._loop.now + _SHORT_QUEUE:
+            self._loop.schedule(when, step, when, *arguments)
+        else:
+            step(when, *arguments)
 
     def _leave(self, packet, interface, when):
         """Return when a packet has left an interface, or None if it is lost there."""
@@ -195,6 +207,9 @@ class Network:
             return None
         if interface.bandwidth is None:
             return when
+        backlog = (interface.sending_until - when) * interface.bandwidth
+        if packet.protocol is TCP and packet.data and backlog > interface.queue_size:
+            return None  # Datagrams are bounded by their socket's buffer instead.
         interface.sending_until = (
             max(when, interface.sending_until) + _wire_size(packet) / interface.bandwidth
         )

@@ -1,0 +1,40 @@
+"""A fixed set of the explorer's seeds keeps every promise, and a seed always gives the same run."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+
+SEEDS = "1-6"
+ONCE_FAILED = {3: "17,45"}
+"""Seeds that have found a fault, by the number of nodes that they ran with."""
+MODES = {"open": 4, "secret": 1, "pinned": 2, "authority": 3}
+
+
+def explore(*arguments):
+    command = [sys.executable, "-m", "tests.simulation", "--processes", "1", *map(str, arguments)]
+    done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout[-5000:] + done.stderr
+    return done.stdout
+
+
+def test_the_first_seeds_keep_every_promise():
+    assert "0 of 6 seeds broke a promise" in explore("--seeds", SEEDS)
+
+
+@pytest.mark.parametrize("nodes", ONCE_FAILED)
+def test_seeds_that_once_failed_keep_every_promise(nodes):
+    assert re.search("^0 of", explore("--seeds", ONCE_FAILED[nodes], "--nodes", nodes), re.MULTILINE)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_seed_gives_the_same_run_with_and_without_the_debug_log(mode):
+    plain, verbose = (explore("--seeds", MODES[mode], "--nodes", 2, *more) for more in ([], ["--debug"]))
+    summary = re.search(rf"seed \d+ \(.*, {mode}, .* digest \w+", plain)[0]
+    assert summary in verbose
+    assert "DEBUG" in verbose
+    assert "FAULT" in plain
