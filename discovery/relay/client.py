@@ -18,7 +18,7 @@ from .datagrams import DatagramClient
 from .hub import Adopt, RelayHub
 from .sequences import ReplayWindow, SequenceNumbers
 from .sockets import abandon, connect, first_connected, read_exactly, send_request
-from .switchboard import RING_TIMEOUT
+from .switchboard import ANSWER_TIMEOUT
 from .wire import (
     UNKNOWN_NONCE,
     CallAnswer,
@@ -39,7 +39,7 @@ _CALL_BACK_TIMEOUT = 0.3
 _NEXT_HUB_DELAY = 0.25
 """Seconds before the next hub is tried as well, unless the previous one fails sooner."""
 _CONNECT_TIMEOUT = 3.0
-_CALL_TIMEOUT = RING_TIMEOUT + 1.0
+_CALL_TIMEOUT = ANSWER_TIMEOUT + 1.0
 """Longer than the hub waits, so that its verdict arrives."""
 _MAX_ANSWERS = 64
 """Maximum number of calls answered concurrently."""
@@ -187,8 +187,8 @@ class RelayClient:
         return next((relay for relay in self._own_hubs if relay.datagrams.serves(member)), None)
 
     @property
-    def hubs_confirm_rings(self) -> bool:
-        """Whether all hubs say when a callee is being rung. The older ones, which have no nonce, do not."""
+    def hubs_confirm_notices(self) -> bool:
+        """Whether all hubs say when a callee has been notified. The older ones, which have no nonce, do not."""
         return all(hub.nonce != UNKNOWN_NONCE for hub in self.hubs)
 
     def add_own_hub(self, relay: RelayHub, address: SocketAddress) -> None:
@@ -218,7 +218,7 @@ class RelayClient:
         """Connect to a caller, directly if possible and otherwise through the hub."""
         try:
             if not await self._call_back(hub, ring):
-                async with asyncio.timeout(RING_TIMEOUT):
+                async with asyncio.timeout(ANSWER_TIMEOUT):
                     await self._present_ticket(await connect(hub.address), ring)
         except (OSError, EOFError) as error:
             _log.debug("a call of %s by %s: %s", ring.caller, hub.host, error or type(error).__name__)
@@ -235,7 +235,7 @@ class RelayClient:
             return False
         # The caller's machine has accepted, so its program gets more time: it may be busy.
         with suppress(OSError, EOFError):
-            async with asyncio.timeout(RING_TIMEOUT / 2):
+            async with asyncio.timeout(ANSWER_TIMEOUT / 2):
                 await self._present_ticket(sock, ring)
             return True
         return False
@@ -257,13 +257,13 @@ class RelayClient:
         callee: UUID,
         target: Target,
         others: Sequence[Hub] = (),
-        ringing: Callable[[], None] = lambda: None,
+        notified: Callable[[], None] = lambda: None,
     ) -> tuple[socket.socket, Hub | None]:
         """Return a connection to a member, and the hub that it leads to; None if the member called back.
 
         Args:
             others: further hubs that may know the callee.
-            ringing: called when a hub reports that the callee's host has received the call.
+            notified: called when a hub reports that the callee's host has received the call.
 
         Raises:
             ConnectionAbortedError: the callee is registered at a hub, but does not answer.
@@ -279,7 +279,7 @@ class RelayClient:
             return encode(call, self._sealing)
 
         with self._answers.expect(confirm=True) as (ticket, called_back):
-            relayed = asyncio.create_task(_call_through(hubs, callee, request, ringing))
+            relayed = asyncio.create_task(_call_through(hubs, callee, request, notified))
             try:
                 await asyncio.wait((called_back, relayed), return_when=asyncio.FIRST_COMPLETED)
             except BaseException:
@@ -294,7 +294,7 @@ class RelayClient:
 
 
 async def _call_through(
-    hubs: Sequence[Hub], callee: UUID, request: Callable[[bytes], bytes], ringing: Callable[[], None]
+    hubs: Sequence[Hub], callee: UUID, request: Callable[[bytes], bytes], notified: Callable[[], None]
 ) -> tuple[socket.socket, Hub]:
     """Try the hubs with staggered starts, and return the first connection that is joined."""
     turns = [asyncio.Event() for _ in range(len(hubs) + 1)]
@@ -305,7 +305,7 @@ async def _call_through(
         await turns[number].wait()
         timer = asyncio.get_running_loop().call_later(_NEXT_HUB_DELAY, turns[number + 1].set)
         try:
-            return await _call_at(hubs[number], callee, request, ringing), hubs[number]
+            return await _call_at(hubs[number], callee, request, notified), hubs[number]
         except OSError as error:
             errors.append(error)
             turns[number + 1].set()
@@ -322,17 +322,17 @@ async def _call_through(
 
 
 async def _call_at(
-    hub: Hub, callee: UUID, request: Callable[[bytes], bytes], ringing: Callable[[], None]
+    hub: Hub, callee: UUID, request: Callable[[bytes], bytes], notified: Callable[[], None]
 ) -> socket.socket:
     async with asyncio.timeout(_CONNECT_TIMEOUT):
         sock = await connect(hub.address)
     try:
         if hub.uuid == callee:
-            ringing()  # A stopped hub confirms nothing, but its kernel has accepted the connection.
+            notified()  # A stopped hub confirms nothing, but its kernel has accepted the connection.
         async with asyncio.timeout(_CALL_TIMEOUT):
             answer = await send_request(sock, request, hub.nonce)
             if answer == CallAnswer.WAITING:
-                ringing()
+                notified()
                 (answer,) = await read_exactly(sock, 1)
         if answer != CallAnswer.JOINED:
             raise ConnectionRefusedError("the hub does not reach it")

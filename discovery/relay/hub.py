@@ -22,7 +22,7 @@ from .datagrams import DatagramClient, DatagramSwitch
 from .invitations import Invitations
 from .passing import Splice, WorkShare
 from .sockets import Reception, send_answer, wait_closed
-from .switchboard import MAX_PAIRS, MAX_RINGING, RING_TIMEOUT, Switchboard
+from .switchboard import ANSWER_TIMEOUT, MAX_PAIRS, MAX_PENDING_CALLS, Switchboard
 from .wire import (
     HEAD_SIZE,
     NONCE_SIZE,
@@ -46,11 +46,11 @@ _INVITATION_TIMEOUT = 600.0
 _JOINING_TIMEOUT, _MAX_JOINING_BYTES = 60.0, 5 << 20
 """Limits for a pair with a machine that is not a member yet."""
 _MAX_BACKLOG = 4096
-"""Unsent messages for a client beyond which datagrams are dropped, which leaves room for gossip and rings."""
+"""Unsent messages for a client beyond which datagrams are dropped, which leaves room for gossip and calls."""
 _CHECK_INTERVAL = 1.0
 """Seconds between checks that both ends of a pair are alive, and that its member still belongs to the mesh."""
 _ACK_POLL_INTERVAL = 0.05
-"""Seconds between checks whether a ring or probe was acknowledged; the kernel has no event for that."""
+"""Seconds between checks whether a RING or probe was acknowledged; the kernel has no event for that."""
 Adopt = Callable[[socket.socket, Target, str], None]
 """Adopts a member's connection as if it had arrived at this node's own port; the string is the member's address."""
 _Partner = asyncio.Future[socket.socket | None]
@@ -66,7 +66,7 @@ class RelayHub:
         sequence: returns the sequence of the next message.
         send: sends a message to a gossip client.
         adopt: takes calls for this node.
-        ring_timeout: seconds for which a call waits for its callee.
+        answer_timeout: seconds for which a call waits for its callee.
         is_peer: returns whether a member is a peer of this node now.
         silence: returns for how long a gossip client's host has been silent, if data to it is unacknowledged.
         backlog: returns the number of unsent messages for a gossip client.
@@ -84,7 +84,7 @@ class RelayHub:
         sequence: Callable[[], int],
         send: Callable[[bytes, bytes], None],
         adopt: Adopt,
-        ring_timeout: float = RING_TIMEOUT,
+        answer_timeout: float = ANSWER_TIMEOUT,
         is_peer: Callable[[UUID], bool] = lambda _uuid: False,
         silence: Callable[[bytes], float] = lambda _client: 0.0,
         backlog: Callable[[bytes], int] = lambda _client: 0,
@@ -97,7 +97,7 @@ class RelayHub:
         self._sequence = sequence
         self._send = send
         self._adopt = adopt
-        self._ring_timeout = ring_timeout
+        self._answer_timeout = answer_timeout
         self._is_peer = is_peer
         self._silence = silence
         self._backlog = backlog
@@ -106,7 +106,7 @@ class RelayHub:
         self._board = Switchboard(self.nonce)
         self._share = WorkShare()
         self._reception = Reception(self._handle_connection)
-        self._ringing: dict[bytes, tuple[CallMember, str, _Partner]] = {}
+        self._pending: dict[bytes, tuple[CallMember, str, _Partner]] = {}
         """The calls that wait for their callee by ticket, with the caller's address."""
         self._invitations: Invitations[_Partner] = Invitations()
         self._verified_at: BoundedTable[UUID, float] = BoundedTable(MAX_PAIRS)
@@ -159,12 +159,12 @@ class RelayHub:
                 is_member = partial(self._may_forward, request.uuid, message[HEAD_SIZE:])
                 self.datagrams.register(request.uuid, client, place, is_member)
             self._send(client, encode(Seen(self._own, self._sequence(), place), self._sealing))
-            self._ring_again(request.uuid)
+            self._notify_again(request.uuid)
 
     def handle_disconnect(self, place: str) -> None:
         """Handle the end of the gossip connection from `place`."""
         for member in self._board.unregister(place):
-            self._ring_again(member)
+            self._notify_again(member)
         self.datagrams.unregister(place)
 
     def _may_forward(self, member: UUID, proof: bytes) -> bool:
@@ -187,18 +187,18 @@ class RelayHub:
         started_at = time.time() - (self._loop.time() - self._started)
         return self._board.admit(request, started_at, is_peer=self._is_peer(request.uuid))
 
-    def _ring_again(self, member: UUID) -> None:
-        """Ring a member again after its connections have changed, because the last ring may have gone to a dead one."""
-        for call, address, partner in self._ringing.values():
+    def _notify_again(self, member: UUID) -> None:
+        """Notify a member again after its connections have changed: the last RING may have gone to a dead one."""
+        for call, address, partner in self._pending.values():
             if call.callee == member and not partner.done():
-                self._ring(call, address, partner)
+                self._notify(call, address, partner)
 
-    def _ring(self, call: CallMember, address: str, partner: _Partner) -> None:
-        is_rung = False
+    def _notify(self, call: CallMember, address: str, partner: _Partner) -> None:
+        is_notified = False
         for client in self._board.clients_of(call.callee):
             ring = Ring(self._own, self._sequence(), call.ticket, call.target, call.uuid, call.port, address)
-            is_rung |= self._try_send(client, encode(ring, self._sealing))
-        if not is_rung:
+            is_notified |= self._try_send(client, encode(ring, self._sealing))
+        if not is_notified:
             partner.set_result(None)
 
     # -- connections to be joined
@@ -219,8 +219,8 @@ class RelayHub:
             partner = None
             if isinstance(request, JoinByCode):
                 partner = self._invitations.take(request.number, self._loop.time())
-            elif isinstance(request, bytes) and request in self._ringing:
-                partner = self._ringing[request][2]
+            elif isinstance(request, bytes) and request in self._pending:
+                partner = self._pending[request][2]
             if partner is None or partner.done():
                 await _refuse(sock, CallAnswer.UNKNOWN)
             else:
@@ -245,30 +245,30 @@ class RelayHub:
                 self._board.release(request.uuid)
 
     async def _call(self, sock: socket.socket, call: CallMember, proof: bytes) -> None:
-        if len(self._ringing) >= MAX_RINGING or call.ticket in self._ringing:
+        if len(self._pending) >= MAX_PENDING_CALLS or call.ticket in self._pending:
             await _refuse(sock, CallAnswer.BUSY)
             return
         partner: _Partner = self._loop.create_future()
-        self._ringing[call.ticket] = ringing = call, _address_of(sock), partner
+        self._pending[call.ticket] = pending = call, _address_of(sock), partner
         confirming = None
         try:
-            self._ring(*ringing)
+            self._notify(*pending)
             if call.nonce is not None:  # Older members would take WAITING for a refusal.
                 confirming = asyncio.create_task(
-                    self._confirm_ring(sock, call.callee), name="ring of a member"
+                    self._confirm_notice(sock, call.callee), name="notice to a callee"
                 )
-            other = await _wait_for_partner(sock, partner, self._ring_timeout)
+            other = await _wait_for_partner(sock, partner, self._answer_timeout)
         finally:
             if confirming is not None:
                 confirming.cancel()
-            del self._ringing[call.ticket]
+            del self._pending[call.ticket]
         if other is None:
             await _refuse(sock, CallAnswer.UNKNOWN)
         else:
             await self._join((sock, other), call.uuid, proof)
 
-    async def _confirm_ring(self, sock: socket.socket, callee: UUID) -> None:
-        """Reply WAITING once the callee's kernel has acknowledged the ring, as it does for a stopped process."""
+    async def _confirm_notice(self, sock: socket.socket, callee: UUID) -> None:
+        """Reply WAITING once the callee's kernel has acknowledged the RING, as it does for a stopped process."""
         await self._wait_for_ack(callee, inf)
         with suppress(OSError):
             sock.send(bytes((CallAnswer.WAITING,)))  # Nothing was forwarded yet, so there is room.

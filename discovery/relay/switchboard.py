@@ -1,4 +1,4 @@
-"""Sans-I/O hub state: which requests to accept, and where to ring each member."""
+"""Sans-I/O hub state: which requests to accept, and where to notify each member."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from .wire import Request, Wait
 MAX_PAIRS = 1000
 """Pairs of connections that a hub joins at a time, including those whose second half has not arrived."""
 MAX_PAIRS_PER_MEMBER = 64
-MAX_RINGING = 256
+MAX_PENDING_CALLS = 256
 """Calls that wait for their callee."""
-RING_TIMEOUT = 5.0
+ANSWER_TIMEOUT = 5.0
 _MAX_MEMBERS = 20_000
 _MAX_REGISTRATIONS = 4
 """Gossip connections of one member to this hub."""
@@ -66,7 +66,7 @@ class Switchboard:
         return request.sequence >= started_at * 1e6 or (is_peer and last_wait is not None)
 
     def register(self, member: UUID, client: bytes, place: str) -> None:
-        """Record that a member can be rung as the gossip client at `place`."""
+        """Record that a member can be notified as the gossip client at `place`."""
         others = [item for item in self._members.get(member, {}).items() if item[0] != place]
         self._members[member] = dict([*others, (place, client)][-_MAX_REGISTRATIONS:])
 

@@ -18,7 +18,7 @@ from covey.system.descriptors import OUT_OF_RESOURCES
 from covey.system.sockets import open_socket
 from covey.unexpected import contained
 
-from ..peers.port_owner import has_other_owner
+from ..links.port_owner import has_other_owner
 
 _TIMEOUT = 1.2
 """Seconds per connection, which allows for one retransmission."""

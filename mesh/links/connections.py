@@ -14,11 +14,11 @@ from covey.unexpected import note
 
 from ..config import NodeConfig
 from ..peers.actions import Action, Connect, Redial
-from ..peers.port_owner import answer_owner_query
 from ..zre.core import ZreCore
-from .callback import Callbacks
+from .dial_back import DialBacks
 from .outgoing import OutgoingConnections
 from .path_probe import PathProbe
+from .port_owner import answer_owner_query
 from .relayed import RelayRoutes
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ class PeerConnections:
     Attributes:
         core: the ZRE protocol.
         outgoing: one connection to the mailbox of each connected peer.
-        callbacks: requests reverse connections from peers that this node cannot connect to.
+        dial_backs: requests reverse connections from peers that this node cannot connect to.
         routes: the route to each peer, direct or through a hub.
         path_probe: probes a silent peer by that route.
     """
@@ -77,13 +77,13 @@ class PeerConnections:
         )
         core.post = self._post
         core.set_subscribing(subscribes=False)
-        self.callbacks = Callbacks(self._request_callback, hubs.adopt, hubs.answers)
+        self.dial_backs = DialBacks(self._request_dial_back, hubs.adopt, hubs.answers)
         self.routes = routes = RelayRoutes(
             lambda: hubs.client,
             driver.membership,
             arrivals,
             topics.reconnect_peer,
-            self.callbacks if config.relay else None,
+            self.dial_backs if config.relay else None,
         )
         self.path_probe = PathProbe(routes, lambda: hubs.client, self._table)
         outgoing.transport_for = lambda uuid, direct: routes.transport(uuid, Target.MAILBOX, direct)
@@ -175,7 +175,7 @@ class PeerConnections:
         elif Target.MAILBOX in path.relays:
             self.outgoing.reconnect_peer(uuid)
 
-    def _request_callback(self, uuid: UUID, ticket: bytes, target: int) -> bool:
+    def _request_dial_back(self, uuid: UUID, ticket: bytes, target: int) -> bool:
         """Ask a peer by datagram to connect to this node; return False if no datagram reaches it."""
         is_known = self._announcer.call(uuid, ticket, target, self._loop.time())
         self._announcer.transmit()
@@ -184,7 +184,7 @@ class PeerConnections:
     async def close(self, timeout: float) -> None:
         """Send the queued messages, for at most `timeout` seconds, and close all connections."""
         self.routes.close()
-        self.callbacks.close()
+        self.dial_backs.close()
         self._hubs.answers.close()
         await self._topics.close()
         await asyncio.gather(self.outgoing.close(timeout), self._listener.close(timeout))

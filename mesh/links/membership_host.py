@@ -15,8 +15,8 @@ from covey.unexpected import contained
 
 from ..config import NodeConfig
 from ..peers.host import MembershipHost
-from ..peers.reach import Check, ReachChecks
 from .addresses import is_local_address
+from .reach import Check, ReachChecks
 
 if TYPE_CHECKING:
     from ..peers.directory import PeerDirectory
@@ -101,7 +101,7 @@ class NodeMembershipHost(MembershipHost):
 
     def dial_back(self, endpoint: str, ticket: bytes, target: int) -> None:
         if self._config.relay:
-            self.links.open().connections.callbacks.answer(endpoint, ticket, target)
+            self.links.open().connections.dial_backs.answer(endpoint, ticket, target)
 
     def has_relays(self) -> bool:
         return self.links.relays is not None and bool(self.links.relays.hubs)

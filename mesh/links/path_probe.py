@@ -119,9 +119,9 @@ class PathProbe:
             await asyncio.sleep(_CALL_INTERVAL)
 
     def _counts_as_failed(self, record: PeerRecord) -> bool:
-        """Whether a ring that no hub has confirmed counts as a failed probe."""
+        """Whether a call that no hub has confirmed counts as a failed probe."""
         client = self._client()
-        is_confirmable = client is not None and client.hubs_confirm_rings
+        is_confirmable = client is not None and client.hubs_confirm_notices
         return is_confirmable and not record.is_open and self._has_datagram_evidence(record)
 
     def _has_datagram_evidence(self, record: PeerRecord) -> bool:

@@ -29,15 +29,15 @@ from covey.unexpected import contained
 from ..diagnosis import why_unreached
 from ..headers import HEADER_HUB
 from ..peers.path import Path, Relay
-from ..peers.port_owner import has_other_owner
 from ..peers.record import LinkState, PeerState
+from .port_owner import has_other_owner
 
 if TYPE_CHECKING:
     from covey.discovery.relay.client import RelayClient
 
     from ..peers.membership import Membership
     from .arrivals import Arrivals
-    from .callback import Callbacks
+    from .dial_back import DialBacks
 
 _HEAD_START = 0.3
 """Seconds that a direct connection gets before the peer is called, too."""
@@ -68,7 +68,7 @@ class RelayRoutes:
     Args:
         client: returns the relay client; None if relaying is disabled, or no hub has been used yet.
         reconnect_topics: replaces the topics connection to a peer.
-        callbacks: requests reverse connections; None if they are disabled.
+        dial_backs: requests reverse connections; None if they are disabled.
 
     Attributes:
         on_relayed: called with the member that relays a new connection.
@@ -80,7 +80,7 @@ class RelayRoutes:
         membership: Membership,
         arrivals: Arrivals,
         reconnect_topics: Callable[[UUID], None],
-        callbacks: Callbacks | None,
+        dial_backs: DialBacks | None,
     ) -> None:
         self.on_relayed: Callable[[UUID], None] = lambda _hub: None
         self._client = client
@@ -88,7 +88,7 @@ class RelayRoutes:
         self._table = membership.table
         self._arrivals = arrivals
         self._reconnect_topics = reconnect_topics
-        self._callbacks = callbacks
+        self._dial_backs = dial_backs
         self._silent_hubs: dict[UUID, asyncio.TimerHandle] = {}
 
     def transport(self, uuid: UUID, target: Target, direct: StreamTransport) -> StreamTransport:
@@ -243,7 +243,7 @@ class RelayRoutes:
         uuid: UUID,
         target: Target,
         timeout: float | None = None,
-        ringing: Callable[[], None] = lambda: None,
+        notified: Callable[[], None] = lambda: None,
         *,
         ask_peers: bool = True,
     ) -> _Connection:
@@ -251,23 +251,23 @@ class RelayRoutes:
 
         Args:
             timeout: applies to the request by datagram.
-            ringing: as for `RelayClient.call`.
+            notified: as for `RelayClient.call`.
             ask_peers: also use some peers that are hubs, besides this node's own hubs.
 
         Raises:
             OSError: as `RelayClient.call`.
         """
-        callbacks, client = self._callbacks, self._client()
-        if callbacks is None:
+        dial_backs, client = self._dial_backs, self._client()
+        if dial_backs is None:
             raise ConnectionRefusedError("relaying is forbidden")
 
         async def by_datagram() -> _Connection:
-            return await callbacks.call(uuid, target, timeout), None
+            return await dial_backs.call(uuid, target, timeout), None
 
         if client is None:
             return await by_datagram()
         others = self._hubs_among_peers() if ask_peers else ()
-        return await first_connected([client.call(uuid, target, others, ringing), by_datagram()])
+        return await first_connected([client.call(uuid, target, others, notified), by_datagram()])
 
     async def is_at_hub(self, uuid: UUID, *, ask_peers: bool = True) -> bool:
         """Whether a node is registered at a hub, even if it does not answer now.

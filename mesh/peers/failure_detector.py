@@ -41,7 +41,7 @@ from .mass_failure import MassFailure
 from .ping_schedule import PING_AFTER, RETRY, SUSPECT_AFTER, OwnIntervals, PingSchedule
 from .pinger import PROBE_TIMEOUT, REPORTED_RETRY, Pinger
 from .record import LinkState, PeerRecord, PeerState
-from .reporter import Reporter
+from .reporter import FailureReporter
 from .ring import Ring
 from .timer_heap import TimerHeap
 
@@ -126,7 +126,7 @@ class FailureDetector:
         self._timings = timings
         self._rtt = rtt
         self._schedule = PingSchedule(own, self.ring, timings, intervals, rtt)
-        self._reporter = Reporter(self.ring, self._schedule, peers.records, peers.actions)
+        self._reporter = FailureReporter(self.ring, self._schedule, peers.records, peers.actions)
         self._pinger = Pinger(self.ring, self._schedule, peers.records, peers.actions)
         self._goodbyes = GoodbyeChecks(self._schedule, peers.actions)
         self._mass_failure = MassFailure()

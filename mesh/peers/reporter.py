@@ -27,7 +27,7 @@ _STALL_GRACE = 2.0       # intervals    for which a suspect must then stay stall
 # fmt: on
 
 
-class Reporter:
+class FailureReporter:
     """Queues one node's reports in `actions`. All times are monotonic seconds.
 
     Attributes:

@@ -18,10 +18,7 @@ CORES = (
     "covey.discovery.directory",
     "covey.discovery.sighting",
     "covey.mesh.zre",
-    *(
-        f"covey.mesh.peers.{name}"
-        for name in ("failure_detector", "finder", "forwarding", "hub_monitor", "membership", "path", "table")
-    ),
+    *(name for name in modules() if name.startswith("covey.mesh.peers.") and not name.endswith("directory")),
     *(
         f"covey.mesh.topics.multicast.{name}"
         for name in ("grouping", "member", "merger", "receiver", "sealing", "send_queue", "sender")

@@ -44,10 +44,10 @@ class Port:
 class Network:
     """A hub with members; messages to them take no connection."""
 
-    def __init__(self, ring_timeout):
+    def __init__(self, answer_timeout):
         self.members, self.taken = {}, asyncio.Queue()
         self.relay = RelayHub(
-            UUID(int=99), Unsealed(), count(1).__next__, self._send, lambda *call: None, ring_timeout
+            UUID(int=99), Unsealed(), count(1).__next__, self._send, lambda *call: None, answer_timeout
         )
         self.port = Port(self.relay.accept)
         self.place = socket.AF_INET, ("127.0.0.1", self.port.number)
@@ -77,13 +77,13 @@ class Network:
 
 
 @pytest.fixture
-def ring_timeout():
-    return switchboard.RING_TIMEOUT
+def answer_timeout():
+    return switchboard.ANSWER_TIMEOUT
 
 
 @pytest.fixture
-async def network(ring_timeout):
-    network = Network(ring_timeout)
+async def network(answer_timeout):
+    network = Network(answer_timeout)
     yield network
     for port in network.ports:
         port.close()
@@ -125,12 +125,12 @@ async def test_a_member_that_no_hub_knows_is_refused(network):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("ring_timeout", [0.2])
+@pytest.mark.parametrize("answer_timeout", [0.2])
 async def test_a_registered_callee_that_does_not_answer_is_still_present(network):
     caller, callee = network.join(1, is_open=True), network.join(2, is_open=True)
     callee.handle_message, rings = lambda *_: None, []
     with pytest.raises(ConnectionAbortedError):
-        await caller.call(UUID(int=2), Target.MAILBOX, ringing=lambda: rings.append(True))
+        await caller.call(UUID(int=2), Target.MAILBOX, notified=lambda: rings.append(True))
     assert rings
 
 

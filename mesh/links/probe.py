@@ -34,7 +34,7 @@ from covey.system.sockets import keep_alive, open_socket
 from covey.transports.lookup import lookup
 from covey.unexpected import contained
 
-from .actions import Evidence
+from ..peers.actions import Evidence
 from .port_owner import has_other_owner
 
 _MAX_CONCURRENT = 256

@@ -10,7 +10,7 @@ import pytest
 
 from covey.discovery.relay.answers import Answers
 from covey.discovery.relay.wire import Target, encode
-from covey.mesh.links.callback import Callbacks
+from covey.mesh.links.dial_back import DialBacks
 
 CALLEE = UUID(int=2)
 
@@ -20,7 +20,7 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
     taken: asyncio.Queue[tuple[socket.socket, int]] = asyncio.Queue()
     with socket.create_server(("127.0.0.1", 0)) as mailbox:
         mailbox.setblocking(False)
-        callee = Callbacks(
+        callee = DialBacks(
             lambda *_: False, lambda sock, target, _: taken.put_nowait((sock, target)), Answers()
         )
 
@@ -28,7 +28,7 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
             callee.answer(f"tcp://127.0.0.1:{mailbox.getsockname()[1]}", ticket, target)
             return uuid == CALLEE
 
-        caller = Callbacks(ask, lambda *_: None, answers := Answers())
+        caller = DialBacks(ask, lambda *_: None, answers := Answers())
         calling = asyncio.create_task(caller.call(CALLEE, Target.TOPICS))
         came, _ = await loop.sock_accept(mailbox)
         other, target = await taken.get()
@@ -41,7 +41,7 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
 
 
 async def test_without_a_datagram_or_a_ticket_there_is_no_connection() -> None:
-    calls = Callbacks(lambda *_: False, lambda *_: None, answers := Answers())
+    calls = DialBacks(lambda *_: False, lambda *_: None, answers := Answers())
     with pytest.raises(ConnectionRefusedError):
         await calls.call(CALLEE, Target.MAILBOX)
     one, other = socket.socketpair()

@@ -7,8 +7,8 @@ from uuid import uuid4
 
 import pytest
 
+from covey.mesh.links.probe import Prober
 from covey.mesh.peers.actions import Evidence
-from covey.mesh.peers.probe import Prober
 
 
 @pytest.mark.parametrize("relay", [True, False])

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from covey.mesh.links.probe import probe
 from covey.mesh.peers.actions import Evidence
-from covey.mesh.peers.probe import probe
 from covey.messaging import Router
 
 

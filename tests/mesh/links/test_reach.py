@@ -8,7 +8,7 @@ from functools import partial
 from uuid import UUID
 
 from covey.discovery.sighting import Place
-from covey.mesh.peers.reach import Check, ReachChecks
+from covey.mesh.links.reach import Check, ReachChecks
 
 
 async def test_many_nodes_are_checked_and_each_result_is_reported() -> None:

@@ -2,7 +2,7 @@
 
 Firewalls and NATs often pass datagrams but block connections. The check is a TCP connection that is closed
 immediately, so idle nodes stay unconnected. The other end accepts it without allocating any state
-(`links/ports.py`).
+(`ports.py`).
 """
 
 from __future__ import annotations

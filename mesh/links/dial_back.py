@@ -30,7 +30,7 @@ _MAX_ANSWERS = 64
 """Maximum number of reverse connections being made at the same time."""
 
 
-class Callbacks:
+class DialBacks:
     """Requests reverse connections by datagram, and answers such requests.
 
     Args:
