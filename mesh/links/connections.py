@@ -128,16 +128,18 @@ class PeerConnections:
 
     def perform(self, action: Action) -> None:
         """Open, close or write to an outgoing connection."""
-        if isinstance(action, Redial) and self._replace_relayed(action):
+        if isinstance(action, Redial) and self._replace_stuck(action):
             return
         if isinstance(action, Connect) and action.uuid not in self._table:
             self._arrivals.announced(action.uuid)
         self.outgoing.perform(action)
 
-    def _replace_relayed(self, action: Redial) -> bool:
-        """Replace the relayed connections to a peer that is unresponsive on them; return whether that was done."""
+    def _replace_stuck(self, action: Redial) -> bool:
+        """Replace unresponsive connections that the kernel would not call dead; return whether that was done."""
         uuid, record = action.uuid, self._table.records.get(action.uuid)
-        if record is None or not record.is_connected or Target.MAILBOX not in record.path.relays:
+        if record is None or not record.is_connected:
+            return False
+        if not record.had_outage and Target.MAILBOX not in record.path.relays:
             return False
         if not self.outgoing.replace_unconfirmed(uuid, action.endpoint, record.session.in_flight):
             return False

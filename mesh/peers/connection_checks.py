@@ -135,6 +135,7 @@ class ConnectionChecks:
         if record.check_reason == _MOVED:
             record.move_to(record.elsewhere)
         elif record.heard_at <= record.checked_at:
+            record.had_outage = True
             return  # the peer is silent everywhere, which the failure detector handles
         if record.speaks_covey:
             self._reconnect(record, now)

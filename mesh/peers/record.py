@@ -104,6 +104,8 @@ class PeerRecord:
     answer_by = checked_at = inf
     """When a missing reply to PING confirms `check_reason`, and when that PING was sent."""
     check_ping = 0
+    had_outage = False
+    """Whether it was silent everywhere since its last reply to PING. TCP has then backed off for as long again."""
     check_reason: ExitReason | None = None
     elsewhere = ""
     endpoint_rounds = 0

@@ -1,0 +1,300 @@
+"""The promises of `docs/liveness.md`: a mesh heals, and a peer exits if and only if no path to it works."""
+
+import asyncio
+import logging
+
+import pytest
+
+import covey
+from tests.simulation import simulated
+from tests.simulation.meshes import LAYOUTS, Mesh, peer_of
+
+both_states = pytest.mark.parametrize("connected", [False, True], ids=["idle", "connected"])
+
+
+async def subscribe(mesh, publisher, subscriber):
+    """Return the list of numbers that one member receives from another, which publishes two a second."""
+    received = []
+
+    async def publish():
+        for number in range(1000):
+            await publisher.node.publish("numbers", number)
+            await asyncio.sleep(0.5)
+
+    async def collect():
+        async with subscriber.node.subscribe("numbers") as messages:
+            async for message in messages:
+                received.append(message.value)  # noqa: PERF401 - it is read meanwhile
+
+    subscriber.run(collect())
+    await asyncio.sleep(1)
+    publisher.run(publish())
+    await asyncio.sleep(6)
+    return received
+
+
+async def keeps_flowing(received):
+    count = len(received)
+    await asyncio.sleep(2)
+    assert len(received) > count
+    assert received == list(range(received[0], received[-1] + 1))
+
+
+# -- a mesh heals, and no peer exits while a path works
+
+
+@pytest.mark.parametrize("layout", ["routed", "mixed", "sites"])
+@both_states
+@simulated
+async def test_members_use_the_seed_while_their_direct_paths_are_broken(world, layout, connected):
+    mesh = await Mesh(world, layout).start(4)
+    if connected:
+        await mesh.call_each_other()
+    received = await subscribe(mesh, mesh.members[0], mesh.members[2])
+    before = [peer_of(mesh.members[0], other).path for other in mesh.members[1:]]
+    hosts = [member.host for member in mesh.members]
+    with world.cut(hosts, hosts):
+        await asyncio.sleep(10)
+        await mesh.call_each_other()
+        await keeps_flowing(received)
+        await asyncio.sleep(60)
+        assert peer_of(mesh.members[0], mesh.members[2]).path == "hub/relayed"
+    await asyncio.sleep(30)
+    await keeps_flowing(received)
+    await mesh.call_each_other()
+    assert not mesh.exits
+    for other, path in zip(mesh.members[1:], before, strict=True):
+        assert path not in ("udp/direct", "link/direct") or peer_of(mesh.members[0], other).path.endswith(
+            "/direct"
+        )
+
+
+@simulated
+async def test_two_halves_that_reach_only_the_seed_stay_together(world):
+    mesh = await Mesh(world, "routed").start(12)
+    hosts = [member.host for member in mesh.members]
+    world.cut(hosts[:6], hosts[6:])
+    await asyncio.sleep(20)
+    assert not mesh.exits
+    assert not mesh.missing()
+
+
+@pytest.mark.parametrize("broken", [0, 1])
+@both_states
+@simulated
+async def test_a_seeds_report_is_verified_through_the_other_seed(world, broken, connected):
+    mesh = await Mesh(world, "sites", seeds=2).start(4)
+    if connected:
+        await mesh.call_each_other()
+    world.cut(mesh.seed_hosts[broken], [member.host for member in mesh.members[::2]])
+    await asyncio.sleep(10)
+    await mesh.call_each_other()
+    await asyncio.sleep(20)
+    assert not mesh.exits_among_members()
+
+
+@pytest.mark.parametrize("state", ["idle", "subscribed", "connected"])
+@pytest.mark.parametrize("downtime", [1, 14.5, 40])
+@simulated
+async def test_relayed_members_outlast_a_restart_of_their_only_seed(world, state, downtime):
+    mesh = await Mesh(world, "nat").start(3)
+    received = await subscribe(mesh, *mesh.members[:2]) if state == "subscribed" else None
+    if state == "connected":
+        await mesh.call_each_other()
+    mesh.seeds[0].kill()
+    await asyncio.sleep(downtime)
+    assert len(mesh.exits_among_members()) == (6 if downtime > 15 else 0)
+    await mesh.start_seed(mesh.seed_hosts[0])
+    await asyncio.sleep(10)
+    await mesh.call_each_other()
+    if downtime < 15:
+        assert not mesh.exits_among_members()
+        if received is not None:
+            await keeps_flowing(received)
+
+
+@pytest.mark.parametrize(("layout", "seed_is"), [("nat", "there"), ("routed", "there"), ("routed", "dead")])
+@simulated
+async def test_a_mesh_heals_after_a_long_outage(world, layout, seed_is):
+    mesh = await Mesh(world, layout).start(2)
+    if seed_is == "dead":
+        mesh.seeds[0].kill()
+    world.backbone.loss = 1
+    await asyncio.sleep(400 + 6 * world.random.random())
+    world.backbone.loss = 0
+    await mesh.heals()
+    await mesh.call_each_other()
+
+
+@simulated
+async def test_a_node_that_could_not_receive_finds_a_large_link_again(world):
+    mesh = await Mesh(world, "link").start(28)
+    await asyncio.sleep(20)
+    with world.drop(lambda _, host: host is mesh.members[0].host):
+        await asyncio.sleep(15)
+    await mesh.heals(within=6)
+
+
+@pytest.mark.parametrize("seed", range(10))
+@simulated
+async def test_random_faults_remove_only_unreachable_peers_and_the_mesh_heals(world, seed):
+    random, layout = world.random, LAYOUTS[seed % len(LAYOUTS)]
+    secret = covey.Secret.generate() if random.random() < 0.5 else None
+    mesh = await Mesh(world, layout, seeds=random.choice([1, 2]), secret=secret).start(3)
+    for _ in range(4):
+        victim, other = random.sample(mesh.running, 2)
+        faults = ["stop", "outage", "kill"] + ["path", "seed"] * bool(mesh.seeds)
+        fault, seconds = random.choice(faults), random.uniform(0, 14)
+        mesh.exits.clear()
+        if fault == "stop":
+            victim.stop()
+            await asyncio.sleep(seconds)
+            victim.resume()
+        elif fault == "kill":
+            victim.kill()
+            await mesh.loses(victim, 2.5)
+            await mesh.add(victim.host, name=f"{victim.name}x")
+        elif fault == "seed":
+            (hub := random.choice(mesh.seeds)).kill()
+            await asyncio.sleep(seconds)
+            await mesh.start_seed(hub.host)
+        else:
+            with world.cut(victim.host, other.host if fault == "path" else list(world.hosts.values())):
+                await asyncio.sleep(seconds)
+        await mesh.heals()
+        await mesh.call_each_other()
+        await asyncio.sleep(8)
+        may_exit = victim.name if fault in ("outage", "kill") else None
+        assert [
+            one for one in mesh.exits_among_members() if may_exit not in (one.observer, one.peer)
+        ] == [], fault
+
+
+# -- a dead peer exits in time
+
+
+@simulated
+async def test_the_centre_of_a_star_notices_each_failure(world):
+    devices = []
+    world.cut(devices, devices)
+    mesh = Mesh(world, "routed", relay=False)
+    await mesh.start_seed(mesh.seed_hosts[0])
+    for number in range(12):
+        devices.append(world.host(f"device{number}", world.link(routed=True)))
+        await mesh.add(devices[-1])
+    await asyncio.sleep(6)
+    for victim in mesh.members[:6]:
+        mesh.exits.clear()
+        victim.host.interface.loss = 1
+        await mesh.loses(victim, 4.2, mesh.seeds)
+
+
+@pytest.mark.parametrize("layout", ["link", "routed"])
+@pytest.mark.parametrize("rtt", [0.7, 1.2])
+@simulated
+async def test_timeouts_follow_the_round_trip_time_of_each_peer(world, layout, rtt):
+    mesh = await Mesh(world, layout).start(2)
+    near, far = mesh.members[0], world.host("far", mesh.new_link())
+    world.delay(rtt / 2, lambda packet, host: far in (host, packet.sender))
+    distant = await mesh.add(far)
+    await mesh.heals(within=12)
+    await asyncio.sleep(3)
+    distant.block(15)
+    await asyncio.sleep(25)
+    near.host.interface.loss = 1
+    await mesh.loses(near, 4.0, [mesh.members[1]])
+    assert "far" not in [report.peer for report in mesh.exits]
+
+
+@pytest.mark.parametrize("layout", ["link", "routed"])
+@pytest.mark.parametrize("heir", ["same mesh", "another mesh"])
+@both_states
+@simulated
+async def test_a_killed_peer_exits_although_another_node_takes_its_port(world, layout, heir, connected):
+    mesh = await Mesh(world, layout).start(2)
+    observer, victim = mesh.members
+    if connected:
+        await mesh.call_each_other()
+    port = int(victim.call(lambda: victim.node.endpoint).rpartition(":")[2])
+    victim.kill()
+    options = {
+        "name": "heir",
+        "ports": f"{port}-{port + 1}",
+        **({"mesh": "other"} if heir != "same mesh" else {}),
+    }
+    successor = await mesh.add(victim.host, **options)
+    assert successor.call(lambda: successor.node.endpoint).endswith(f":{port}")
+    await mesh.loses(victim, 3.0, [observer])
+    if heir == "same mesh":
+        await mesh.call_each_other()
+
+
+# -- nothing is left behind
+
+
+@pytest.mark.parametrize("layout", ["link", "routed", "nat"])
+@simulated
+async def test_departed_publishers_leave_nothing_behind(world, layout):
+    mesh = await Mesh(world, layout).start(1)
+    (observer,) = mesh.members
+    await observer.enter(observer.call(observer.node.subscribe, "tick"))
+    host, membership = world.host("visitor", mesh.new_link()), observer.node._running.links.membership
+
+    async def visit(count):
+        for number in range(count):
+            visitor = await mesh.add(host)
+            await visitor.run(visitor.node.wait_subscribed("tick", timeout=20))
+            await visitor.run(visitor.node.publish("tick", 1))
+            await visitor.exit() if number % 2 else visitor.kill()
+        await asyncio.sleep(320)
+        return len(observer.sockets), len(membership.finder.retries), len(membership.table.records)
+
+    assert await visit(2) == await visit(6)
+    assert not [task for task in world.loop.tasks if "relayed" in task.get_name()]
+
+
+# -- explicit timeouts
+
+
+@pytest.mark.parametrize("layout", ["link", "routed", "nat"])
+@both_states
+@simulated
+async def test_explicit_timeouts_let_a_member_roam(world, layout, connected):
+    mesh = await Mesh(world, layout, evasive=10, expired=40).start(3)
+    robot = mesh.members[0]
+    if connected:
+        await mesh.call_each_other()
+    for outage, suspected in ((7, False), (30, True)):
+        robot.host.interface.loss = 1
+        await asyncio.sleep(outage)
+        assert any(report.peer == robot.name for report in mesh.suspicions) == suspected
+        robot.host.interface.loss = 0
+        await asyncio.sleep(10)
+        await mesh.call_each_other()
+        assert not mesh.exits
+        mesh.suspicions.clear()
+    robot.host.interface.loss = 1
+    await asyncio.sleep(36)
+    assert not mesh.exits
+    await mesh.loses(robot, 7)
+
+
+@simulated
+async def test_a_killed_peer_exits_at_once_whatever_the_timeouts(world):
+    mesh = await Mesh(world, "link", evasive=60, expired=120).start(2)
+    mesh.members[0].kill()
+    await mesh.loses(mesh.members[0], 2.0)
+
+
+@simulated
+async def test_the_debug_log_says_why_a_peer_exited_and_when_it_is_tried_again(world, caplog):
+    mesh = await Mesh(world, "routed").start(2)
+    caplog.set_level(logging.DEBUG, "covey.mesh.peers")
+    mesh.members[0].host.interface.loss = 1
+    await asyncio.sleep(8)
+    for text in (
+        "(m1) exits, expired: path udp/direct",
+        "datagrams udp -> none",
+        "(m1) will be tried again in 2 s",
+    ):
+        assert text in caplog.text
