@@ -437,7 +437,7 @@ class Cluster:
                     self._apply_connected(other, statement.client, statement.at + other.shift)
                 elif isinstance(statement, Shares):
                     other.groups = statement.by_group()
-                    other.connected = statement.connected and statement.connected.by_group()
+                    other.connected = statement.connected.by_group() if statement.connected else None
                 elif statement.message is None or (
                     statement.message.topic == statement.topic and is_well_formed(statement.message.batch())
                 ):
