@@ -156,7 +156,7 @@ def decode_bundle(frames: Sequence[bytes]) -> Sequence[ServiceMessage] | None:
     if len(frames) < 2 or frames[1][:1] != _BUNDLE_HEAD:
         return None
     try:
-        messages: list[ServiceMessage] = _decode_bundle(frames[1][1:])
+        messages: Sequence[ServiceMessage] = _decode_bundle(frames[1][1:])
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise ProtocolError(f"an invalid bundle of service messages: {error}") from None
     return messages

@@ -23,17 +23,15 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from covey.errors import InvalidValue, ServiceError
 from covey.system.threads import ThreadCache
 
+from .call import Call
 from .deadlines import Deadlines
 from .messages import FAILED, MAX_CAPACITY, Failure
 from .values import encode_content
-
-if TYPE_CHECKING:
-    from .server import Call
 
 _log = logging.getLogger(__name__)
 _FAST_HANDLER_TIME = 0.002
