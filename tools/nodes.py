@@ -126,16 +126,6 @@ def unreached_lines(node: Node) -> list[str]:
     return [f"{place} was announced, but {why}" for place, why in node.unreached().items()]
 
 
-def _nodes_of_machine(node: Node, name: str) -> list[Peer]:
-    """Return the peers that represent a machine, by the name that `covey find` prints."""
-    from covey.mesh.catalog.names import dns_label
-    from covey.mesh.headers import HEADER_HOST
-
-    if not (agents := [peer for peer in node.peers() if HEADER_HOST in peer.headers]):
-        return []
-    return [peer for peer in agents if catalog_of(node).machine_name(peer) == dns_label(name)]
-
-
 async def find_peer(node: Node, name: str, service: str, wait: float) -> Peer:
     """Return the peer that `Node.call` would choose by a name, after up to `wait` seconds.
 

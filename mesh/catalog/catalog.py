@@ -19,6 +19,7 @@ from ..config import NodeConfig
 from ..events import AnyEvent, Exited, Shout, Whisper
 from ..headers import HEADER_HOST, MAX_STRING
 from ..links.links import Links
+from ..names import dns_label
 from ..peer import ExpulsionReason, Peer
 from ..services.dispatcher import ServiceDispatcher
 from ..streams import EventHub
@@ -28,7 +29,6 @@ from .entries import NodeEntries, route_to, tags_of
 from .index import InstanceIndex
 from .instance import Instance, checked_tags, healthy, shared_names
 from .machine import Networks, OwnMachine
-from .names import dns_label
 from .paths import Paths
 
 _log = logging.getLogger(__name__)
@@ -317,12 +317,6 @@ class Catalog:
                 for other in self._machine_tags[place].keys() - {uuid}:
                     self._refresh(other)
         return set() if home is None else set().union(*self._machine_tags[home].values())
-
-    def machine_name(self, peer: Peer) -> str:
-        """Return the name of a peer's machine."""
-        self._update()
-        entries = self._entries.get(peer.uuid)
-        return self._identify(peer, None if entries is None else entries.details)[0]
 
     def _identify(self, peer: Peer, details: wire.Details | None) -> tuple[str, Permissions, bytes | None]:
         """Return the name of a node's machine, its permissions, and the key to which they were granted.

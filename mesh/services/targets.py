@@ -6,6 +6,8 @@ import re
 from collections.abc import Sequence
 from uuid import UUID
 
+from ..headers import HEADER_HOST, MAX_STRING
+from ..names import dns_label
 from ..peer import Peer
 from ..trust_mode import Trust
 
@@ -20,7 +22,7 @@ def matching(
 ) -> list[Peer]:
     """Return the peers that a name or uuid stands for; of several, those that offer the service.
 
-    A certified name takes precedence over chosen ones.
+    A certified name takes precedence over chosen ones. Last comes the name of a machine, as the catalog shows it.
 
     Args:
         suffix: a regular expression for an ending that may have been omitted from the name.
@@ -33,7 +35,14 @@ def matching(
     ]
     if suffix and not found:
         found = [peer for peer in peers if re.fullmatch(re.escape(name) + suffix, peer.name)]
+    if not found and (label := dns_label(name)):
+        found = [peer for peer in peers if _machine_of(peer, authority) == label]
     return [peer for peer in found if service in peer.services] or found
+
+
+def _machine_of(peer: Peer, authority: Trust | None) -> str:
+    name = peer.headers.get(HEADER_HOST, "") if authority is None else name_of(peer, authority)
+    return dns_label(name[:MAX_STRING])
 
 
 def why_not_found(peers: Sequence[Peer], name: str, found: Sequence[Peer]) -> str:

@@ -24,8 +24,8 @@ from covey.bounded import BoundedTable
 from covey.mesh.catalog.catalog import Catalog
 from covey.mesh.catalog.choice import CHECKING
 from covey.mesh.catalog.instance import Instance, healthy
-from covey.mesh.catalog.names import distinct_names, dns_label
 from covey.mesh.catalog.wire import host_address, is_loopback
+from covey.mesh.names import distinct_names, dns_label
 from covey.values import Value
 
 from . import dns_wire

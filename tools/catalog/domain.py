@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from covey.errors import OptionError
-from covey.mesh.catalog.names import MAX_LABEL, dns_label
+from covey.mesh.names import MAX_LABEL, dns_label
 
 DNS_PORT = 8653
 """The port that the manual suggests, and that `covey doctor` tries."""

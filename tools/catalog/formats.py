@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
 from covey.mesh.catalog.instance import Instance
-from covey.mesh.catalog.names import distinct_names, with_checksum
+from covey.mesh.names import distinct_names, with_checksum
 
 _ANSIBLE_GROUP = "covey"
 _ANSIBLE_RESERVED = frozenset({"localhost", "all", "ungrouped", _ANSIBLE_GROUP})

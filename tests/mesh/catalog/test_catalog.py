@@ -110,6 +110,14 @@ async def test_the_tags_of_an_agent_apply_to_the_other_ports_of_its_machine(ente
         await until(lambda: "gpu=a100" not in client.instances()[0].tags)
 
 
+async def test_the_name_of_a_machine_selects_its_agent_in_a_call(enter):
+    server, client = await enter("server", headers={HEADER_HOST: "Lab_PC"}), await enter("client")
+    async with server.serve("hello", lambda _call: "hi"):
+        (machine,) = await client.find(count=1, timeout=60)
+        await client.wait_for_service("hello", timeout=60)
+        assert await client.call("hello", b"", peer=machine.machine) == "hi"
+
+
 async def test_queries_end_with_the_node(loopback):
     async with Node(interface=loopback) as node:
         finding = asyncio.create_task(node.find("web", count=1))

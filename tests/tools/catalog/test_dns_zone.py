@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from covey.mesh.catalog.machine import LocalAddress, Networks
-from covey.mesh.catalog.names import distinct_names, dns_label
+from covey.mesh.names import distinct_names, dns_label
 from covey.tools.catalog import dns_zone
 from covey.tools.catalog.dns_zone import Zone
 from tests.tools.catalog.fakes import FakeCatalog, instance

@@ -5,7 +5,7 @@ import re
 from hypothesis import given
 from hypothesis import strategies as st
 
-from covey.mesh.catalog.names import distinct_names, dns_label
+from covey.mesh.names import distinct_names, dns_label
 
 TAGS = st.text("aA=-_. яЯю1", min_size=1, max_size=4) | st.text("ab", min_size=1).map(
     lambda end: "x" * 70 + end
