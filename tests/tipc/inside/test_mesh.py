@@ -7,6 +7,7 @@ import contextlib
 import subprocess
 import sys
 from collections.abc import AsyncIterator
+from pathlib import Path
 
 import pytest
 
@@ -99,3 +100,18 @@ async def test_an_open_mesh_forms_too(there: Node) -> None:
     async with covey.Node("here", mesh="lab") as node, remote(there, ""):
         await node.wait_for_peers(1, timeout=60)
         assert node.peers()[0].via in ("tipc", "hello")
+
+
+@pytest.mark.usefixtures("here")
+async def test_a_newcomer_finds_and_calls_a_member_after_a_rotation(there: Node) -> None:
+    program = Path(__file__).parents[2] / "lan" / "programs" / "rotated_member.py"
+    process = there.spawn([sys.executable, "-u", str(program), "{}"])
+    assert process.stdout is not None
+    try:
+        assert "rotated" in await asyncio.to_thread(process.stdout.readline)
+        async with covey.Node(secret=covey.Secret(b"\1" * 32)) as node:
+            await node.wait_for_service("echo", timeout=60)
+            assert await node.call("echo", 7, timeout=60) == 7
+    finally:
+        process.kill()
+        process.communicate()

@@ -1,0 +1,28 @@
+"""A member that outlives a rotation of the secret, from 32 zero bytes to 32 ones. Its options are given as JSON."""
+
+import asyncio
+import json
+import sys
+import time
+
+import covey
+from covey.mesh.media import manager
+from covey.security.secret import Successor
+
+
+async def main():
+    manager._SLOW_SECRET_CHECK_INTERVAL = 1.0
+    secret = covey.Secret(bytes(32))
+    async with covey.Node("member", secret=secret, **json.loads(sys.argv[1])) as node:
+        await node._running.discovery.wait_complete()
+        await asyncio.sleep(1)
+        now, secret = int(time.time()), node._config.trust.secret
+        secret.succeed(Successor(b"\1" * 32, now, now), now)
+        secret.turn(now)
+        async with node.serve("echo", lambda call: call.value):
+            await asyncio.sleep(3)
+            print(json.dumps({"event": "rotated"}), flush=True)
+            await node.forever()
+
+
+asyncio.run(main())
