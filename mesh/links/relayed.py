@@ -17,7 +17,6 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.discovery.relay.client import Hub
 from covey.discovery.relay.sockets import first_connected
 from covey.discovery.relay.wire import Target
 from covey.discovery.sighting import announces
@@ -33,7 +32,7 @@ from ..peers.record import LinkState, PeerState
 from .port_owner import has_other_owner
 
 if TYPE_CHECKING:
-    from covey.discovery.relay.client import RelayClient
+    from covey.discovery.relay.client import Hub, RelayClient
 
     from ..peers.membership import Membership
     from .arrivals import Arrivals
@@ -58,7 +57,7 @@ _SHORT_LIVED = 5.0
 """A direct connection that ended sooner may lead to another machine with the same private address."""
 
 _Dial: TypeAlias = Callable[[], Coroutine[Any, Any, socket.socket]]
-_Connection: TypeAlias = tuple[socket.socket, Hub | None]
+_Connection: TypeAlias = "tuple[socket.socket, Hub | None]"
 """A socket, and the hub that it leads to, if any."""
 
 
@@ -285,6 +284,8 @@ class RelayRoutes:
         return True
 
     def _hubs_among_peers(self) -> list[Hub]:
+        from covey.discovery.relay.client import Hub  # Most short commands never need the relay's modules.
+
         hubs = (
             (record.uuid, parse_tcp(record.endpoint, for_bind=False).host, int(port))
             for record in self._table.ready()

@@ -13,7 +13,6 @@ import asyncio
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
-from statistics import median
 from uuid import UUID
 
 from covey.bounded import BoundedTable
@@ -151,7 +150,7 @@ class Provider:
                 service.name,
                 service.answered + service.failed + service.refused,
                 service.failed + service.refused,
-                median(service.durations) if service.durations else 0.0,
+                _median(service.durations),
             )
             for service in self._services.values()
         ]
@@ -394,3 +393,9 @@ class Provider:
 
 def _was_called(serving: Serving) -> bool:
     return bool(serving.answered or serving.failed or serving.refused or serving._runner.running)
+
+
+def _median(durations: Collection[float]) -> float:
+    """Return the median, or 0 if there is none. Importing `statistics` would slow down every `covey call`."""
+    ordered = sorted(durations) or [0.0]
+    return (ordered[(len(ordered) - 1) // 2] + ordered[len(ordered) // 2]) / 2
