@@ -1,7 +1,10 @@
 """No subscriber does worse with multicast than without. `fan_out.py` runs further seeds."""
 
+import asyncio
+
 import pytest
 
+from tests.simulation import simulated
 from tests.simulation.fan_out import Scenario, Stream, Subscriber, compare, generate, run
 
 pytestmark = pytest.mark.integration
@@ -79,6 +82,60 @@ def test_overlapping_topics_share_a_feed(log):
 def test_the_log_names_a_topic_that_bypasses_the_feed(log):
     check([Stream("t/a", 20_000), Stream("t/b", 500)], [Subscriber("t/a"), *[FAST] * 4])
     assert log.text.count("topic 't/b' goes by TCP to 4 subscribers") == 1
+
+
+async def start_stream(world, hosts):
+    """Return a publisher and its task, the processes of its feed's members, and what each has received."""
+    publisher = await world.host("publisher", hosts[0].interface.link).start_node()
+    processes = [await host.start_node(f"s{index}") for index, host in enumerate(hosts)]
+    received = [[] for _ in hosts]
+
+    async def read(node, messages):
+        async with node.subscribe("t") as subscription:
+            async for message in subscription:
+                messages.append(message)
+
+    async def publish():
+        while True:
+            await publisher.node.publish("t", bytes(3000))
+            await asyncio.sleep(0.02)
+
+    for process, messages in zip(processes, received, strict=True):
+        process.run(read(process.node, messages))
+    stream = publisher.run(publish())
+    await asyncio.sleep(3)
+    assert publisher.node.statistics().multicast_subscribers == len(hosts)
+    return publisher, stream, processes, received
+
+
+@pytest.mark.parametrize("seconds", [0.5, 3])
+@simulated
+async def test_a_departing_publisher_counts_what_a_cut_off_member_lacks(world, seconds):
+    link = world.link()
+    publisher, stream, processes, received = await start_stream(
+        world, [world.host(name, link) for name in "abcd"]
+    )
+    processes[0].host.interface.loss = 1
+    await asyncio.sleep(seconds)
+    stream.cancel()
+    await publisher.exit()
+    lacking = len(received[1]) - len(received[0])
+    # The member had not reported the messages of its last half second yet.
+    assert lacking <= publisher.node.statistics().publish_dropped <= lacking + 30
+
+
+@simulated
+async def test_a_moved_publisher_is_no_forger_if_its_datagrams_are_late(world):
+    link = world.link()
+    publisher, _, processes, _ = await start_stream(world, [world.host(name, link) for name in "abcd"])
+    old = publisher.host.address
+    world.delay(
+        0.2, lambda packet, _: packet.is_multicast and packet.source[0] == old and len(packet.data) < 1000
+    )
+    await asyncio.sleep(0.5)
+    publisher.host.interface.change_address()
+    await asyncio.sleep(3)
+    assert not any(process.node.statistics().offences for process in processes)
 
 
 def test_a_link_that_copies_have_filled_recovers_without_loss():

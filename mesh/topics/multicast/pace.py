@@ -11,6 +11,8 @@ from typing import Final
 
 MAX_DELAY: Final = 0.35
 """Seconds by which a feed may fall behind. The rest of the promised half second is for the change of transport."""
+_RECOVERY_TIME: Final = 0.2
+"""Seconds that a feed gets to catch up after the members that held it back have left."""
 _MAX_LEAD: Final = 2.0
 """Seconds of lead that a feed may spend later. The estimate is too rough to be trusted for longer."""
 _MAX_CPU_GAIN: Final = 4.0
@@ -31,7 +33,7 @@ class Pace:
 
     def __init__(self, now: float) -> None:
         self.delay = self._paused = 0.0
-        self.is_too_slow = self._is_waiting = False
+        self.is_too_slow = self._is_waiting = self._is_recovering = False
         self._at, self._gain = now, 1.0
 
     @property
@@ -43,6 +45,11 @@ class Pace:
     def blames_event_loop(self) -> bool:
         """Whether the publisher itself caused most of the delay."""
         return 2 * self._paused > self.delay
+
+    def begin_recovery(self) -> None:
+        """Note that the cause of the delay is gone. This counts once until the feed has caught up."""
+        if not self._is_recovering:
+            self.delay, self._is_recovering = min(self.delay, MAX_DELAY - _RECOVERY_TIME), True
 
     def resume(self, now: float, members: int, *, is_link_busy: bool) -> None:
         """Account for the time since `suspend`.
@@ -70,4 +77,4 @@ class Pace:
     def _advance(self, elapsed: float, gain: float) -> None:
         self.delay = max(self.delay + elapsed * (1 - gain), -_MAX_LEAD)
         if not self._is_waiting:
-            self.delay, self._paused = min(self.delay, 0.0), 0.0
+            self.delay, self._paused, self._is_recovering = min(self.delay, 0.0), 0.0, False

@@ -139,6 +139,11 @@ class Eligibility:
         """Return whether multicast has ever failed for a subscriber's connection."""
         return self._candidates[subscriber].retry_delay > 0
 
+    def has_lost_feed(self, subscriber: TopicSubscriber) -> bool:
+        """Return whether a subscriber is on its connection because its whole feed gave up."""
+        candidate = self._candidates[subscriber]
+        return candidate.lag is not None and candidate.failure in (Failure.FEED_SLOW, Failure.LOOP_BLOCKED)
+
     def record_failure(self, subscriber: TopicSubscriber, failure: Failure | str, now: float) -> None:
         """Log why multicast failed for a subscriber, and make it ineligible for a while."""
         candidate = self._candidates[subscriber]

@@ -226,6 +226,8 @@ class Feed:
             subscriber.in_transit += sum(entry.messages for entry in self.sender.unacknowledged(member))
         is_slow = member.is_reached and member.failure in (Failure.SLOW, Failure.LOSSY)
         self._must_move |= member.has_joined and membership.is_connected
+        if member.holding:
+            self.pace.begin_recovery()
         skips = subscriber.conflates if is_slow and subscriber.latest else None
         self.sender.dismiss(member, is_connected=membership.is_connected, skips=skips)
         self.write_output()

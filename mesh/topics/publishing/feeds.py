@@ -40,7 +40,7 @@ _HEAVY_WRITE, _NEW_FOR = 128 << 10, 0.1
 """If this many bytes are published within so many seconds after a feed was opened, their copies could fill the link. So
 they wait for the subscribers' answers instead."""
 _MIN_REMAINING = 2
-"""Minimum number of members for a feed to continue."""
+"""Minimum number of members for a feed to continue, or to resume after it gave up."""
 _MAX_FEEDS, _MAX_AUDIENCES = 16, 64
 _LEAVING_GRACE = 0.1
 """Seconds for which a leaving node waits for the last reports, before it sends the rest over the connections."""
@@ -325,7 +325,10 @@ class Feeds:
         return groups
 
     def _is_worthwhile(self, subscribers: frozenset[TopicSubscriber]) -> bool:
-        members = sum(subscriber.membership is not None for subscriber in subscribers)
+        members = sum(
+            subscriber.membership is not None or self._eligibility.has_lost_feed(subscriber)
+            for subscriber in subscribers
+        )
         return len(subscribers) >= self._min_members or members >= _MIN_REMAINING
 
     def _open(self, link: Interface, subscribers: list[TopicSubscriber]) -> Feed | None:
