@@ -174,6 +174,7 @@ class _Play:
         self.link.leave_latency = 2.0
         host = world.host("publisher", self.link)
         host.interface.bandwidth = self.scenario.uplink * MBIT
+        host.interface.queue_size = 1_500_000  # Linux queues 1000 frames.
         host.segment_sizes = (32 << 10,)  # Chance would otherwise decide how connections share the link.
         publisher = await host.start_node(secret=self.secret, multicast=None if self.multicast else False)
         starting = asyncio.gather(*map(self._start, range(len(self.result.outcomes))))

@@ -42,6 +42,8 @@ _AHEAD_BLAME, _LEAVING_BLAME = 0.5, 2.5
 _FULL_FOR, _CONTENDED_FOR = 0.2, 30.0
 """Seconds for which the link counts as full after the socket has blocked, and as contended after a loss during that
 time. Such a loss may have happened in the interface's own queue, which reports it only for single datagrams."""
+_SATURATED_AFTER = 0.5
+"""A link is saturated if datagrams have been waiting for it for this many seconds without a break."""
 _JOIN_TIME = 0.03
 """Seconds that members get to join a new group, and switches to learn of it."""
 
@@ -171,7 +173,9 @@ class Feed:
         self._loop = asyncio.get_running_loop()
         self.opened_at = self._loop.time()
         self.pace = Pace(self.opened_at)
-        self.meter = LagMeter(self.conflator)
+        self._meter = LagMeter(self.conflator)
+        self._idle_at = self.opened_at
+        """When the link was last seen without a queue."""
         self._timer: asyncio.TimerHandle | None = None
         self._yields = True
         """Whether all members still have earlier messages on their connections. The feed leaves the link to those."""
@@ -185,6 +189,21 @@ class Feed:
     def admitted(self) -> list[Membership]:
         """The members that get its frames."""
         return [membership for membership in self.memberships.values() if membership.is_admitted]
+
+    @property
+    def lag(self) -> float:
+        """The lag that a connection must match to be offered this feed; infinite if that would be unfair.
+
+        On a saturated link, a feed gets a larger share than a connection. One that yields has not begun to deliver.
+        """
+        is_saturated = self._is_loaded and self._loop.time() > self._idle_at + _SATURATED_AFTER
+        return inf if self._yields or (is_saturated and self._socket.is_busy) else self._meter.seconds
+
+    def measure(self) -> None:
+        """Sample the lag, and look at the link again."""
+        self._meter.record(self.sender.queue.age(self._loop.time()))
+        if not self._is_loaded and self._socket.is_busy:
+            self._is_loaded, self._idle_at = True, self._loop.time()
 
     # -- members
 
@@ -339,6 +358,7 @@ class Feed:
         # Asking the kernel about the link is not worth a system call for each small message.
         is_link_busy = self._is_loaded and self._socket.is_busy
         self.pace.resume(now, len(self.memberships), is_link_busy=is_link_busy)
+        self._idle_at = self._idle_at if is_link_busy else now
         if self._must_move:
             # A switch would go on flooding the port of a former member for seconds, or for as long as it is stopped.
             self._move(int.from_bytes(os.urandom(4)))

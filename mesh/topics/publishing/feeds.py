@@ -237,7 +237,7 @@ class Feeds:
         self._loads.clear()
         self._routes.clear()
         for feed in self._feeds:
-            feed.meter.record(feed.sender.queue.age(now))
+            feed.measure()
             for membership in feed.memberships.values():
                 if membership.member.seems_unreached:
                     self._eligibility.explain(membership.subscriber, Failure.UNREACHED.value)
@@ -298,8 +298,7 @@ class Feeds:
     def _groups(self) -> list[tuple[Interface, frozenset[TopicSubscriber]]]:
         loads, feed_lags = self._heaviest(), dict[Interface, float]()
         for feed in self._feeds:
-            if feed.admitted:
-                feed_lags[feed.link] = min(feed_lags.get(feed.link, inf), feed.meter.seconds)
+            feed_lags[feed.link] = min(feed_lags.get(feed.link, inf), feed.lag)
         subscribers = self._table.subscribers
         interested = {subscribers[pipe] for load in loads for pipe in load.topic.pipes if pipe in subscribers}
         links = self._eligibility.links(interested, feed_lags, self._loop.time())

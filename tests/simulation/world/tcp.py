@@ -270,6 +270,9 @@ class Connection:
 
     def _restart_retransmission(self):
         timeout = min((_MIN_TIMEOUT + self._round_trip) * 2 ** min(self.retries, 10), _MAX_TIMEOUT)
+        # Linux does not retransmit a segment that is still waiting for the interface.
+        left_at = next((at for at, sequence in self._leaving if sequence >= self._acknowledged), 0.0)
+        timeout += max(0.0, left_at - self._loop.now)
         self._retransmit_at = min(self._loop.now + timeout, max(self._give_up_at(), self._loop.now + 1e-3))
         if self._retransmit_at < self._timer_at:
             self.set_timer()
