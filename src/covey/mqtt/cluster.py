@@ -467,7 +467,7 @@ class Cluster:
         published = time.perf_counter() - age if is_news and not statement.is_repeated else -math.inf
         is_outranked = not self._exchange.merge_retained(statement, other.peer.uuid, published)
         # A broker that adopts a message may have missed a later change, or that this one has adopted it too.
-        needs_correction = is_outranked and is_news and statement.is_repeated and not dead
+        needs_correction = is_outranked and is_news and statement.is_repeated
         if needs_correction and (correction := self._exchange.own_statement(batch.topic)):
             other.enqueue(correction)
 
