@@ -47,6 +47,7 @@ class PeerDriver:
         self.membership = membership
         self.table = membership.table
         self.announcer = membership.announcer
+        self._is_stopped = False
         self._timings = timings
         self._perform = perform
         self._on_event = on_event
@@ -95,6 +96,11 @@ class PeerDriver:
         if (record := self.table.records.get(uuid)) is not None:
             self.table.exit(record, "not responding")
 
+    def stop(self) -> None:
+        """Run no more timers."""
+        self._is_stopped = True
+        self.timer.cancel()
+
     def is_late(self) -> bool:
         """Whether this process was recently busy or suspended, and so may still be reading stale datagrams."""
         return self.timer.was_late(_BACKLOG_TIME)
@@ -117,6 +123,8 @@ class PeerDriver:
         return due if self.core is None else min(due, self.core.next_timeout() or due)
 
     def _on_timer(self) -> None:
+        if self._is_stopped:  # The node's last messages may have set the timer again.
+            return
         now = self._loop.time()
         with contained("the peer timer"):
             if self.core is not None:

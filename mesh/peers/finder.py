@@ -386,11 +386,14 @@ class Finder:
         path, is_dead = record.path, record.evidence is Evidence.REFUSED
         sources = {sighting.via for sighting in path.sightings} | {record.via}
         path.lost(on_link, now)
+        self._table.paths[record.uuid] = path
         if record.indirect_ack_at > -inf:
             path.reported(now)
         elif sources & _REPEATING and sources <= _REPEATING | _REDUNDANT:
             if on_link is not None and not is_dead:
                 self.retries.add(Attempt.FIND, record.uuid, now, inf)
+            else:
+                self.forget(record.uuid)
             return "when it announces itself, or another lost node returns"
         path.set_failure(ConnectionRefusedError() if is_dead else None)
         self.retries.add(Attempt.FIND, record.uuid, now)
@@ -415,7 +418,7 @@ class Finder:
             if number == _MAX_LINK_QUERIES:
                 self.forget(uuid)
             return
-        if now > expires_at and (is_dead or self._has_hub or self._reported_at > expires_at):
+        if now > expires_at and (is_dead or not elsewhere or self._has_hub or self._reported_at > expires_at):
             _log.debug("%s: given up until it is reported again", uuid)
             self.retries.cancel(Attempt.FIND, uuid)
             return

@@ -160,7 +160,7 @@ class Membership(AnnouncementListener):
         self.finder.retries.cancel(Attempt.QUERY_UDP, uuid)
         if is_final(reason) or not record.path.sightings:
             self.finder.forget(uuid)
-        elif reason is not None:
+        elif reason not in (None, "restarted"):
             when = self.finder.lost(record, place if record.via == "beacon" else None, now)
             _log.debug("%s (%s) will be tried again %s", uuid, record.name, when)
 

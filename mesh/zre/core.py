@@ -631,7 +631,7 @@ def _uuid_in(identity: bytes) -> UUID:
 
 def _handle_ping_reply(record: PeerRecord) -> None:
     if record.session.answered() >= record.check_ping:
-        record.answer_by = inf
+        record.answer_by, record.had_outage = inf, False
 
 
 def _is_missing_change(record: PeerRecord, message: Message) -> bool:

@@ -41,8 +41,8 @@ class Mesh:
     async def add(self, host=None, **options):
         self._count += 1
         host = host or self.world.host(f"m{self._count}", self.new_link())
-        seeds = [seed.name for seed in self.seed_hosts]
-        self.members.append(member := await self._start(host, gossip_connect=seeds, **options))
+        options.setdefault("gossip_connect", [seed.name for seed in self.seed_hosts])
+        self.members.append(member := await self._start(host, **options))
         await member.enter(member.node.serve(member.name, lambda call: call.value))
         return member
 

@@ -6,7 +6,8 @@ import logging
 import pytest
 
 import covey
-from tests.simulation import simulated
+from covey.mesh.config import MEDIA
+from tests.simulation import UDP, simulated
 from tests.simulation.meshes import LAYOUTS, Mesh, peer_of
 
 both_states = pytest.mark.parametrize("connected", [False, True], ids=["idle", "connected"])
@@ -124,6 +125,57 @@ async def test_a_mesh_heals_after_a_long_outage(world, layout, seed_is):
     world.backbone.loss = 0
     await mesh.heals()
     await mesh.call_each_other()
+
+
+@pytest.mark.parametrize("restarted", ["seed", "gateway"])
+@simulated
+async def test_two_lans_with_one_gateway_each_outlast_a_restart(world, restarted):
+    mesh = Mesh(world, "sites")
+    await mesh.start_seed(mesh.seed_hosts[0])
+    gateways = [await mesh.add(gossip_connect=(), seeds="seed0") for _ in range(2)]
+    plain = [await mesh.add(gossip_connect=(), discover=MEDIA) for _ in range(2)]
+    await mesh.heals()
+    await mesh.call_each_other()
+    await asyncio.sleep(8)
+    (victim := mesh.seeds[0] if restarted == "seed" else gateways[0]).kill()
+    await asyncio.sleep(10)
+    if restarted == "seed":
+        await mesh.start_seed(victim.host)
+    else:
+        await mesh.add(victim.host, gossip_connect=(), seeds="seed0", name="again")
+    await mesh.heals()
+    await mesh.call_each_other()
+    names = {member.name for member in plain}
+    assert not [report for report in mesh.exits if {report.observer, report.peer} == names]
+
+
+@simulated
+async def test_topics_leave_a_stopped_seed_for_another(world):
+    mesh = await Mesh(world, "nat", seeds=2).start(2)
+    received = await subscribe(mesh, *mesh.members)
+    next(seed for seed in mesh.seeds if seed.name == peer_of(*mesh.members[::-1]).relay).stop()
+    await asyncio.sleep(8)
+    await keeps_flowing(received)
+
+
+@simulated
+async def test_a_pair_that_can_connect_one_way_only_keeps_its_path(world, caplog):
+    mesh = await Mesh(world, "routed").start(1)
+    await mesh.add(world.host("walled", world.link(firewall=True)))
+    await asyncio.sleep(30)
+    caplog.set_level(logging.DEBUG, "covey.mesh.peers")
+    await asyncio.sleep(30)
+    assert not mesh.missing()
+    assert "->" not in caplog.text
+
+
+@simulated
+async def test_the_failure_of_a_member_without_udp_is_reported(world):
+    world.drop(lambda packet, host: packet.protocol is UDP and "m1" in (host.name, packet.sender.name))
+    mesh = await Mesh(world, "nat").start(3)
+    await asyncio.sleep(10)
+    mesh.members[0].kill()
+    await mesh.loses(mesh.members[0], 5.0)
 
 
 @simulated
