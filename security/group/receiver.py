@@ -238,7 +238,9 @@ class GroupReceiver:
             if epoch.verifying_key:
                 content = self._verify_signature(record[: HEADER.size], content, epoch.verifying_key)
             messages = unpack(content)
-        except (*tag_errors(), ProtocolError):
+        except ProtocolError:
+            return None
+        except tag_errors():
             return None
         epoch.window.take(number)
         epoch.is_used = True
