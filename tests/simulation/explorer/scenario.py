@@ -7,6 +7,7 @@ import random
 from collections import defaultdict
 from math import inf
 
+from ..world.network import TCP
 from . import programs
 from .faults import Faults
 from .invariants import Invariants
@@ -109,6 +110,8 @@ class Scenario:
         members = [member for member in self.members if not member.is_seed]
         survivor = self.random.choice([member for member in members if member.revoked_at == inf])
         self.dozing_until = inf
+        if self.random.random() < 0.5:  # Datagrams then overtake the goodbyes on connections.
+            self.world.delay(0.1, lambda packet, _: packet.protocol is TCP)
         for member in members:
             if member is not survivor and self.random.random() < 0.5:
                 await member.run.leave()

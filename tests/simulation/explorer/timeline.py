@@ -7,6 +7,7 @@ import traceback
 import zlib
 
 from ..world.loop import PROCESS
+from ..world.sockets import UNIX
 
 
 class Timeline(logging.Handler):
@@ -53,6 +54,7 @@ class Timeline(logging.Handler):
         self.show("".join(traceback.format_exception(error)))
 
     def _note_packet(self, packet):
-        self.digest = zlib.crc32(packet.data[:64], self.digest)
+        if packet.source[0] != UNIX:  # Those may carry the number of a real descriptor, for shared memory.
+            self.digest = zlib.crc32(packet.data[:64], self.digest)
         if self._prints_packets:
             self.show(f"        {packet.process.name if packet.process else packet.sender.name}: {packet}")

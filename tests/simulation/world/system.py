@@ -85,6 +85,7 @@ def _replace_clocks(patches, loop):
     for name in ("monotonic", "perf_counter"):
         replace(name, loop.time)
         replace(f"{name}_ns", monotonic_ns)
+    replace("clock_gettime", lambda clock: time_ns() / 1e9 if clock == time.CLOCK_REALTIME else loop.now)
     replace("time", lambda: time_ns() / 1e9)
     replace("time_ns", time_ns)
     replace("thread_time", lambda: 0.0)
