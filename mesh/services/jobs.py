@@ -249,6 +249,11 @@ class Jobs(Generic[J, R]):
             self._schedule()
         return self._results.popleft()
 
+    def _take_ready(self) -> list[JobResult[J, R]]:
+        """Return the further results that have arrived, for `covey.blocking`, where each wait is costly."""
+        results, self._results = list(self._results), deque()
+        return results
+
     async def aclose(self) -> None:
         """Start no more jobs, and cancel those that are running."""
         self._close()

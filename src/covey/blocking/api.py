@@ -174,7 +174,7 @@ class Blocking:
 
     def _drop_waiting(self) -> None:
         if self._reader is not None:
-            self._reader.buffer.clear()
+            self._reader.drop_messages()
         for messages in self._unclaimed.values():
             messages.clear()
 

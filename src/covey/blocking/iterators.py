@@ -36,6 +36,8 @@ class Reader:
         self._filling = asyncio.Lock()
         """Only its holder waits for the source, so that the other threads wake up as soon as there are items."""
         self._has_callback = False
+        self._take_ready: Callable[[], list[Any]] | None = getattr(source, "_take_ready", None)
+        """Returns the results of jobs that have arrived. They remain readable after closing."""
         # With `latest`, messages that waited in the buffer would become outdated.
         self._reads_ahead = hasattr(source, "next_many") and not source.latest
 
@@ -62,6 +64,11 @@ class Reader:
             if not self._wait(timeout, deadline, many=True):
                 raise StopAsyncIteration
         return items
+
+    def drop_messages(self) -> None:
+        """Drop the messages that were read ahead, because their source was closed."""
+        if self._take_ready is None:
+            self.buffer.clear()
 
     def start_callback(self, callback: Callable[[Any], object], owner: object) -> None:
         """Pass all messages to a function in a new thread, which keeps `owner` alive until the subscription ends."""
@@ -120,6 +127,8 @@ class Reader:
                     self.buffer.extend(
                         await self._source.next_many() if many else [await anext(self._source)]
                     )
+                    if self._take_ready is not None:
+                        self.buffer.extend(self._take_ready())
             except StopAsyncIteration:
                 return False
         return True
