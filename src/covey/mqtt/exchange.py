@@ -212,7 +212,8 @@ class Exchange:
         Args:
             change: a well-formed statement.
             broker: its sender, which keeps the message in the mesh.
-            published: subscriptions older than this, by `time.perf_counter`, get the message through the feed.
+            published: subscriptions older than this, by `time.perf_counter`, get the message through the feed. It is
+                minus infinity if none do.
         """
         topic, at, batch = change.topic, change.at, change.batch()
         known, known_at = self.retained.get(topic), self.retained.known_at(topic)
@@ -236,7 +237,7 @@ class Exchange:
             self.accounts.drop(1, "there is no room for the retained messages of another broker")
         if at == known_at:
             return True
-        if known is not None and known.presumed_dead and not change.presumed_dead:
+        if known is not None and known.presumed_dead and not change.presumed_dead and published == -math.inf:
             self._correct_will(batch, at)
         elif change.payload:
             self.router.offer(batch, max(at, known_at), published)
