@@ -42,6 +42,7 @@ _MAX_QUEUED = 4096
 """Maximum queued probes; beyond that, the oldest is dropped."""
 _ATTEMPTS = 5
 """Connection attempts per probe, because the kernel takes a second to retransmit a lost SYN."""
+_MAX_REPEATS = 2
 _HELD = 60.0
 """Seconds to wait for a greeting on an accepted connection before the next probe."""
 _RECHECKS = (0.01, 0.05, 0.2, 0.5)
@@ -59,6 +60,7 @@ async def probe(
     timeout: float,
     accepted: Callable[[], None],
     is_renewed: Callable[[], bool] = lambda: False,
+    is_repeated: Callable[[], bool] = lambda: False,
 ) -> Evidence:
     """Connect to an endpoint and return the final result: REFUSED, SILENT, GREETS or ACCEPTS.
 
@@ -67,6 +69,7 @@ async def probe(
         accepted: called when there is a connection, before the result is known.
         is_renewed: returns whether to keep a silent connection for another period. New connections would fill the
             listen backlog of a process that is busy for hours.
+        is_repeated: called after a timeout; returns whether to go on. A late answer on a slow path then still counts.
 
     Cancel: closes the connections.
     """
@@ -79,6 +82,10 @@ async def probe(
         await asyncio.sleep(pause)
         with _Attempts(family, where) as attempts:
             found = await attempts.make(timeout)
+            for _ in range(_MAX_REPEATS):
+                if found is not Evidence.SILENT or not is_repeated():
+                    break
+                found = await attempts.make(timeout)
             if isinstance(found, Evidence):
                 return found
             accepted()
@@ -132,6 +139,9 @@ class _Attempts:
 
     async def make(self, timeout: float) -> Evidence | socket.socket:
         """Return a connection, or REFUSED or SILENT, within `timeout` seconds."""
+        for sock in self._open[1:]:  # Only the first attempt of an earlier round waits on.
+            if sock is not self._found:
+                self._close(sock)
         for _ in range(_ATTEMPTS):
             self._try()
             with suppress(TimeoutError):
@@ -206,7 +216,7 @@ class Prober:
         self._accepted: set[UUID] = set()
         """Peers with an open connection on which nothing has arrived yet."""
         self._renewed: set[UUID] = set()
-        """The subset for which another probe was requested in the current period."""
+        """The peers for which another probe was requested in the current period."""
         self._waiting: OrderedDict[UUID, tuple[str, float]] = OrderedDict()
 
     def probe(self, uuid: UUID, endpoint: str, timeout: float) -> None:
@@ -218,8 +228,8 @@ class Prober:
         if not endpoint.startswith("tcp://"):
             return
         if uuid in self._running:
+            self._renewed.add(uuid)
             if uuid in self._accepted:
-                self._renewed.add(uuid)
                 asyncio.get_running_loop().call_soon(self._report, uuid, Evidence.ACCEPTS)
             return
         if len(self._running) >= _MAX_CONCURRENT:
@@ -255,11 +265,19 @@ class Prober:
             self.probe(following, endpoint, timeout)
 
     async def _probe(self, uuid: UUID, endpoint: str, timeout: float) -> None:
-        found, interim = Evidence.SILENT, partial(self._handle_interim, uuid)
+        found, interim, is_reported = Evidence.SILENT, partial(self._handle_interim, uuid), False
+
+        def is_repeated() -> bool:
+            nonlocal is_reported
+            self._renewed.discard(uuid)
+            self._accepted.discard(uuid)
+            self._report(uuid, Evidence.SILENT)
+            is_reported = not self._is_renewed(uuid)
+            return not is_reported
 
         async def probe_port() -> Evidence:
             accepted = partial(interim, Evidence.ACCEPTS)
-            result = await probe(endpoint, timeout, accepted, partial(self._is_renewed, uuid))
+            result = await probe(endpoint, timeout, accepted, partial(self._is_renewed, uuid), is_repeated)
             is_taken = result is Evidence.GREETS and await has_other_owner(endpoint, uuid, 2 * timeout)
             return Evidence.REFUSED if is_taken else result
 
@@ -271,7 +289,8 @@ class Prober:
                 except OSError:
                     await asyncio.sleep(_NO_DESCRIPTORS)
         self._forget(uuid)  # the report may start another probe
-        self._report(uuid, found)
+        if not is_reported:
+            self._report(uuid, found)
 
     def _forget(self, uuid: UUID) -> None:
         self._running.pop(uuid, None)

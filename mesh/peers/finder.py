@@ -335,11 +335,13 @@ class Finder:
         is_for_topics = bool(path.relays) and not path.is_indirect and topics_port.isdecimal()
         if place is not None and is_for_topics:
             place = _place_of(f"{record.endpoint.rpartition(':')[0]}:{topics_port}")
-            self._check_port(
-                path, place, lambda failure: failure or self._host.reroute(record), asks_owner=False
-            )
+            self._check_port(path, place, partial(self._topics_port_checked, record), asks_owner=False)
         else:
             self._check_port(path, place, partial(self._rechecked, record))
+
+    def _topics_port_checked(self, record: PeerRecord, failure: OSError | None) -> None:
+        if failure is None and record.is_ready and not record.path.is_indirect:
+            self._host.reroute(record)
 
     def _rechecked(self, record: PeerRecord, failure: OSError | None) -> None:
         path, was_indirect, now = record.path, record.path.is_indirect, self._clock()

@@ -259,6 +259,18 @@ async def test_timeouts_follow_the_round_trip_time_of_each_peer(world, layout, r
 
 
 @pytest.mark.parametrize("layout", ["link", "routed"])
+@simulated
+async def test_a_busy_peer_is_kept_on_a_path_that_has_become_slow(world, layout):
+    mesh = await Mesh(world, layout).start(2)
+    busy = mesh.members[0]
+    world.delay(0.6, lambda packet, host: busy.host in (host, packet.sender))
+    await asyncio.sleep(5)
+    busy.block(15)
+    await asyncio.sleep(25)
+    assert not mesh.exits
+
+
+@pytest.mark.parametrize("layout", ["link", "routed"])
 @pytest.mark.parametrize("heir", ["same mesh", "another mesh"])
 @both_states
 @simulated
