@@ -44,7 +44,7 @@ from .server import Call, Serving
 
 _MAX_LOST_CALLERS = 1024
 _MAX_LINGER = 2.0
-"""Seconds that a leaving node waits for older callers, which do not know `LEAVING`, to read its withdrawal."""
+"""Seconds that a leaving node waits for its callers to confirm its last messages."""
 
 
 class _Client:
@@ -223,27 +223,29 @@ class Provider:
         try:
             for serving in sorted(self._draining, key=self._draining.__getitem__):
                 await self.drain(serving, error)
-            await self._wait_for_callers()
         finally:
             self._cut_off(list(self._draining), error)
             self._has_left = True
             for uuid in self.sender.connected() if self.has_offered else ():
                 self._send_leaving(uuid)
             self.sender.flush()
+        await self._wait_for_callers()
 
     async def _wait_for_callers(self) -> None:
-        """Wait for the calls that older nodes have in flight, and until the last answers have been sent."""
-        callers = [client.uuid for client in self._clients.values()]
-        if older := [uuid for uuid in callers if not self.sender.accepts_bundles(uuid)]:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_MAX_LINGER):
-                    # A caller may answer the first PING before its tasks have sent the calls that they had prepared.
-                    await self.sender.wait_read(older)
-                    await self.sender.wait_read(older)
-        if callers:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(DEFAULT_DRAIN):
-                    await self.sender.wait_sent(callers)
+        """Wait until callers have read the last messages. A goodbye takes other paths, and could overtake them."""
+        callers = {client.uuid for client in self._clients.values()}
+        # Older callers ignore `LEAVING`. Their calls in flight arrive in one round trip, and are refused in the next.
+        rounds = 1 if all(map(self.sender.accepts_bundles, callers)) else 2
+        if self.answered or self.failed:
+            callers.update(self.sender.connected(within=_MAX_LINGER))  # Their first call may be on its way.
+        if not callers:
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(DEFAULT_DRAIN):
+                await self.sender.wait_sent(callers)
+            async with asyncio.timeout(_MAX_LINGER):
+                for _ in range(rounds):
+                    await self.sender.wait_read(callers)
 
     def _send_leaving(self, uuid: UUID) -> None:
         client = self._clients.get(uuid.int)

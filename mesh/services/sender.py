@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Collection
+from math import inf
 from uuid import UUID
 
 from ..links.links import Links
@@ -18,7 +19,7 @@ _BUNDLE_SIZE = 32 << 10
 """Bytes of data at which a bundle is sent. A message with more is sent by itself, so that it is not copied."""
 _MAX_BACKLOG = 1 << 17
 """Messages that may wait for one peer; more than a peer's capacity can cause. Further ones go to its send queue."""
-_POLL_INTERVAL = 0.01
+_POLL_INTERVAL = 0.005
 _UNBUNDLED = Offers, Failure
 
 
@@ -31,10 +32,20 @@ class _Outbox:
         waiter: waits for room in the peer's send queue; None while there is some.
     """
 
-    __slots__ = ("accepts_bundles", "backlog", "backlog_length", "bundle", "size", "uuid", "waiter")
+    __slots__ = (
+        "accepts_bundles",
+        "backlog",
+        "backlog_length",
+        "bundle",
+        "created_at",
+        "size",
+        "uuid",
+        "waiter",
+    )
 
-    def __init__(self, uuid: UUID) -> None:
+    def __init__(self, uuid: UUID, now: float) -> None:
         self.uuid = uuid
+        self.created_at = now
         self.accepts_bundles = False
         self.bundle: list[ServiceMessage] = []
         self.size = self.backlog_length = 0
@@ -65,9 +76,10 @@ class Sender:
         """Connect to a peer if necessary."""
         self._links.reach(uuid)
 
-    def connected(self) -> list[UUID]:
-        """Return the peers that have got a message."""
-        return [outbox.uuid for outbox in self._outboxes.values()]
+    def connected(self, within: float = inf) -> list[UUID]:
+        """Return the peers that have got their first message, at most `within` seconds ago."""
+        since = self._loop.time() - within
+        return [outbox.uuid for outbox in self._outboxes.values() if outbox.created_at >= since]
 
     def use_bundles(self, uuid: UUID) -> None:
         """Record that a peer accepts bundles."""
@@ -120,9 +132,9 @@ class Sender:
             self._send_bundle(self._unsent.popitem()[0])
 
     async def wait_read(self, peers: Collection[UUID]) -> None:
-        """Wait until some peers have read all messages so far. What they sent before that has then arrived."""
+        """Wait until some peers have read all messages so far, except for silent ones."""
         self.flush()
-        tests = [self._links.core.ping(uuid) for uuid in peers]
+        tests = [self._links.core.ping(uuid) for uuid in peers if self._links.table.is_alive(uuid)]
         self._links.process_actions()
         while not all(has_read() for has_read in tests):  # noqa: ASYNC110 - no event reports this
             await asyncio.sleep(_POLL_INTERVAL)
@@ -151,7 +163,7 @@ class Sender:
 
     def _outbox(self, uuid: UUID) -> _Outbox:
         if (outbox := self._outboxes.get(uuid.int)) is None:
-            outbox = _Outbox(uuid)
+            outbox = _Outbox(uuid, self._loop.time())
             if uuid in self._links.table and not self._is_closed:
                 self._outboxes[uuid.int] = outbox
         return outbox

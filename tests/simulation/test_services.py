@@ -93,7 +93,7 @@ async def paced(jobs, chance):
         yield job
 
 
-@pytest.mark.parametrize("latency", [0.0002, 0.04])
+@pytest.mark.parametrize("latency", [0.0002, 0.02, 0.04])
 @simulated
 async def test_a_rolling_restart_under_load_loses_no_call_and_repeats_none(world, latency):
     chance, lan, runs = random.Random(1), world.link(latency=latency), Counter()
