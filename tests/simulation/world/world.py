@@ -138,6 +138,10 @@ class World:
                 for task in tasks:
                     task.cancel()
                 self.loop.run_until_complete(asyncio.wait(tasks, timeout=5))
+            for transport in list(
+                self.loop._transports.values()
+            ):  # An open one would warn during a later test.
+                transport.abort()
             self.loop.run_until_complete(self.loop.shutdown_asyncgens())
         finally:
             self.loop.close()
