@@ -15,9 +15,9 @@ from heapq import nlargest
 from typing import TypeVar
 
 S = TypeVar("S", bound=Hashable)
-_MAX_CANDIDATES, _BREADTH = 64, 8
-"""These bound the search: the sets of subscribers that it considers, and how many it tries as the first group. Each
-further group gets half as many tries."""
+_MAX_AUDIENCES, _MAX_INTERSECTIONS, _BREADTH = 16, 16, 4
+"""These bound the search, which runs twice a second: the sets of subscribers that it considers, and how many it tries
+as the first group. Each further group gets half as many tries."""
 _HYSTERESIS = 1.1
 """The savings of a group count this much more if it keeps a present one together."""
 
@@ -37,7 +37,11 @@ def group(
     loads = Counter[frozenset[S]]()
     for audience, load in audiences:
         loads[frozenset(audience)] += load
-    candidates = _intersections(sorted(loads, key=lambda audience: -len(audience) * loads[audience]))
+    is_worthwhile = cache(is_worthwhile)
+    heaviest = nlargest(
+        _MAX_AUDIENCES, filter(is_worthwhile, loads), key=lambda audience: len(audience) * loads[audience]
+    )
+    candidates = _intersections(heaviest)
     everybody = frozenset[S]().union(*loads)
     intact = [members for group in present if (members := everybody.intersection(group))]
 
@@ -68,6 +72,6 @@ def _intersections(audiences: list[frozenset[S]]) -> list[frozenset[S]]:
     earlier: dict[frozenset[S], None] = {}
     for audience in audiences:
         earlier |= dict.fromkeys([audience, *(audience & other for other in earlier)])
-        if len(earlier) > _MAX_CANDIDATES:
+        if len(earlier) >= _MAX_INTERSECTIONS:
             break
     return list(found | earlier)

@@ -211,11 +211,12 @@ class Feeds:
 
     def _admit_early(self) -> None:
         for feed in self._feeds:
-            if self._loop.time() < feed.opened_at + _NEW_FOR:
-                for membership in list(feed.memberships.values()):
-                    if not (membership.is_admitted or self._eligibility.has_failed(membership.subscriber)):  # noqa: SIM102
-                        if backlog_of(membership.pipe) <= SMALL_BACKLOG:
-                            feed.admit(membership)
+            if self._loop.time() >= feed.opened_at + _NEW_FOR:
+                continue
+            for membership in list(feed.memberships.values()):
+                is_new = not (membership.is_admitted or self._eligibility.has_failed(membership.subscriber))
+                if is_new and backlog_of(membership.pipe) <= SMALL_BACKLOG:
+                    feed.admit(membership)
 
     def _review(self) -> None:
         now, busy = self._loop.time(), dict[_Audience, _Load]()
