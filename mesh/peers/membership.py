@@ -312,7 +312,9 @@ class Membership(AnnouncementListener):
         """Measure a slow round trip again, with backoff, because it may have been a passing overload."""
         count = len(record.path.round_trips)
         is_due = count < _MAX_TIMINGS and now > record.path.timed_at + 2**count
-        if is_due and (record.is_neighbour or self._timing_limit.take(now)):
+        # While most handshakes are slow, the overload has not passed, and pings would only prolong it.
+        is_overloaded = is_due and self.announcer.rtt.delay(now) > 0
+        if is_due and not is_overloaded and (record.is_neighbour or self._timing_limit.take(now)):
             record.path.timed(None, now)
             self.announcer.time_round_trip(record.uuid, now)
 
