@@ -161,7 +161,7 @@ class MemberAnnouncer(Announcer):
 
     def receive(self, datagram: bytes, place: Place, now: float) -> None:
         """Handle a datagram that begins with `PREFIX`. Never raises."""
-        self._is_overloaded = now < self._progress_at + _PROGRESS_TIME
+        self._is_overloaded = now < self._progress_at + _PROGRESS_TIME or self.rtt.delay(now) > _SLOW_ANSWER
         if self._is_overloaded and self._is_redundant(self._members.peek(datagram), place, now):
             return
         opened = self._members.open_from(datagram)
@@ -180,8 +180,11 @@ class MemberAnnouncer(Announcer):
 
     def _is_redundant(self, body: bytes, place: Place, now: float) -> bool:
         """Whether an unverified broadcast repeats what a neighbour has just said, so that it can be dropped."""
-        known = self._raw_known.get(body[UUID_AT])
-        if known is None or body[0] != KIND_ADVERTISEMENT or known.is_off_link:
+        if len(body) < CONTENT_AT or body[0] != KIND_ADVERTISEMENT:
+            return False
+        if (known := self._raw_known.get(body[UUID_AT])) is None:
+            return self._is_answer_queued(UUID(bytes=body[UUID_AT]), now)
+        if known.is_off_link:
             return False
         if int.from_bytes(body[SEQUENCE_AT], "big") <= known.highest:
             return True  # A unicast has overtaken it.
@@ -221,14 +224,6 @@ class MemberAnnouncer(Announcer):
     def _challenge(self, notice: Notice, place: Place, now: float) -> None:
         """Query an unknown node, or connect if it could not decrypt the query, so that it learns why."""
         if not notice.flags & BEHIND:
-            challenge = self._challenges.get(notice.uuid)
-            if (
-                notice.is_for_all
-                and challenge is not None
-                and challenge.echo != NO_TOKEN
-                and self._is_queued(challenge, now)
-            ):
-                return
             super()._challenge(notice, place, now)
         elif self._query_limit.take(now):
             self._listener.met(notice.uuid, decode_advertisement(notice.content), place, partial=True)
@@ -239,6 +234,11 @@ class MemberAnnouncer(Announcer):
         When many members start on a few cores, retries would add to the load that delays the answers.
         """
         return now < self._progress_at + _PROGRESS_TIME and now < challenge.sent_at + _MAX_QUEUE_TIME
+
+    def _is_answer_queued(self, uuid: UUID, now: float) -> bool:
+        """Whether a node was queried with its own token, and its answer is probably just late."""
+        challenge = self._challenges.get(uuid)
+        return challenge is not None and challenge.echo != NO_TOKEN and self._is_queued(challenge, now)
 
     def _retry_challenge(self, uuid: UUID, challenge: Challenge, now: float) -> None:
         if challenge.place.relay is None and not challenge.has_failed and self._is_queued(challenge, now):
