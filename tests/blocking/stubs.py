@@ -42,7 +42,7 @@ _INTERNAL = {
     "Offer": "reconfigure stop_checks",
     "Serving": "capacity end is_full limit run start tasks",
     "Subscription": "end has_ended has_spare_room is_crowded is_full lose narrow_gap note_topic put put_many "
-    "put_replayed put_stored read_position stir take_all",
+    "put_replayed put_stored read_position recover stir take_all",
     "TrafficWatch": "forget_publisher handle_report",
 }
 """Members that only covey itself uses."""
