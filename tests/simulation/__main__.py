@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from .explorer.faults import KINDS
 from .explorer.scenario import Scenario
 from .explorer.timeline import Timeline
 from .world.patching import import_covey
@@ -51,7 +52,7 @@ def play(seed, options):
     signal.setitimer(signal.ITIMER_PROF, _MAX_CPU_TIME)
     with tempfile.TemporaryDirectory(prefix="covey-simulation-") as folder:
         os.environ.update(HOME=folder, XDG_CONFIG_HOME=folder, COVEY_STATE_DIR=folder)
-        scenario = Scenario(world, timeline, Path(folder), options.nodes)
+        scenario = Scenario(world, timeline, Path(folder), options.nodes, options.faults)
         try:
             world.run(lambda _: scenario.play(), cleans_up=False)
         except (Exception, KeyboardInterrupt) as error:
@@ -76,6 +77,9 @@ def parse_arguments():
     parser.add_argument("--seeds", type=seed_list, required=True, help="such as 1-1000, or 7,12,40-50")
     parser.add_argument("--processes", type=int, default=os.cpu_count(), help="default: one for each core")
     parser.add_argument("--nodes", type=int, choices=range(2, 9), help="default: each seed chooses")
+    parser.add_argument(
+        "--faults", nargs="+", choices=KINDS, metavar="KIND", help=f"only these of {', '.join(KINDS)}"
+    )
     add("--all", help="also list the seeds that pass")
     add("--timeline", help="print what happens; this is the default for a single seed")
     add("--debug", help="enable covey's debug log, which the timeline includes")

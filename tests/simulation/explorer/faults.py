@@ -13,14 +13,16 @@ from math import inf
 from ..world.network import TCP, UDP
 from ..world.tcp import DATA, SYN
 
-_DURATIONS = (0.3, 1, 3, 6, 12, 12, 25, 45)
+_DURATIONS = (0.3, 1, 3, 6, 12, 12, 25, 45, 65)
 _AFTERMATH = 25.0
 """Seconds after a fault in which it may still cause an exit."""
 _WEIGHTS = {
     "unplug": 4, "silence": 4, "lose": 3, "cut": 2, "cut_one_way": 3, "cut_protocol": 2, "partition": 1, "reset": 2,
     "throttle": 2, "delay": 2, "move": 2, "disturb_router": 2, "drop_multicast": 1,
+    "drop_handshakes": 2, "congest": 3, "flap": 5,
     "stop": 4, "block": 1, "slow_down": 1, "kill": 3, "crash": 2, "restart": 3, "burst": 2,
 }  # fmt: skip
+KINDS = tuple(_WEIGHTS)
 _MOMENTS = (
     "handshake", "handshake", "handshake", "catch-up", "catch-up", "entered", "evasive", "exited", "goodbye",
     "subscribed", "unsubscribed", "job",
@@ -28,7 +30,7 @@ _MOMENTS = (
 
 
 class Faults:
-    def __init__(self, scenario, random):
+    def __init__(self, scenario, random, kinds=None):
         self._scenario, self._world, self._random = scenario, scenario.world, random
         self._note = scenario.timeline.note
         self._disturbances = []
@@ -37,7 +39,7 @@ class Faults:
         """Pairs of a member or host and what a fault is doing to it, so that two faults do not undo each other."""
         self._countdown = None
         # Leaving kinds out makes the others meet more often.
-        self._kinds = [kind for kind in _WEIGHTS if random.random() < 0.6] or ["unplug"]
+        self._kinds = kinds or [kind for kind in _WEIGHTS if random.random() < 0.6] or ["unplug"]
         self._world.network.taps.append(self._watch_handshakes)
 
     async def run(self, seconds):
@@ -225,6 +227,60 @@ class Faults:
         await self._during(
             self._world.drop(lambda packet, to: to is host and packet.is_multicast), seconds, host
         )
+
+    async def _drop_handshakes(self, member, seconds):
+        """Let no new connection through in one direction, while the existing ones work."""
+        host, is_outgoing = member.host, self._random.random() < 0.5
+
+        def matches(packet, to):
+            is_opening = packet.protocol is TCP and packet.header.kind is SYN
+            return is_opening and host is (packet.sender if is_outgoing else to)
+
+        await asyncio.gather(self._during(self._world.drop(matches), seconds, host), self._provoke("restart"))
+
+    async def _flap(self, member, seconds):
+        """Break a host's connections again and again, each time after a random number of bytes."""
+        host, random, deadline = member.host, self._random, self._world.now + min(seconds, 15)
+        with self._disturbing(host):
+            while self._world.now < deadline:
+                if random.random() < 0.15:
+                    self._scenario.publishers[0].run.wants_burst.set()
+                with self._cut_after(host, int(10 ** random.uniform(2.5, 5.3))) as was_cut:
+                    await asyncio.wait([was_cut], timeout=1.5)
+                    await asyncio.sleep(random.choice((0.1, 0.1, 1)))
+                host.reset_connections()
+
+    @contextmanager
+    def _cut_after(self, host, size):
+        """Let only this many more bytes of TCP through a host's port. Yields a future for the last of them."""
+        was_cut = self._world.loop.create_future()
+
+        def matches(packet, to):
+            nonlocal size
+            if packet.protocol is not TCP or host not in (packet.sender, to):
+                return False
+            if size <= 0:
+                return True
+            if len(packet.data) >= size:
+                packet.data = packet.data[:size]
+                was_cut.set_result(None)
+            size -= len(packet.data)
+            return False
+
+        with self._world.drop(matches):
+            yield was_cut
+
+    async def _congest(self, member, seconds):
+        """Have a member catch up on one burst through a slow port, while the next burst is published."""
+        publisher = self._scenario.publishers[0]
+
+        async def publish_and_reset():
+            for _ in range(2):
+                await self._reset(member, 0)
+                publisher.run.wants_burst.set()
+                await asyncio.sleep(self._random.uniform(0.5, 4))
+
+        await asyncio.gather(self._apply("throttle", member, min(seconds, 12)), publish_and_reset())
 
     # Processes
 

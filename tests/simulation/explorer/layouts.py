@@ -21,6 +21,8 @@ class Layout:
 
     def __init__(self, world, random, size):
         self.kind = random.choice(KINDS)
+        if size == 2 and self.kind != "two links":  # There is no room for a seed.
+            self.kind = "link"
         self.is_local = self.kind in ("link", "two links")
         self.seeds, self.hosts, self.links = [], [], []
         self._world, self._random = world, random
@@ -51,9 +53,10 @@ class Layout:
         world, random = self._world, self._random
         world.backbone.latency = random.choice((0.002, 0.01, 0.04))
         world.backbone.jitter = world.backbone.latency / 4
-        self.seeds = [world.host(f"seed{n}", world.backbone) for n in range(1, random.choice((1, 1, 2)) + 1)]
+        count = min(random.choice((1, 1, 2)), size - 2)
+        self.seeds = [world.host(f"seed{n + 1}", world.backbone) for n in range(count)]
         sites = [self._site() for _ in range(3)]
-        for name in "abcdefgh"[: max(2, size - len(self.seeds))]:
+        for name in "abcdefgh"[: size - count]:
             self.hosts.append(world.host(name, random.choice([*sites, *sites, world.backbone])))
 
     def _site(self):
@@ -69,7 +72,9 @@ def limits(world, *, tight):
     if tight:
         values += [
             (replay_buffer, "_MAX_FRAMES", 100),
-            (backlog, "_MAX_MESSAGES", 120),
+            (backlog, "_MAX_MESSAGES", 40),
+            (backlog, "_CHUNK_BYTES", 10_000),
+            (backlog, "_LOW_WATER_FRAMES", 4),
             (manager, "_SUBSCRIBER_QUEUE_LENGTH", 120),
         ]
         for host in world.hosts.values():

@@ -89,7 +89,9 @@ async def publish_bursts(run):
     random, name = run.random, run.member.name
     while True:
         await run.wants_burst.wait()
-        size, interval = random.choice(((8, 0), (1000, 0), (3000, 0), (3000, 0.002), (1000, 0.01)))
+        size, interval = random.choice(
+            ((8, 0), (1000, 0), (3000, 0), (3000, 0.002), (3000, 0.01), (1000, 0.01))
+        )
         waits = random.random() < 0.3
         for number in range(random.choice((150, 300))):
             topic = f"s/{name}/burst{number % 2}"
@@ -127,7 +129,7 @@ async def subscribe_briefly(run):
                     await _read(run, stream, subscription)
         run.scenario.signal("unsubscribed", run)
         await run.pause(4)
-        if run.scenario.is_healed:
+        if run.scenario.is_healed or run.random.random() < 0.4:
             return
 
 

@@ -30,15 +30,15 @@ class Scenario:
         dozing_until: the end of a long outage, during which programs do little.
     """
 
-    def __init__(self, world, timeline, folder, size=None):
+    def __init__(self, world, timeline, folder, size=None, faults=None):
         self.world, self.timeline, self.folder, self.seed = world, timeline, folder, world.seed
         self.random = random.Random(f"scenario {self.seed}")
         self.has_long_outage = self.seed % _LONG_OUTAGE_EVERY == 0
-        usual_size = 2 if self.has_long_outage else self.random.choice((2, 3, 3, 4, 6))
+        usual_size = self.random.choice((2, 3) if self.has_long_outage else (2, 2, 3, 3, 3, 4, 6))
         self.layout = Layout(world, self.random, size or usual_size)
         self.mode = _MODES[self.seed % len(_MODES)]
         self.has_tight_limits = self.random.random() < 0.5
-        self.faults = Faults(self, random.Random(f"faults {self.seed}"))
+        self.faults = Faults(self, random.Random(f"faults {self.seed}"), faults)
         self.invariants = Invariants(self)
         self.security = None
         self.members, self.runs = [], {}
