@@ -239,6 +239,9 @@ class Catalog:
     def _update(self) -> None:
         while self._stale and not self._is_closed:
             uuid = self._stale.pop()
+            if uuid in self._links.table.records:
+                # A node withdraws a failed port just before it leaves, and either may be heard first.
+                self.index.remember_lost(uuid, self._loop.time(), has_vanished=False)
             with contained("the offers of a node"):
                 self._store(uuid, self._instances_of(uuid))
 

@@ -11,6 +11,7 @@ import pytest
 from covey.errors import CallFailed, NoService, PermissionDenied, StateError
 from covey.mesh import Node
 from covey.mesh.catalog.machine import first_host_name
+from covey.mesh.catalog.offer import report_failure
 from covey.mesh.headers import HEADER_HOST
 from covey.mesh.trust.revocations import REVOCATIONS_PREFIX
 from covey.security.trust.patterns import Patterns
@@ -97,6 +98,20 @@ async def test_other_nodes_see_why_a_check_fails(enter, others):
             "down",
             f"{sys.executable} exited with status 1: replica  is late",
         )
+
+
+async def test_a_failed_port_stays_lost_although_it_is_withdrawn_before_the_goodbye(enter):
+    server, client = await enter("server", headers={HEADER_HOST: "attic"}), await enter("client")
+    async with server.offer("web", 80, check="none") as offer, server.offer("db", 81, check="none"):
+        await until(lambda: len(client.instances()) == 2)
+        await report_failure(offer, "it crashed")
+        await until(lambda: client.instances()[1].state == "lost")
+    await until(lambda: not client.peers()[0].services)
+    assert [(found.name, found.state, found.reason) for found in client.instances()] == [
+        ("web", "lost", "it crashed")
+    ]
+    async with server.offer("web", 80, check="none"):
+        await until(lambda: [found.state for found in client.instances()] == ["up"])
 
 
 async def test_the_tags_of_an_agent_apply_to_the_other_ports_of_its_machine(enter):
