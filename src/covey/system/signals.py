@@ -34,6 +34,8 @@ def is_failure(error: BaseException | None) -> bool:
 class StopSignals:
     """Handles signals inside its `with` block. Each of them cancels the coroutine that was passed to `run`.
 
+    SIGHUP counts only as the first signal.
+
     Args:
         numbers: the signals.
         grace: seconds after the first signal at which the cleanup is cancelled, too; None for never.
@@ -76,6 +78,8 @@ class StopSignals:
 
     def __call__(self, number: int, _frame: FrameType | None = None, /) -> None:
         """Handle a signal. This may run at any point in the program."""
+        if self.received and number == getattr(signal, "SIGHUP", None):
+            return  # A closing terminal sends several, and none of them asks to skip the cleanup.
         is_repeat = number == signal.SIGTERM and number in self.received
         if is_repeat and monotonic() < self._received_at + _REPEAT_WINDOW:
             return
