@@ -84,7 +84,9 @@ class Stream:
             elif reported != gap:
                 self._fail("count", message, number, self.last[key])
         # Of the kept messages from before it reached the publisher, a subscription may get only the latest.
-        if not message.stored and (not is_mixed or sent_at >= self._met_at[key[0]]):
+        # And nothing shows how many of the losses that its first kept value reports came after that value.
+        is_unclear = is_mixed and (sent_at < self._met_at.get(key[0], inf) or (message.keep and reported))
+        if not (message.stored or is_unclear):
             self._counting.add(key)
 
     def _describe(self, message, number, last):
