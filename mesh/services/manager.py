@@ -102,9 +102,12 @@ class Services:
             NoRoute: there is no such peer, or several have that name.
         """
 
+        def details_of(known: Peer) -> str:
+            return self._links.table.records[known.uuid].details
+
         def search() -> list[Peer]:
             if isinstance(peer, str):
-                return matching(self._links.peers(), peer, service, self._authority, suffix)
+                return matching(self._links.peers(), peer, service, self._authority, details_of, suffix)
             known = self._links.peer(peer.uuid if isinstance(peer, Peer) else peer)
             return [] if known is None else [known]
 

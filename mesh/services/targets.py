@@ -3,13 +3,24 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from uuid import UUID
+
+import msgspec
+
+from covey.values import Value
 
 from ..headers import HEADER_HOST, MAX_STRING
 from ..names import dns_label
 from ..peer import Peer
 from ..trust_mode import Trust
+
+
+class _Machine(Value):
+    """The part of a node's details for the catalog that follows its host name."""
+
+    host: str
 
 
 def name_of(peer: Peer, authority: Trust | None) -> str:
@@ -18,13 +29,19 @@ def name_of(peer: Peer, authority: Trust | None) -> str:
 
 
 def matching(
-    peers: Sequence[Peer], name: str, service: str, authority: Trust | None, suffix: str = ""
+    peers: Sequence[Peer],
+    name: str,
+    service: str,
+    authority: Trust | None,
+    details_of: Callable[[Peer], str],
+    suffix: str = "",
 ) -> list[Peer]:
     """Return the peers that a name or uuid stands for; of several, those that offer the service.
 
     A certified name takes precedence over chosen ones. Last comes the name of a machine, as the catalog shows it.
 
     Args:
+        details_of: returns what a peer states for the catalog.
         suffix: a regular expression for an ending that may have been omitted from the name.
     """
     if authority is not None and (member := [peer for peer in peers if name_of(peer, authority) == name]):
@@ -36,12 +53,16 @@ def matching(
     if suffix and not found:
         found = [peer for peer in peers if re.fullmatch(re.escape(name) + suffix, peer.name)]
     if not found and (label := dns_label(name)):
-        found = [peer for peer in peers if _machine_of(peer, authority) == label]
+        found = [peer for peer in peers if _machine_of(peer, authority, details_of(peer)) == label]
     return [peer for peer in found if service in peer.services] or found
 
 
-def _machine_of(peer: Peer, authority: Trust | None) -> str:
-    name = peer.headers.get(HEADER_HOST, "") if authority is None else name_of(peer, authority)
+def _machine_of(peer: Peer, authority: Trust | None, details: str) -> str:
+    if authority is not None:
+        name = name_of(peer, authority)
+    elif name := peer.headers.get(HEADER_HOST, ""):
+        with suppress(msgspec.DecodeError, RecursionError):
+            name = msgspec.json.decode(details, type=_Machine).host or name
     return dns_label(name[:MAX_STRING])
 
 
