@@ -23,14 +23,14 @@ from dns import rcode, rdataclass, rdatatype
 from covey.bounded import BoundedTable
 from covey.mesh.catalog.catalog import Catalog
 from covey.mesh.catalog.choice import CHECKING
-from covey.mesh.catalog.instance import Instance, healthy
+from covey.mesh.catalog.instance import Instance, healthy, shared_names
 from covey.mesh.catalog.wire import host_address, is_loopback
 from covey.mesh.names import distinct_names, dns_label
 from covey.values import Value
 
 from . import dns_wire
 from .dns_views import View, Views
-from .dns_wire import HEADER_SIZE, TTL, Result, address_data, address_kind, name_data
+from .dns_wire import HEADER_SIZE, TTL, Result, address_data, address_kind, address_label, name_data
 from .domain import SELF
 
 _log = logging.getLogger(__name__)
@@ -203,7 +203,8 @@ class Zone:
                 label = dns_label(name)
                 machines = [machine for machine in self._catalog.index.named("") if machine.machine == label]
                 ports = self._ports(name)
-                return (ports or machines) if kind == rdatatype.SRV else (machines or ports)
+                prefers_ports = kind == rdatatype.SRV or len(healthy(machines)) > 1
+                return (ports or machines) if prefers_ports else (machines or ports)
             case (name, "_tcp" | "_udp"):
                 return self._ports(name[1:]) if name.startswith("_") else []
             case (label, name):
@@ -258,6 +259,9 @@ class Zone:
             return Result(rcode.REFUSED)
         machines = self._catalog.index.named("")
         names = sorted({machine.machine for machine in machines if address in machine.addresses})
+        if names and (shared := shared_names(machines)):
+            # SSH and mail servers look up the name that they are given, and expect to get the address back.
+            names = sorted({f"{address_label(address)}.addr" if name in shared else name for name in names})
         if not self._catalog.can_answer(is_empty=not names):
             return Result(rcode.SERVFAIL)
         if not names:

@@ -209,3 +209,12 @@ def test_a_damaged_query_is_answered_or_dropped(name, data):
         wire[data.draw(st.integers(0, len(wire) - 1))] = data.draw(st.integers(0, 255))
     response = Zone(FakeCatalog(*INSTANCES), "lab.internal").respond(bytes(wire), is_datagram=True)
     assert response is None or response[:2] == wire[:2]
+
+
+def test_machines_of_one_name_keep_their_ports_and_reverse_names():
+    hosts = ["10.0.0.1", "10.0.0.2"]
+    twins = [instance(*what, machine="web") for host in hosts for what in (("", host), ("web", host, 80))]
+    zone = Zone(FakeCatalog(*twins), "lab.internal")
+    assert sorted(summary(ask(zone, "web"))[1:]) == hosts
+    _, name = summary(ask(zone, "2.0.0.10.in-addr.arpa.", "PTR"))
+    assert summary(ask(zone, name)) == ["NOERROR", "10.0.0.2"]
