@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import Self, get_args
 from uuid import UUID
@@ -33,7 +34,9 @@ from .paths import Paths
 
 _log = logging.getLogger(__name__)
 _PATIENCE = 10.0
-"""Seconds after which a query that waits for discovery without a timeout logs why."""
+"""Seconds after which `find` without a timeout stops waiting for a seed or etcd, and the log says why."""
+_PROBE_WAIT = 4.0
+"""Seconds for which a query waits for first probes. A node can cause new ones for ever."""
 _ROUTE_INTERVAL = 1.0
 """Seconds between checks for changed routes, which cause no events."""
 _LOSSES = frozenset({"expired", "link lost", "not responding", "messages lost", "out of reach"})
@@ -74,7 +77,7 @@ class Catalog:
         self._machine = machine
         self._hub = hub
         self._loop = asyncio.get_running_loop()
-        self._is_settled = self._is_closed = False
+        self._is_settled = self._is_overdue = self._has_warned = self._is_closed = False
         self._stale: set[UUID] = set()
         self._entries: dict[UUID, NodeEntries] = {}
         """The nodes that represent a machine or offer ports."""
@@ -113,17 +116,22 @@ class Catalog:
         self._update()
         self._is_settled = True
         self._wake()
-        warn_at = self._loop.time() + _PATIENCE
+        overdue_at = self._loop.time() + _PATIENCE
         while True:
             if self._discovery.is_complete:
                 await asyncio.sleep(_ROUTE_INTERVAL)
             else:
                 await self._discovery.wait_complete(_ROUTE_INTERVAL)
-                if self._waiters and self._loop.time() > warn_at and (missing := self._discovery.missing()):
-                    warn_at = inf
-                    _log.warning("the catalog is waiting for discovery: %s", "; ".join(missing))
+                self._is_overdue = self._loop.time() > overdue_at
+                if self._waiters and self._is_overdue:
+                    self._warn_if_incomplete()
                 self._wake()
             self._follow_routes()
+
+    def _warn_if_incomplete(self) -> None:
+        if not self._has_warned and (missing := self._discovery.missing()):
+            self._has_warned = True
+            _log.warning("the catalog may be incomplete: %s", "; ".join(missing))
 
     def close(self) -> None:
         """End all pending queries."""
@@ -146,23 +154,37 @@ class Catalog:
         name, tags = name and wire.checked_name(name), checked_tags(tags)
         deadline = None if timeout is None else self._loop.time() + timeout
         while True:
-            self._update()
-            found = self.index.named(name, tags, lost=unhealthy)
+            found = await self._probed(name, partial(self.index.named, name, tags, lost=unhealthy), deadline)
             usable = healthy(found)
-            is_due = deadline is not None and self._loop.time() >= deadline
-            is_ready = self.can_answer(is_empty=not usable) and (is_due or not self._is_probing(found))
-            if len(usable) >= count and is_ready:
+            # A seed may never come back, and only a caller that set a timeout expects TimeoutError.
+            if gives_up := timeout is None and self._is_overdue:
+                self._warn_if_incomplete()
+            if len(usable) >= count and (gives_up or self.can_answer(is_empty=not usable)):
                 return found if unhealthy else usable
-            if is_due:
+            if not await self._wait_change_until(name, deadline):
                 reasons = [f"{len(usable)} of {count} are healthy"] if len(usable) < count else []
                 raise TimeoutError("; ".join((*reasons, *self._discovery.missing())) or _STILL_STARTING)
-            with suppress(TimeoutError):
-                async with asyncio.timeout_at(deadline):
-                    await self.wait_change(name)
 
-    def _is_probing(self, instances: Iterable[Instance]) -> bool:
-        """Whether a first probe may be about to change these instances."""
-        return self._paths.is_busy or any(instance.reason == CHECKING for instance in instances)
+    async def _probed(
+        self, name: str, read: Callable[[], list[Instance]], deadline: float | None = None
+    ) -> list[Instance]:
+        """Return what `read` returns, after a short wait if a first probe may be about to change that."""
+        deadline = min(self._loop.time() + _PROBE_WAIT, inf if deadline is None else deadline)
+        while True:
+            self._update()
+            found, fresh = read(), self._paths.fresh_nodes()
+            is_probing = any(instance.node in fresh or instance.reason == CHECKING for instance in found)
+            if not (is_probing and await self._wait_change_until(name, deadline)):
+                return found
+
+    async def _wait_change_until(self, name: str, deadline: float | None) -> bool:
+        """Wait for a change or the deadline; return False at once if that has already passed."""
+        if deadline is not None and self._loop.time() >= deadline:
+            return False
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(deadline):
+                await self.wait_change(name)
+        return True
 
     def follow(self, name: str, tags: str | Iterable[str]) -> InstanceWatch:
         """Implement `Node.follow`."""
@@ -172,16 +194,13 @@ class Catalog:
         self, name: str | None, tags: Collection[str], timeout: float
     ) -> list[Instance]:
         """Return the instances of a name, or all ports, in any state. After `timeout` seconds, some may be missing."""
-        deadline = self._loop.time() + timeout
+        deadline, index = self._loop.time() + timeout, self.index
+        read = partial(index.ports, tags) if name is None else partial(index.named, name, tags, lost=True)
         while True:
-            self._update()
-            found = self.index.ports(tags) if name is None else self.index.named(name, tags, lost=True)
-            is_known = self.can_answer(is_empty=not healthy(found)) and not self._is_probing(found)
-            if is_known or self._loop.time() >= deadline:
+            found = await self._probed(name or "", read, deadline)
+            is_known = self.can_answer(is_empty=not healthy(found))
+            if is_known or not await self._wait_change_until(name or "", deadline):
                 return found
-            with suppress(TimeoutError):
-                async with asyncio.timeout_at(deadline):
-                    await self.wait_change(name or "")
 
     def ports(self) -> list[Instance]:
         """Return all offered ports in any state."""
@@ -356,17 +375,17 @@ class InstanceWatch:
 
     async def __anext__(self) -> list[Instance]:
         """Return the instances once they differ from the previous result. Cancel: no change is lost."""
-        catalog = self._catalog
-        while True:
-            # Silent instances stay, so that a brief network outage does not reload every load balancer.
-            named = catalog.index.named(self._name, self._tags)
-            found = [instance for instance in named if instance.state in ("up", "silent")]
-            is_early = self._reported is None and catalog._is_probing(named)
-            summary = [(instance.machine, str(instance), instance.tags) for instance in found]
-            if summary != self._reported and not is_early and catalog.can_answer(is_empty=not found):
-                self._reported = summary
-                return found
-            try:
+        catalog, read = self._catalog, partial(self._catalog.index.named, self._name, self._tags)
+        with suppress(StateError):
+            while True:
+                is_first = self._reported is None
+                named = await catalog._probed(self._name, read) if is_first else read()
+                # Silent instances stay, so that a brief network outage does not reload every load balancer.
+                found = [instance for instance in named if instance.state in ("up", "silent")]
+                summary = [(instance.machine, str(instance), instance.tags) for instance in found]
+                # Once an instance has been reported, its end is news even if discovery is incomplete.
+                if summary != self._reported and (not is_first or catalog.can_answer(is_empty=not found)):
+                    self._reported = summary
+                    return found
                 await catalog.wait_change(self._name)
-            except StateError:
-                raise StopAsyncIteration from None
+        raise StopAsyncIteration

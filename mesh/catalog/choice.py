@@ -92,7 +92,8 @@ def choose_given(host: str, details: Details, route: Route, answers: Verdict) ->
     networks = [ip_interface(entry).network for entry in (*details.addresses, *details.inner)]
     if _is_behind_nat(details, route) and any(address in network for network in networks):
         return Choice(reason=BEHIND_NAT)
-    if verdict := answers(host):
+    # A link-local address of a distant node is some other device here, such as a cloud's metadata service.
+    if verdict := (route.is_on_link or not address.is_link_local) and answers(host):
         return Choice((host,))
     return Choice(reason=CHECKING if verdict is None else f"this machine cannot reach {host}")
 

@@ -8,6 +8,7 @@ from functools import lru_cache, partial
 from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
 from covey.security.trust.permissions import Action, Permissions
+from covey.system.sockets import CONNECTS_UNNOTICED
 
 from ..headers import HEADER_ADDRESS, HEADER_HOST
 from ..links.addresses import is_local_address
@@ -21,7 +22,7 @@ from .machine import Networks
 from .paths import Paths
 
 _INTERNAL_GROUPS = ("$covey/", "sealed/")
-_MAX_PROBED_PORTS = 2
+_MAX_PROBED_PORTS = 6 if CONNECTS_UNNOTICED else 2
 _NO_DETAILS = wire.PortDetails()
 
 _decode = lru_cache(maxsize=4096)(wire.decode)

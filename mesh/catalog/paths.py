@@ -1,8 +1,7 @@
 """Probes whether this machine reaches the addresses of other nodes that the mesh itself does not use.
 
-A probe asks the node's mailbox for its owner. Only if a firewall blocks that, it connects to an offered port. An
-address that has answered before is first asked for a closed port: the refusal shows that the machine is still there,
-and no program has to handle it.
+A probe asks the node's mailbox for its owner. Only if a firewall blocks that, it tries offered ports, and sends nothing
+to them. A peer chooses the addresses and ports, so each peer has a budget of probes.
 """
 
 from __future__ import annotations
@@ -13,9 +12,11 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from uuid import UUID
 
+from covey.bounded import BoundedTable
+from covey.discovery.announce.precautions import TokenBucket
 from covey.endpoint import TcpAddress
 from covey.system.descriptors import OUT_OF_RESOURCES
-from covey.system.sockets import open_socket
+from covey.system.sockets import CONNECTS_UNNOTICED, connect_unnoticed, open_socket
 from covey.unexpected import contained
 
 from ..links.port_owner import has_other_owner
@@ -25,11 +26,14 @@ _TIMEOUT = 1.2
 _ROUND_TRIP = 0.3
 """Seconds for which a query waits for a first probe, although it has another address to offer."""
 _INTERVAL, _MAX_INTERVAL = 5.0, 60.0
-"""Seconds between probes. The longer one applies to offered ports, and to addresses that have never answered."""
+"""Seconds between probes. The longer one applies to addresses that have never answered, and to offered ports on systems
+where their programs notice a probe."""
 _MAX_RATE = 5.0
 """Repeated probes per second; with more addresses, the interval grows."""
 _MAX_CONCURRENT = 64
-_DISCARD_PORT = 9
+_BUDGET = (2.0, 32.0)
+"""Rate per second and burst of the probes for one node, however often it changes what it announces."""
+_MAX_BUDGETS = 4096
 
 
 @dataclass(eq=False, slots=True)
@@ -38,6 +42,8 @@ class _Path:
     ports: Sequence[int]
     verdict: bool | None
     has_answered: bool
+    port: int = 0
+    """The port that answered the last probe."""
     failures: int = 0
     due: float = 0.0
     task: asyncio.Task[None] | None = None
@@ -47,7 +53,7 @@ class Paths:
     """The probes of one catalog.
 
     Args:
-        changed: called with a node when the verdict on one of its addresses, or `is_busy`, may have changed.
+        changed: called with a node when the verdict on one of its addresses, or `fresh_nodes`, may have changed.
     """
 
     def __init__(self, tasks: asyncio.TaskGroup, changed: Callable[[UUID], None]) -> None:
@@ -55,14 +61,14 @@ class Paths:
         self._changed = changed
         self._loop = asyncio.get_running_loop()
         self._paths: dict[UUID, dict[str, _Path]] = {}
-        self._fresh: set[_Path] = set()
+        self._fresh: dict[_Path, UUID] = {}
+        self._budgets: BoundedTable[UUID, TokenBucket] = BoundedTable(_MAX_BUDGETS)
         self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
         self._interval = _INTERVAL
 
-    @property
-    def is_busy(self) -> bool:
-        """Whether a first probe is under way that may succeed within a moment."""
-        return bool(self._fresh)
+    def fresh_nodes(self) -> set[UUID]:
+        """Return the nodes for which a first probe is under way that may succeed within a moment."""
+        return set(self._fresh.values())
 
     def answers(
         self, node: UUID, host: str, mailbox: int, ports: Sequence[int], *, was_in_use: bool
@@ -77,9 +83,9 @@ class Paths:
         paths = self._paths.setdefault(node, {})
         if (path := paths.get(host)) is None:
             path = paths[host] = _Path(mailbox, ports, was_in_use or None, was_in_use)
-            self._fresh.add(path)
-            self._loop.call_later(_ROUND_TRIP, self._settle, node, path)
-            self._start(node, host, path)
+            if self._start(node, host, path):
+                self._fresh[path] = node
+                self._loop.call_later(_ROUND_TRIP, self._settle, node, path)
         elif (path.mailbox, path.ports) != (mailbox, ports):
             path.mailbox, path.ports = mailbox, ports
             if path.verdict is False and path.task is None:
@@ -101,7 +107,7 @@ class Paths:
         now = self._loop.time()
         self._interval = max(_INTERVAL, sum(map(len, self._paths.values())) / _MAX_RATE)
         for node, paths in self._paths.items():
-            for host, path in paths.items():
+            for host, path in sorted(paths.items(), key=lambda entry: entry[1].due):
                 if path.task is None and (at_once or path.due <= now):
                     self._start(node, host, path)
 
@@ -111,12 +117,17 @@ class Paths:
             self.retain(node)
         self._fresh.clear()
 
-    def _start(self, node: UUID, host: str, path: _Path) -> None:
-        path.task = self._tasks.create_task(self._probe(node, host, path), name="a probe of an address")
+    def _start(self, node: UUID, host: str, path: _Path) -> bool:
+        """Start a probe and return True; or leave it to `repeat`, if the node's budget is used up."""
+        now = self._loop.time()
+        budget = self._budgets[node] = self._budgets.get(node) or TokenBucket(*_BUDGET)
+        path.due = min(path.due, now)
+        if budget.take(now):
+            path.task = self._tasks.create_task(self._probe(node, host, path), name="a probe of an address")
+        return path.task is not None
 
     def _settle(self, node: UUID, path: _Path) -> None:
-        if path in self._fresh:
-            self._fresh.remove(path)
+        if self._fresh.pop(path, None) is not None:
             self._changed(node)
 
     async def _probe(self, node: UUID, host: str, path: _Path) -> None:
@@ -130,7 +141,9 @@ class Paths:
             else:
                 path.verdict, path.failures = bool(port), 0 if port else min(path.failures + 1, 8)
                 path.has_answered |= path.verdict
-                limit = self._interval if path.has_answered and port not in ports else _MAX_INTERVAL
+                path.port = port
+                is_frequent = path.has_answered and (CONNECTS_UNNOTICED or port not in ports)
+                limit = self._interval if is_frequent else max(self._interval, _MAX_INTERVAL)
                 delay = limit if port else min(2.0**path.failures, limit) * (ports == path.ports)
             path.due = self._loop.time() + delay
         path.task = None
@@ -141,23 +154,33 @@ class Paths:
 
 async def _answering_port(node: UUID, host: str, path: _Path) -> int:
     """Return a port whose answer shows that the address works; 0 if there is none."""
-    if path.has_answered and await _connect(host, _DISCARD_PORT) is not None:
-        return _DISCARD_PORT
+    if path.port and path.port in (path.mailbox, *path.ports) and await _connect(host, path.port):
+        return path.port
     if path.mailbox and (is_open := await _connect(host, path.mailbox)) is not None:
         # Another machine here may have the same IPv4 address. A node with chosen interfaces has no IPv6 mailbox.
         endpoint = f"tcp://{TcpAddress(host, path.mailbox)}"
         is_other = await has_other_owner(endpoint, node, _TIMEOUT) if is_open else ":" not in host
         return 0 if is_other else path.mailbox
-    for port in path.ports:
-        if await _connect(host, port):
-            return port
-    return 0
+    # Any of the ports may be blocked too, or use UDP.
+    attempts = {asyncio.ensure_future(_connect(host, port)): port for port in path.ports}
+    try:
+        while attempts:
+            done, _ = await asyncio.wait(attempts, return_when=asyncio.FIRST_COMPLETED)
+            if (first := done.pop()).result():
+                return attempts[first]
+            del attempts[first]
+        return 0
+    finally:
+        for attempt in attempts:
+            if not attempt.cancel():
+                attempt.exception()  # Otherwise asyncio would log it.
 
 
 async def _connect(host: str, port: int) -> bool | None:
     """Return whether a port accepts connections; None if nothing answers. Raises OSError without a free descriptor."""
     try:
         with open_socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM) as sock:
+            connect_unnoticed(sock)
             try:
                 async with asyncio.timeout(_TIMEOUT):
                     await asyncio.get_running_loop().sock_connect(sock, (host, port))

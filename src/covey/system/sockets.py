@@ -38,6 +38,8 @@ _MAX_JOINED_BYTES: Final = 256 * 1024
 
 COUNTS_UNACKNOWLEDGED: Final = sys.platform != "win32"
 """Whether `unacknowledged` returns the real number."""
+CONNECTS_UNNOTICED: Final = sys.platform == "linux"
+"""Whether `connect_unnoticed` has an effect."""
 
 
 def open_socket(family: int, kind: int, protocol: int = 0) -> socket.socket:
@@ -45,6 +47,18 @@ def open_socket(family: int, kind: int, protocol: int = 0) -> socket.socket:
     sock = create_socket(family, kind, protocol)
     sock.setblocking(False)  # gevent's sockets ignore SOCK_NONBLOCK
     return sock
+
+
+def connect_unnoticed(sock: socket.socket) -> None:
+    """Prepare a TCP socket for testing a port, so that the program that listens there gets no connection.
+
+    Linux then delays the last packet of the handshake by 200 ms, and closing the socket sends a reset instead. Servers
+    log empty connections, and MySQL blocks a host after a hundred of them.
+    """
+    if sys.platform == "linux":
+        with suppress(OSError):
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("@ii", 1, 0))
 
 
 def reserve_address(sock: socket.socket) -> None:

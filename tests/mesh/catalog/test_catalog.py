@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import sys
 from contextlib import AsyncExitStack
 
@@ -10,6 +11,8 @@ import pytest
 
 from covey.errors import CallFailed, NoService, PermissionDenied, StateError
 from covey.mesh import Node
+from covey.mesh.catalog import catalog, machine
+from covey.mesh.catalog.choice import CHECKING
 from covey.mesh.catalog.machine import first_host_name
 from covey.mesh.catalog.offer import report_failure
 from covey.mesh.headers import HEADER_HOST
@@ -128,9 +131,46 @@ async def test_the_tags_of_an_agent_apply_to_the_other_ports_of_its_machine(ente
 async def test_the_name_of_a_machine_selects_its_agent_in_a_call(enter):
     server, client = await enter("server", headers={HEADER_HOST: "Lab_PC"}), await enter("client")
     async with server.serve("hello", lambda _call: "hi"):
-        (machine,) = await client.find(count=1, timeout=60)
+        (found,) = await client.find(count=1, timeout=60)
         await client.wait_for_service("hello", timeout=60)
-        assert await client.call("hello", b"", peer=machine.machine) == "hi"
+        assert await client.call("hello", b"", peer=found.machine) == "hi"
+
+
+async def test_the_new_name_of_a_machine_selects_its_agent_in_a_call(enter, monkeypatch):
+    server, client = await enter("server", headers={HEADER_HOST: first_host_name()}), await enter("client")
+    async with server.serve("hello", lambda _call: "hi"):
+        await client.wait_for_service("hello", timeout=60)
+        monkeypatch.setattr(machine, "_host_name", lambda: "kitchen")
+        async for machines in client.follow():
+            if [found.machine for found in machines] == ["kitchen"]:
+                break
+        assert await client.call("hello", b"", peer="kitchen") == "hi"
+
+
+async def test_a_node_cannot_keep_queries_waiting_for_probes(enter, monkeypatch):
+    monkeypatch.setattr(catalog, "_PROBE_WAIT", 0.1)
+    server, client = await enter("server"), await enter("client")
+    async with server.offer("web", 80, check="none"), server.offer("web", 81, check="none") as offer:
+        await report_failure(offer, CHECKING)
+        await until(lambda: [found.reason for found in client.instances()] == ["", CHECKING])
+        async with asyncio.timeout(60):
+            assert len(await client.find("web", unhealthy=True)) == 2
+
+
+async def test_a_seed_that_never_answers_does_not_block_queries_for_ever(enter, monkeypatch, caplog):
+    monkeypatch.setattr(catalog, "_PATIENCE", 0.0)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        node = await enter("client", seeds=[f"127.0.0.1:{closed.getsockname()[1]}"])
+        async with asyncio.timeout(60):
+            assert await node.find("web") == []
+            assert "the catalog may be incomplete: no seed" in caplog.text
+            with pytest.raises(TimeoutError, match="no seed"):
+                await node.find("web", timeout=0)
+            changes = node.follow("web")
+            async with node.offer("web", 80, check="none"):
+                assert len(await anext(changes)) == 1
+            assert await anext(changes) == []
 
 
 async def test_queries_end_with_the_node(loopback):

@@ -7,7 +7,7 @@ from ipaddress import ip_network
 from hypothesis import given
 from hypothesis import strategies as st
 
-from covey.mesh.catalog.choice import BEHIND_NAT, Route, choose
+from covey.mesh.catalog.choice import BEHIND_NAT, Route, choose, choose_given
 from covey.mesh.catalog.machine import LocalAddress, Networks
 from covey.mesh.catalog.wire import Details
 
@@ -49,3 +49,9 @@ def test_a_private_address_behind_nat_is_not_even_tried():
 def test_a_machine_in_a_cloud_is_at_the_address_that_is_forwarded_to_it():
     route = Route("198.51.100.1", 5000, is_heard=True)
     assert choose(NEAR[:1], stating(NEAR), route, HERE, lambda _: True).addresses == ("198.51.100.1",)
+
+
+def test_a_link_local_address_that_a_distant_node_names_is_not_even_tried():
+    tried = []
+    choice = choose_given("169.254.7.7", stating(FAR, direct=True), Route(FAR[0]), tried.append)
+    assert (tried, choice.addresses) == ([], ())
