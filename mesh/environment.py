@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from covey.errors import OptionError
+from covey.errors import InterfaceError, OptionError
 from covey.security.member_files import (
     member_folder,
     membership_advice,
@@ -319,6 +319,30 @@ def resolve_trust(
     return *chosen_mode(mesh, None, options.choice(name)), options.stored_seeds(name)
 
 
+def warn_if_ignored(config: NodeConfig, *, has_mesh: bool, has_interface: bool) -> None:
+    """Log a warning if a plain `Node` ignores a variable that puts commands into another mesh or network."""
+    if config.test_port:
+        return
+    ignored = []
+    if not has_mesh and _setting({}, "mesh") not in (None, config.mesh):
+        ignored.append(VARIABLES["mesh"])
+    if not has_interface and (pins := _list_setting({}, "interfaces")) and not _are_default_interfaces(pins):
+        ignored.append(VARIABLES["interfaces"])
+    for name in ignored:
+        _node_log.warning(
+            "Node() ignores %s=%s; to apply it, use Node.from_environment()", name, os.environ[name]
+        )
+
+
+def _are_default_interfaces(pins: Sequence[str]) -> bool:
+    from covey.discovery.interfaces import current_interfaces
+
+    try:
+        return current_interfaces(pins) == current_interfaces()
+    except InterfaceError:
+        return False
+
+
 def warn_if_open(config: NodeConfig) -> None:
     """Log a warning if a node runs without encryption, unless it is in a test network."""
     if config.trust is not None or config.test_port:
@@ -329,8 +353,6 @@ def warn_if_open(config: NodeConfig) -> None:
         f"there is no membership in {searched_folders()}; protect it with `covey join`, a secret or keys, "
         f"or with `{invite}` if it has no members yet"
     )
-    if (named := _setting({}, "mesh")) not in (None, mesh) and mesh == DEFAULT_MESH:
-        advice += f". For the open mesh {named!r} of COVEY_MESH, use Node.from_environment()"
     _node_log.warning(
         "mesh %r is open and unprotected: anybody on the network can read, join and forge; %s", mesh, advice
     )

@@ -356,3 +356,29 @@ def test_the_multicast_variable_applies_to_every_node_unless_the_argument_is_giv
     monkeypatch.setenv("COVEY_MULTICAST", "sometimes")
     with pytest.raises(OptionError, match="COVEY_MULTICAST must be yes or no"):
         make()
+
+
+@pytest.mark.parametrize("is_member", [False, True])
+@pytest.mark.parametrize(
+    ("variables", "arguments", "ignored"),
+    [
+        ({"MESH": "street"}, {}, ["COVEY_MESH=street"]),
+        ({"MESH": "street"}, {"mesh": "yard"}, []),
+        ({"MESH": "lab"}, {}, []),
+        ({"INTERFACE": "wlan0"}, {}, ["COVEY_INTERFACE=wlan0"]),
+        ({"INTERFACE": "wlan0"}, {"interface": "eth0"}, []),
+        ({"INTERFACE": "eth0"}, {}, []),
+    ],
+)
+def test_a_plain_node_warns_of_variables_that_would_have_made_a_difference(
+    monkeypatch, caplog, is_member, variables, arguments, ignored
+):
+    monkeypatch.setattr("covey.discovery.interfaces.current_interfaces", lambda pins=("eth0",): pins)
+    if is_member:
+        join("covey", HOME)
+    set_variables(monkeypatch, variables)
+    covey.Node.from_environment()
+    command()
+    assert caplog.messages == []
+    covey.Node(**arguments)
+    assert [message.split()[2].rstrip(";") for message in caplog.messages] == ignored
