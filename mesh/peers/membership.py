@@ -304,7 +304,7 @@ class Membership(AnnouncementListener):
             self.announcer.returned(uuid, now)
         self.table.heard(uuid, advertisement, now)
         self._send_changes(record, now)
-        if path.rtt > SLOW_RTT:
+        if path.fastest > SLOW_RTT:
             self._time_again(record, now)
         self._host.flush()
 

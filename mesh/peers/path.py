@@ -104,7 +104,8 @@ class Path:
     """When it was last a peer, and when a backend or member last suggested that it is alive."""
 
     round_trips: tuple[float, ...] = ()
-    rtt = 0.0
+    fastest = rtt = 0.0
+    """Its fastest recent round trip. `rtt` needs two, because the first query is often lost or meets an overload."""
     timed_at = -inf
     """When a round trip was last measured, or asked for."""
 
@@ -186,4 +187,5 @@ class Path:
         self.timed_at = now
         if seconds is not None:
             self.round_trips = (min(seconds, _MAX_RTT), *self.round_trips)[:_RTT_SAMPLES]
-            self.rtt = min(self.round_trips)
+            self.fastest = min(self.round_trips)
+            self.rtt = self.fastest if len(self.round_trips) > 1 else 0.0

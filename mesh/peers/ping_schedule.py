@@ -86,11 +86,7 @@ class PingSchedule:
             interval = self._scale * max(record.probe_interval, self._own().probe)
         else:
             interval = self._announcement_interval(record)
-        path = record.path
-        # A single slow round trip is often an overload at the start. It must not delay the verdict of every node.
-        if path.rtt > SLOW_RTT and (len(path.round_trips) > 1 or not record.reporters):
-            return max(interval, path.rtt / SLOW_RTT)
-        return interval
+        return max(interval, record.path.rtt / SLOW_RTT) if record.path.rtt > SLOW_RTT else interval
 
     def heard(self, record: PeerRecord, now: float) -> None:
         """Track whether a peer is heard in every interval, although it is not a neighbour."""

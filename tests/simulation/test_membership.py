@@ -187,6 +187,66 @@ async def test_a_node_that_could_not_receive_finds_a_large_link_again(world):
     await mesh.heals(within=6)
 
 
+@pytest.mark.parametrize("layout", ["nat", "sites"])
+@simulated
+async def test_members_with_the_same_ports_and_private_addresses_meet(world, layout):
+    mesh = Mesh(world, layout, ports="5700-5701")
+    await mesh.start(4)
+    received = await subscribe(mesh, *mesh.members[:2])
+    await mesh.call_each_other()
+    await asyncio.sleep(20)
+    await keeps_flowing(received)
+    assert not mesh.exits
+
+
+@both_states
+@simulated
+async def test_a_path_that_fails_in_one_direction_is_replaced_by_the_seed(world, connected):
+    mesh = await Mesh(world, "routed").start(2)
+    if connected:
+        await mesh.call_each_other()
+    received = await subscribe(mesh, *mesh.members)
+    world.cut(*(member.host for member in mesh.members), one_way=True)
+    await asyncio.sleep(10)
+    await mesh.call_each_other()
+    await keeps_flowing(received)
+    await asyncio.sleep(15)
+    assert not mesh.exits
+    assert not mesh.missing()
+
+
+@simulated
+async def test_loss_causes_no_exit(world):
+    mesh = await Mesh(world, "routed").start(5)
+    world.backbone.loss = 0.3
+    await asyncio.sleep(60)
+    world.backbone.loss = 0
+    await asyncio.sleep(20)
+    assert not mesh.exits
+    assert {peer.path for member in mesh.members for peer in member.node.peers()} == {"udp/direct"}
+
+
+@simulated
+async def test_members_outlast_an_orderly_restart_of_their_seed(world):
+    mesh = await Mesh(world, "nat").start(2)
+    await mesh.call_each_other()
+    await mesh.seeds[0].exit()
+    await asyncio.sleep(12)
+    await mesh.start_seed(mesh.seed_hosts[0])
+    await mesh.heals()
+    await mesh.call_each_other()
+    assert not mesh.exits_among_members()
+
+
+@simulated
+async def test_members_without_relays_meet_again_soon_after_their_path_returns(world):
+    mesh = await Mesh(world, "routed", relay=False).start(2)
+    with world.cut(*(member.host for member in mesh.members)):
+        await asyncio.sleep(400)
+    await mesh.heals()
+    await mesh.call_each_other()
+
+
 @pytest.mark.parametrize("seed", range(10))
 @simulated
 async def test_random_faults_remove_only_unreachable_peers_and_the_mesh_heals(world, seed):
@@ -213,9 +273,9 @@ async def test_random_faults_remove_only_unreachable_peers_and_the_mesh_heals(wo
         else:
             with world.cut(victim.host, other.host if fault == "path" else list(world.hosts.values())):
                 await asyncio.sleep(seconds)
-        await mesh.heals()
+        await asyncio.sleep(10)
+        assert not mesh.missing()
         await mesh.call_each_other()
-        await asyncio.sleep(8)
         may_exit = victim.name if fault in ("outage", "kill") else None
         assert [
             one for one in mesh.exits_among_members() if may_exit not in (one.observer, one.peer)
