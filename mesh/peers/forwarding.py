@@ -12,7 +12,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from math import inf
-from typing import TYPE_CHECKING
+from typing import Protocol
 from uuid import UUID
 
 from covey.bounded import BoundedTable
@@ -27,9 +27,6 @@ from .hub_monitor import HubMonitor
 from .record import PeerRecord, PeerState
 from .table import PeerTable
 
-if TYPE_CHECKING:
-    from .finder import Finder
-
 _log = logging.getLogger(__name__)
 # fmt: off
 #                          seconds
@@ -41,6 +38,16 @@ _STALL_CHECK = 1.0       # between checks of a stalled hub
 _DETOUR_INTERVAL = 2.0   # between the queries through hubs to a peer that is silent on its direct path
 # fmt: on
 _MAX_HUBS = 1024
+
+
+class Meetings(Protocol):
+    """The part of `Finder` that meets nodes through hubs."""
+
+    def not_met(self, uuid: UUID) -> None:
+        """Handle a node that no hub forwards to."""
+
+    def hub_connected(self, hub: UUID, others: set[UUID], now: float) -> None:
+        """Handle a hub that has started to forward."""
 
 
 class Forwarding(DatagramListener):
@@ -58,7 +65,7 @@ class Forwarding(DatagramListener):
         own: UUID,
         table: PeerTable,
         announcer: Announcer,
-        finder: Finder,
+        finder: Meetings,
         host: MembershipHost,
         clock: Callable[[], float],
     ) -> None:

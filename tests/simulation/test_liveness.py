@@ -7,6 +7,7 @@ import pytest
 from tests.simulation import UDP, simulated
 from tests.simulation.meshes import Mesh, peer_of
 
+pytestmark = pytest.mark.integration
 layouts = pytest.mark.parametrize("layout", ["link", "routed", "nat"])
 both_states = pytest.mark.parametrize("connected", [False, True], ids=["idle", "connected"])
 

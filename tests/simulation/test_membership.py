@@ -10,6 +10,7 @@ from covey.mesh.config import MEDIA
 from tests.simulation import UDP, simulated
 from tests.simulation.meshes import LAYOUTS, Mesh, peer_of
 
+pytestmark = pytest.mark.integration
 both_states = pytest.mark.parametrize("connected", [False, True], ids=["idle", "connected"])
 
 
