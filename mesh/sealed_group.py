@@ -19,7 +19,7 @@ from .peer import Peer
 from .zre.messages import ShoutMessage
 
 if TYPE_CHECKING:
-    from .streams import EventHub
+    from .streams import EventBus
     from .trust.authorization import Authorization
 
 _log = logging.getLogger(__name__)
@@ -59,7 +59,7 @@ class NodeGroup:
     def __init__(
         self,
         node: Member,
-        hub: EventHub,
+        bus: EventBus,
         authorization: Callable[[], Authorization | None],
         name: str,
         *,
@@ -70,7 +70,7 @@ class NodeGroup:
         self.refused = 0
         self._node = node
         self._authorization = authorization
-        self._hub = hub
+        self._bus = bus
         self._group = NODE_GROUP + name
         self._encoded_name = name.encode()
         self._due = asyncio.Event()
@@ -92,8 +92,8 @@ class NodeGroup:
         if authorization is not None:
             self.keys.sender.may_sign |= authorization.trust.enforces_permissions
             authorization.permissions.watchers.add(self._apply_certificate)
-        self._hub.add_interceptor(self._handle_event)
-        self._hub.at_end.append(self._changed.set)
+        self._bus.add_interceptor(self._handle_event)
+        self._bus.at_end.append(self._changed.set)
         self.keys.sender.on_key_message = self._due.set
         self._task = asyncio.create_task(self._distribute_keys(), name=f"keys of {self.keys.name}")
         await self._node.join(self._group)
@@ -112,13 +112,13 @@ class NodeGroup:
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
-        if self._changed.set in self._hub.at_end:
-            self._hub.at_end.remove(self._changed.set)
-        if not self._hub.ended:  # a stopped node has already left its groups
+        if self._changed.set in self._bus.at_end:
+            self._bus.at_end.remove(self._changed.set)
+        if not self._bus.ended:  # a stopped node has already left its groups
             if (authorization := self._authorization()) is not None:
                 authorization.permissions.watchers.discard(self._apply_certificate)
             await self._node.leave(self._group)
-        self._hub.remove_interceptor(self._handle_event)
+        self._bus.remove_interceptor(self._handle_event)
 
     async def wait_members(self, count: int = 1, *, timeout: float | None = None) -> None:
         """Wait until the group has `count` other members, and the keys of those that may send have arrived.
@@ -138,9 +138,9 @@ class NodeGroup:
             StateError: the node has stopped.
         """
         self._changed.clear()
-        if not self._hub.ended:
+        if not self._bus.ended:
             await self._changed.wait()
-        if self._hub.ended:
+        if self._bus.ended:
             raise StateError("the node has left the mesh")
 
     def _handle_event(self, event: AnyEvent) -> bool:

@@ -98,8 +98,8 @@ class DropQueue(Generic[T]):
 class EventStream:
     """An async iterator over one reader's events. It ends when the node stops."""
 
-    def __init__(self, hub: EventHub, max_bytes: int = _MAX_BYTES) -> None:
-        self._hub = hub
+    def __init__(self, bus: EventBus, max_bytes: int = _MAX_BYTES) -> None:
+        self._bus = bus
         self._queue: DropQueue[Event] = DropQueue(EVENTS_LIMIT, max_bytes)
         self._reported = 0
         """The number of dropped events already reported to the reader."""
@@ -121,7 +121,7 @@ class EventStream:
             size = size_of(event.peer.headers) if isinstance(event, (Entered, Evasive, Exited)) else 0
         before = self._queue.dropped
         self._queue.put(event, size)
-        self._hub.missed += self._queue.dropped - before
+        self._bus.missed += self._queue.dropped - before
 
     def end(self) -> None:
         """End the iteration after the queued events."""
@@ -132,11 +132,11 @@ class EventStream:
 
     async def __anext__(self) -> Event:
         """Return the next event. Cancel: no event is lost."""
-        self._hub.awaited.append(self)
+        self._bus.awaited.append(self)
         try:
             await self._queue.wait()
         finally:
-            self._hub.awaited.remove(self)
+            self._bus.awaited.remove(self)
         unreported = self._queue.dropped - self._reported
         if unreported:
             self._reported += unreported
@@ -145,7 +145,7 @@ class EventStream:
 
     async def aclose(self) -> None:
         """Close the stream; queued events are dropped."""
-        self._hub.forget(self)
+        self._bus.forget(self)
         self._queue.clear()
         self._queue.end()
 
@@ -156,7 +156,7 @@ class EventStream:
         await self.aclose()
 
 
-class EventHub:
+class EventBus:
     """Fans one node's events out to all its readers. Early events are buffered for the first reader.
 
     Attributes:

@@ -192,7 +192,7 @@ async def test_a_shared_node_stays_as_long_as_its_first_user_needs_it(monkeypatc
             time.sleep(0.2)  # noqa: ASYNC251 - the program computes for longer than the idle timeout
             assert await binding == "mesh://jobs"
             assert shared
-    await until(lambda: node._hub.ended)
+    await until(lambda: node._bus.ended)
     assert not shared
 
 

@@ -16,7 +16,7 @@ from ..sighting import Sighting
 from .wire import GossipCodec
 
 
-class Reporter:
+class SightingReporter:
     """Reports the nodes that tuples describe.
 
     Args:

@@ -38,7 +38,7 @@ from .hubs import (
     HubConnections,
     HubTimings,
 )
-from .reporter import Reporter
+from .reporter import SightingReporter
 from .wire import HUB_ID_SIZE, GossipCodec, OpenTuples
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ class GossipSource:
         self._network = network
         self._codec = codec or OpenTuples()
         self._core = GossipCore(tuples=_MAX_TUPLES)
-        self.reporter = Reporter(
+        self.reporter = SightingReporter(
             announcement.uuid, self._codec, sink, via=via, limit=_MAX_TUPLES, watch_time=_TTL
         )
         self.counts = self.reporter.counts

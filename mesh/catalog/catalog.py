@@ -23,7 +23,7 @@ from ..links.links import Links
 from ..names import dns_label
 from ..peer import ExpulsionReason, Peer
 from ..services.dispatcher import ServiceDispatcher
-from ..streams import EventHub
+from ..streams import EventBus
 from . import wire
 from .choice import CHECKING, Route
 from .entries import NodeEntries, route_to, tags_of
@@ -67,7 +67,7 @@ class Catalog:
         links: Links,
         services: ServiceDispatcher,
         machine: OwnMachine,
-        hub: EventHub,
+        bus: EventBus,
     ) -> None:
         self.index = InstanceIndex()
         self.version = 0
@@ -75,7 +75,7 @@ class Catalog:
         self._links = links
         self._services = services
         self._machine = machine
-        self._hub = hub
+        self._bus = bus
         self._loop = asyncio.get_running_loop()
         self._is_settled = self._is_overdue = self._has_warned = self._is_closed = False
         self._stale: set[UUID] = set()
@@ -103,7 +103,7 @@ class Catalog:
         """Start a task that waits for discovery and then tracks routes, until `close`."""
         self._discovery = discovery
         self._paths = Paths(tasks, self._path_changed)
-        self._hub.add_interceptor(self._on_event)
+        self._bus.add_interceptor(self._on_event)
         self._links.table.on_details = self._refresh
         self._services.observers.add(self.refresh_own)
         self._machine.observers.add(self._networks_changed)
@@ -138,7 +138,7 @@ class Catalog:
         self._is_closed = True
         self._task.cancel()
         self._paths.close()
-        self._hub.remove_interceptor(self._on_event)
+        self._bus.remove_interceptor(self._on_event)
         self._wake()
 
     # -- queries

@@ -28,7 +28,7 @@ from covey.values import Value
 
 from ..events import AnyEvent, Evasive, Exited, Offered, Recovered, Withdrew
 from ..peer import Liveness, Peer
-from ..streams import EventHub
+from ..streams import EventBus
 from ..topics.values import EncodingName
 from ..trust_mode import Trust
 from .client import Caller, NotStarted, OpenCall
@@ -173,7 +173,7 @@ class Jobs(Generic[J, R]):
     def __init__(
         self,
         services: ServiceDispatcher,
-        hub: EventHub,
+        bus: EventBus,
         service: str,
         jobs: Iterable[J] | AsyncIterable[J],
         *,
@@ -184,7 +184,7 @@ class Jobs(Generic[J, R]):
         authority: Trust | None = None,
     ) -> None:
         self._caller: Caller = services.caller
-        self._hub = hub
+        self._bus = bus
         self._service = service
         self._max_attempts = attempts
         self._timeout = timeout
@@ -266,7 +266,7 @@ class Jobs(Generic[J, R]):
 
     def _start(self) -> None:
         self._is_started = True
-        self._hub.add_interceptor(self._handle_event)
+        self._bus.add_interceptor(self._handle_event)
         self._caller.observers.add(self._schedule)
         if isinstance(self._source, AsyncIterator):
             self._reader = self._loop.create_task(self._read(self._source), name=f"jobs for {self._service}")
@@ -274,7 +274,7 @@ class Jobs(Generic[J, R]):
 
     def _close(self) -> None:
         if self._is_started and not self._is_closed:
-            self._hub.remove_interceptor(self._handle_event)
+            self._bus.remove_interceptor(self._handle_event)
             self._caller.observers.discard(self._schedule)
         self._is_closed = True
         self._changed.set()

@@ -15,7 +15,7 @@ from ..config import as_tags, checked_group, checked_timeout
 from ..headers import HEADER_MESH
 from ..links.links import Links
 from ..peer import Peer
-from ..streams import EventHub
+from ..streams import EventBus
 from ..topics.values import EncodingName
 from ..trust_mode import Trust
 from .dispatcher import ServiceDispatcher
@@ -42,14 +42,14 @@ class Services:
         self,
         dispatcher: ServiceDispatcher,
         links: Links,
-        hub: EventHub,
+        bus: EventBus,
         discovery: Completeness,
         authority: Trust | None,
     ) -> None:
         self._authority = authority
         self._dispatcher = dispatcher
         self._links = links
-        self._hub = hub
+        self._bus = bus
         self._discovery = discovery
         self._caller = dispatcher.caller
 
@@ -133,7 +133,7 @@ class Services:
                 await asyncio.sleep(left)
 
         with suppress(TimeoutError):
-            await run_until_one_ends(self._hub.wait_until(lambda: bool(is_found()), timeout, str), settle())
+            await run_until_one_ends(self._bus.wait_until(lambda: bool(is_found()), timeout, str), settle())
 
     def _checked(self, peer: Peer, service: str) -> Peer:
         """Return a chosen provider. Raises NoService or CallRefused if it cannot have the service."""
@@ -163,7 +163,7 @@ class Services:
         encode_content(b"", encoding)  # An unknown encoding is the caller's mistake, not a job's.
         return Jobs(
             self._dispatcher,
-            self._hub,
+            self._bus,
             service,
             jobs,
             attempts=attempts,
@@ -210,7 +210,7 @@ class Services:
     async def wait_for_providers(self, service: str, count: int, timeout: float | None) -> None:
         """Implement `Node.wait_for_service`."""
         providers = self._dispatcher.providers
-        await self._hub.wait_until(
+        await self._bus.wait_until(
             lambda: len(providers(service)) >= count,
             timeout,
             lambda: f"{len(providers(service))} of {count} peers offer {service!r}",

@@ -30,7 +30,7 @@ from covey.unexpected import contained, keep_running
 from ..events import Entered, Event, Exited, Offence, Refused, Whisper
 from ..peer import ExitReason, Peer, Timings
 from ..services.messages import Offers
-from ..streams import EventHub
+from ..streams import EventBus
 from ..topics.host import UNRESTRICTED, AccessPolicy
 from ..zre.messages import Join
 from .audit import Audit
@@ -56,12 +56,12 @@ _MAX_LOGGED_REFUSERS = 64
 
 
 class Authorization:
-    """Runs in the event loop's thread from `start` to `stop`, and emits `Refused` events to `hub`."""
+    """Runs in the event loop's thread from `start` to `stop`, and emits `Refused` events to `bus`."""
 
-    def __init__(self, trust: Trust, hub: EventHub, timings: Timings) -> None:
+    def __init__(self, trust: Trust, bus: EventBus, timings: Timings) -> None:
         self.trust = trust
         self._timings = timings
-        self._hub = hub
+        self._bus = bus
         self._loop = asyncio.get_running_loop()
         self._audit = Audit(self._report)
         self.permissions = PermissionChecks(trust, self.note)
@@ -259,7 +259,7 @@ class Authorization:
         level = logging.DEBUG if refused.source == "self" else logging.WARNING
         details = (refused.offence.value, refused.source, who, refused.reason, times)
         _log.log(level, "refused: %s from %s%s: %s%s", *details)
-        self._hub.emit(refused)
+        self._bus.emit(refused)
 
     async def _watch(self, stream: SocketEvents) -> None:
         async for event in stream:

@@ -16,11 +16,11 @@ from typing import Any
 from covey.system.limits import raise_file_limit, resident_memory
 
 from . import mesh
-from .spec import Reporter, ThroughputMeter, WorkerSpec, percentile
+from .spec import ProgressReporter, ThroughputMeter, WorkerSpec, percentile
 from .window import Window
 
 LOOPBACK = "tcp://127.0.0.1:*"
-Role = Callable[[Any, WorkerSpec, Reporter], Any]
+Role = Callable[[Any, WorkerSpec, ProgressReporter], Any]
 """The function that one process runs; it receives an adapter that opens sockets."""
 
 
@@ -94,14 +94,14 @@ async def drain(sock: Any, spec: WorkerSpec) -> float:
     return meter.rate
 
 
-async def pull(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
+async def pull(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     sock = adapter.open("pull")
     endpoint = "tipc://<*>" if spec.case == "tipc" else LOOPBACK
     reporter.ready(endpoint=await adapter.bind(sock, endpoint))
     reporter.result(await drain(sock, spec))
 
 
-async def push(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
+async def push(adapter: Any, spec: WorkerSpec, _reporter: ProgressReporter) -> None:
     socks = [adapter.open("push") for _ in range(spec.peers)]
     for sock in socks:
         await adapter.connect(sock, spec.rendezvous["endpoint"])
@@ -112,14 +112,14 @@ def mechanism(spec: WorkerSpec) -> str:
     return {"plain": "", "noise": "noise"}.get(spec.implementation, "curve")
 
 
-async def pull_secure(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
+async def pull_secure(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     keys = adapter.new_keys()
     sock = adapter.open_secure("pull", mechanism(spec), keys)
     reporter.ready(endpoint=await adapter.bind(sock, LOOPBACK), server_key=keys[0])
     reporter.result(await drain(sock, spec))
 
 
-async def push_secure(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
+async def push_secure(adapter: Any, spec: WorkerSpec, _reporter: ProgressReporter) -> None:
     sock = adapter.open_secure("push", mechanism(spec), adapter.new_keys(), spec.rendezvous["server_key"])
     await adapter.connect(sock, spec.rendezvous["endpoint"])
     await flood([sock], spec)
@@ -128,7 +128,7 @@ async def push_secure(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> No
 INPROC = "inproc://covey-bench"
 
 
-async def pull_inproc(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
+async def pull_inproc(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     sock = adapter.open("pull")
     await adapter.bind(sock, INPROC)
     adapter.run_concurrently(push_inproc, adapter, spec)
@@ -146,7 +146,7 @@ async def push_inproc(adapter: Any, spec: WorkerSpec) -> None:
 GROUP = "bench"
 
 
-async def dish(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
+async def dish(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Receive the sender's keys, then measure its stream."""
     keys = sealed_group(spec)
     # Use a different port in each process, so that concurrent runs rarely collide.
@@ -162,7 +162,7 @@ async def dish(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     reporter.result(await drain(sock, spec))
 
 
-async def radio(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
+async def radio(adapter: Any, spec: WorkerSpec, _reporter: ProgressReporter) -> None:
     """Send the keys to the receiver, then flood it."""
     keys, key_socket = sealed_group(spec), adapter.open("push")
     await adapter.connect(key_socket, spec.rendezvous["keys"])
@@ -195,7 +195,7 @@ SYNC, GO = b"sync", b"go"
 SYNC_SECONDS = 0.02
 
 
-async def publish(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
+async def publish(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     pub, acks = adapter.open_unlimited("pub"), adapter.open("pull")
     endpoint = await adapter.bind(pub, LOOPBACK)
     reporter.ready(endpoint=endpoint, acks=await adapter.bind(acks, LOOPBACK))
@@ -210,7 +210,7 @@ async def publish(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
         credit = int(await acks.recv())
 
 
-async def subscribe(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
+async def subscribe(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     acks, subs = adapter.open("push"), [adapter.open_unlimited("sub") for _ in range(spec.peers)]
     await adapter.connect(acks, spec.rendezvous["acks"])
     for sub in subs:
@@ -238,7 +238,7 @@ IN_FLIGHT = 100
 """Requests that a DEALER keeps in flight."""
 
 
-async def reply(adapter: Any, _spec: WorkerSpec, reporter: Reporter) -> None:
+async def reply(adapter: Any, _spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Echo each request until killed."""
     sock = adapter.open("rep")
     reporter.ready(endpoint=await adapter.bind(sock, LOOPBACK))
@@ -246,7 +246,7 @@ async def reply(adapter: Any, _spec: WorkerSpec, reporter: Reporter) -> None:
         await sock.send(await sock.recv())
 
 
-async def route(adapter: Any, _spec: WorkerSpec, reporter: Reporter) -> None:
+async def route(adapter: Any, _spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Echo each message until killed."""
     sock = adapter.open("router")
     reporter.ready(endpoint=await adapter.bind(sock, LOOPBACK))
@@ -254,7 +254,7 @@ async def route(adapter: Any, _spec: WorkerSpec, reporter: Reporter) -> None:
         await sock.send_multipart(await sock.recv_multipart())
 
 
-async def request(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
+async def request(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Send one request at a time; the result is the median round trip after the warm-up."""
     sock = adapter.open("req")
     await adapter.connect(sock, spec.rendezvous["endpoint"])
@@ -272,7 +272,7 @@ async def request(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     reporter.result(median, p99_microseconds=slow, per_second=meter.rate)
 
 
-async def deal(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
+async def deal(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Keep many requests in flight, and count the replies."""
     sock = adapter.open("dealer")
     await adapter.connect(sock, spec.rendezvous["endpoint"])
@@ -296,7 +296,7 @@ async def deal(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
 FEW, TOPICS = 10, 1000
 
 
-async def publish_unmatched(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
+async def publish_unmatched(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Measure an XPUB with few subscriptions and one with many."""
     few, many = adapter.open_unlimited("xpub"), adapter.open_unlimited("xpub")
     endpoint = await adapter.bind(few, LOOPBACK)
@@ -322,7 +322,7 @@ async def seconds_per_publish(sock: Any, count: int, spec: WorkerSpec) -> float:
     return 1 / window.rate(time.perf_counter(), sent)
 
 
-async def subscribe_many(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
+async def subscribe_many(adapter: Any, spec: WorkerSpec, _reporter: ProgressReporter) -> None:
     """Subscribe one SUB to few prefixes and one to many. They get even numbers; the publisher uses odd ones."""
     few, many = adapter.open_unlimited("sub"), adapter.open_unlimited("sub")
     for name, sock, count in (("few", few, FEW), ("many", many, spec.peers)):
@@ -346,7 +346,7 @@ def resident() -> int:
     return resident_memory()
 
 
-async def accept(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
+async def accept(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Accept connections, and receive one message on each."""
     raise_file_limit()
     sock, signal = adapter.open("pull"), adapter.open("push")
@@ -362,7 +362,7 @@ async def accept(adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
     reporter.result((resident() - before) / spec.peers / 1024)
 
 
-async def connect(adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
+async def connect(adapter: Any, spec: WorkerSpec, _reporter: ProgressReporter) -> None:
     """Connect many PUSH sockets, send one message on each, and keep them open."""
     raise_file_limit()
     signal = adapter.open("pull")

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any
 
-from .spec import WARM_UP_SECONDS, Reporter, ThroughputMeter, WorkerSpec, percentile
+from .spec import WARM_UP_SECONDS, ProgressReporter, ThroughputMeter, WorkerSpec, percentile
 
 if TYPE_CHECKING:
     from covey import Node
@@ -59,7 +59,7 @@ class _Counter:
 # -- a stream, to one or many subscribers
 
 
-async def subscribe(_adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
+async def subscribe(_adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Start the requested number of nodes, and measure the deliveries to all of them."""
     if spec.implementation == "zenoh":
         await asyncio.to_thread(_subscribe_zenoh, spec, reporter)
@@ -80,7 +80,7 @@ async def subscribe(_adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None
         reporter.result(await asyncio.to_thread(counter.measure, spec))
 
 
-async def publish_stream(_adapter: Any, spec: WorkerSpec, _reporter: Reporter) -> None:
+async def publish_stream(_adapter: Any, spec: WorkerSpec, _reporter: ProgressReporter) -> None:
     """Publish until killed, with one call for each message."""
     payload = bytes(max(1, spec.size))
     if spec.implementation == "zenoh":
@@ -97,7 +97,7 @@ async def publish_stream(_adapter: Any, spec: WorkerSpec, _reporter: Reporter) -
             await publish(_STREAM, payload)
 
 
-def _subscribe_zenoh(spec: WorkerSpec, reporter: Reporter) -> None:
+def _subscribe_zenoh(spec: WorkerSpec, reporter: ProgressReporter) -> None:
     counter, endpoint = _Counter(), _free_endpoint()
 
     def listen(subscriber: Any) -> None:
@@ -116,7 +116,7 @@ def _subscribe_zenoh(spec: WorkerSpec, reporter: Reporter) -> None:
 # -- requests and replies
 
 
-async def reply(_adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
+async def reply(_adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Echo each request on the reply topic until killed."""
     if spec.implementation == "zenoh":
         session = _open_zenoh(endpoint := _free_endpoint(), listen=True)
@@ -131,7 +131,7 @@ async def reply(_adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
             await node.publish(_REPLY, message.data)
 
 
-async def request(_adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
+async def request(_adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Publish one request at a time; the result is the median round trip after the warm-up."""
     payload = bytes(max(1, spec.size))
     if spec.implementation == "zenoh":
@@ -154,7 +154,7 @@ async def request(_adapter: Any, spec: WorkerSpec, reporter: Reporter) -> None:
         _report_round_trips(reporter, samples[-meter.measured :])
 
 
-def _measure_round_trips(spec: WorkerSpec, reporter: Reporter, trip: Callable[[], object]) -> None:
+def _measure_round_trips(spec: WorkerSpec, reporter: ProgressReporter, trip: Callable[[], object]) -> None:
     meter, samples, clock = ThroughputMeter(spec), list[float](), time.perf_counter
     while burst := meter.next_burst():
         for _ in range(burst):
@@ -164,7 +164,7 @@ def _measure_round_trips(spec: WorkerSpec, reporter: Reporter, trip: Callable[[]
     _report_round_trips(reporter, samples[-meter.measured :])
 
 
-def _report_round_trips(reporter: Reporter, samples: list[float]) -> None:
+def _report_round_trips(reporter: ProgressReporter, samples: list[float]) -> None:
     reporter.result(percentile(samples, 50) * 1e6, p99_microseconds=percentile(samples, 99) * 1e6)
 
 

@@ -56,7 +56,7 @@ class WorkerSpec:
         return cls(**json.loads(text))
 
 
-class Reporter:
+class ProgressReporter:
     """Sends a worker's messages to the runner as JSON lines."""
 
     def ready(self, **rendezvous: str) -> None:

@@ -10,7 +10,7 @@ import threading
 
 from covey.tools.bench import cases
 from covey.tools.bench.sockets import sockets_for, without_await
-from covey.tools.bench.spec import BLOCKING, Reporter, WorkerSpec
+from covey.tools.bench.spec import BLOCKING, ProgressReporter, WorkerSpec
 
 MAX_LIFETIME = 120
 """A worker always exits after this many seconds plus four times the measurement time."""
@@ -48,13 +48,13 @@ def _run_role(spec: WorkerSpec) -> None:
     case = (without_await(cases) if blocks else cases).CASES[spec.case]
     role = case.server if spec.role == "server" else case.client
     if blocks:
-        role(sockets_for(spec), spec, Reporter())
+        role(sockets_for(spec), spec, ProgressReporter())
     else:
         asyncio.run(_await(role, spec))
 
 
 async def _await(role: cases.Role, spec: WorkerSpec) -> None:
-    await role(sockets_for(spec), spec, Reporter())
+    await role(sockets_for(spec), spec, ProgressReporter())
 
 
 if __name__ == "__main__":

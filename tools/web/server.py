@@ -21,7 +21,7 @@ from covey.mqtt.http_listener import HttpListener, admit
 from covey.tools.catalog.formats import prometheus_targets
 from covey.tools.listening import listening
 
-from .feed import LINGER, Feed
+from .feed import LINGER, PageFeed
 from .metrics import registry_of
 from .page_connections import Handler, PageConnections
 from .status import Status
@@ -74,7 +74,7 @@ class StatusPage:
     ) -> None:
         self._node = node
         self._status = status
-        self._feed = Feed(node, status, show_values=show_values, linger=linger)
+        self._feed = PageFeed(node, status, show_values=show_values, linger=linger)
         self._place = place
         self._interfaces = interfaces
         self._stack = AsyncExitStack()

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from .accounting import Accounts
-from .feed import Feed
+from .feed import BrokerFeed
 from .filters import RESERVED
 from .gate import Gate
 from .mesh import MeshLink
@@ -54,7 +54,7 @@ class Exchange:
         self.router = Router(accounts)
         self.retained = RetainedMessages(retain_for)
         self.mesh = MeshLink(node, accounts)
-        self.feed = Feed(node, self.router, self.retained, accounts, write)
+        self.feed = BrokerFeed(node, self.router, self.retained, accounts, write)
         self.services = Services(node, self.router, write)
         self.on_retained: Callable[[Retained], None] = lambda _change: None
         self.on_will: Callable[[str, Batch | None], None] = lambda _topic, _will: None
@@ -96,7 +96,7 @@ class Exchange:
                 message.batch.clear_cache()
 
     def may_be_superseded(self, subscription: Subscription) -> bool:
-        """Whether programs may keep newer values than `replay` would send; `Feed.wait_for_kept` delivers those."""
+        """Whether programs may keep newer values than `replay` would send; `feed.wait_for_kept` delivers those."""
         return self.retained.has_any_within(subscription.filter) and self.feed.has_programs()
 
     def unsubscribe(self, session: ClientSession, name: str) -> bool:

@@ -95,7 +95,7 @@ class _Cover:
         self.lost = 0
 
 
-class Feed:
+class BrokerFeed:
     """Subscribes to what clients want, and routes what other members publish and keep.
 
     Args:

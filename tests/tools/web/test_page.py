@@ -16,7 +16,7 @@ from covey.endpoint import TcpAddress
 from covey.mesh import Node
 from covey.mesh.peer import Peer
 from covey.security.secret import Secret
-from covey.tools.web.feed import Feed
+from covey.tools.web.feed import PageFeed
 from covey.tools.web.server import StatusPage
 from covey.tools.web.status import Status
 from tests.conftest import missing
@@ -115,14 +115,14 @@ async def test_a_new_busy_link_is_drawn_by_the_next_updates(
     browser: Browser, monkeypatch: pytest.MonkeyPatch, count: int
 ) -> None:
     updates = 0
-    notify = Feed._notify_pages
+    notify = PageFeed._notify_pages
 
-    def count_update(feed: Feed) -> None:
+    def count_update(feed: PageFeed) -> None:
         nonlocal updates
         updates += 1
         notify(feed)
 
-    monkeypatch.setattr(Feed, "_notify_pages", count_update)
+    monkeypatch.setattr(PageFeed, "_notify_pages", count_update)
     peers = [Peer(UUID(int=at), f"node-{at}", f"tcp://10.0.0.{at}:1") for at in range(1, count + 3)]
     *talking, sender, receiver = peers
     topics = [published(node.name, node, "x", *talking[at + 1 :]) for at, node in enumerate(talking)]
@@ -143,9 +143,9 @@ async def test_a_new_busy_link_is_drawn_by_the_next_updates(
 async def test_a_row_that_the_page_cannot_show_leaves_the_others(
     browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    whole = Feed._topic_row
+    whole = PageFeed._topic_row
     monkeypatch.setattr(
-        Feed,
+        PageFeed,
         "_topic_row",
         lambda feed, row: {**whole(feed, row), **({"rate": {}, "volume": []} if row.topic == "b" else {})},
     )

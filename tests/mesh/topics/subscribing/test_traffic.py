@@ -116,7 +116,7 @@ async def test_rates_fall_to_zero_when_a_publisher_stops_reporting(
             await publisher.publish("t", bytes(1000))
             await asyncio.sleep(0.05)
         monkeypatch.setattr(
-            "covey.mesh.topics.publishing.reporter.Reporter._report_all", lambda _: None
+            "covey.mesh.topics.publishing.reporter.CounterReporter._report_all", lambda _: None
         )  # as if it were frozen
         while traffic.links() or traffic.topics()[0].messages_per_second:
             await traffic.wait_change(0.1)
