@@ -17,6 +17,8 @@ _MAX_LEAD: Final = 2.0
 """Seconds of lead that a feed may spend later. The estimate is too rough to be trusted for longer."""
 _MAX_CPU_GAIN: Final = 4.0
 """Copies cost the publisher's processor less than they cost the link."""
+_MIN_CPU_RATE: Final = 50e6
+"""Bytes per second. If sending took longer, the process was preempted, which would have delayed connections alike."""
 _PAUSE: Final = 0.06
 """A feed that is waiting gets a turn more often than this, unless the event loop is blocked."""
 
@@ -69,10 +71,16 @@ class Pace:
         # The next chance to give up may be as far away as the last one was.
         self.is_too_slow = is_losing and self.delay + min(elapsed, MAX_DELAY / 2) > MAX_DELAY
 
-    def suspend(self, now: float, *, has_sent: bool, is_waiting: bool) -> None:
-        """Account for the time since `resume`. The feed `is_waiting` if it holds frames that a member could use."""
+    def suspend(self, now: float, sent: int, *, is_waiting: bool) -> None:
+        """Account for the time since `resume`.
+
+        Args:
+            now: monotonic seconds.
+            sent: the bytes that were sent meanwhile.
+            is_waiting: whether the feed holds frames that a member could use.
+        """
         elapsed, self._at, self._is_waiting = now - self._at, now, is_waiting
-        self._advance(elapsed, min(self._gain, _MAX_CPU_GAIN) if has_sent else 0.0)
+        self._advance(min(elapsed, sent / _MIN_CPU_RATE), min(self._gain, _MAX_CPU_GAIN))
 
     def _advance(self, elapsed: float, gain: float) -> None:
         self.delay = max(self.delay + elapsed * (1 - gain), -_MAX_LEAD)

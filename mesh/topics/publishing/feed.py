@@ -371,9 +371,7 @@ class Feed:
         self._is_loaded = is_link_busy or sent > (sender.size if sender.queue else _CONGESTED_BYTES)
         if self.pace.is_too_slow and sender.queue:
             self._give_up()
-        self.pace.suspend(
-            self._loop.time(), has_sent=sent > 0, is_waiting=bool(sender.queue) and not self._yields
-        )
+        self.pace.suspend(self._loop.time(), sent, is_waiting=bool(sender.queue) and not self._yields)
         if self._timer is None and sender.needs_ticks:
             ticks = sender.ticks_to_sleep
             self._timer = self._loop.call_later(ticks * TICK, self._tick, ticks)

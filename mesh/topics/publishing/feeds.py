@@ -28,7 +28,7 @@ from .table import TopicTable
 from .topic import Topic
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
-_REVIEW_INTERVAL, _MAX_REVIEW_DELAY = 0.5, 0.05
+_REVIEW_INTERVAL, _MAX_REVIEW_DELAY = 0.5, 0.15
 """Seconds between reviews, and the delay of one that shows that the program blocks its event loop."""
 _LOAD_DECAY = 0.8
 """The weight of earlier intervals in a topic's load."""
