@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import shutil
 import time
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import pytest
 
@@ -16,8 +16,11 @@ from covey.security.trust.issuer import Issuer
 from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import Permissions
 from tests.mesh.key_helpers import CertificateAuthority, Pins, advance_clocks
+from tests.mesh.paths import firewall
 from tests.mesh.timings import with_timings
 from tests.waiting import until
+
+__all__ = ["firewall"]
 
 pytestmark = pytest.mark.integration
 
@@ -28,14 +31,14 @@ _ROUNDS = 10
 class Members:
     """Credentials for `owner`, `control` and `target`. Only the owner learns of a change directly."""
 
-    def __init__(self, folder, change):
+    def __init__(self, folder, change, *others):
         self.change = change
         if change == "unpinning":
             self.pins = Pins(folder)
-            self.trust = {name: self.pins.member(name) for name in ("owner", "control", "target")}
+            self.trust = {name: self.pins.member(name) for name in (*others, "owner", "control", "target")}
             return
         self.ca = CertificateAuthority(folder)
-        self.trust = {name: self.ca.member(name) for name in ("owner", "control")}
+        self.trust = {name: self.ca.member(name) for name in (*others, "owner", "control")}
         self.backup = shutil.copytree(folder / "authority of lab", folder / "backup")
         self.trust["target"] = self.ca.member("target", seconds=600)
 
@@ -130,40 +133,71 @@ class Traffic:
         return {kind for (kind, who), newest in self.arrived.items() if who == name and newest >= number}
 
 
-@pytest.mark.parametrize("closed", [None, "target", "owner"])
-@pytest.mark.parametrize("change", CHANGES)
-async def test_a_change_of_trust_ends_all_connections_of_that_member(tmp_path, loopback, change, closed):
-    """Sockets may outlive their node, so their other end need not be a peer."""
-    members, tasks = Members(tmp_path, change), []
+@asynccontextmanager
+async def running(members, loopback, options):
+    """Yield the members' nodes, the stacks that close them, and a `Traffic`."""
+    tasks = []
     async with AsyncExitStack() as stack:
         nodes, lifetimes = {}, {}
         for name, trust in members.trust.items():
-            node = covey.Node(name, mesh="lab", trust=trust, interface=loopback, discover="beacon")
+            node = covey.Node(name, mesh="lab", trust=trust, interface=loopback, **options(name))
             lifetimes[name] = await stack.enter_async_context(AsyncExitStack())
             nodes[name] = await lifetimes[name].enter_async_context(
                 with_timings(node, certificate_check=0.05)
             )
-        owner, traffic = nodes.pop("owner"), Traffic(stack, tasks)
         try:
-            for name, node in nodes.items():
-                await traffic.sockets(owner, node)
-                if closed is None:
-                    await traffic.nodes(owner, node, name)
-                    await traffic.nodes(node, owner, name)
-            count = 11 if closed is None else 4
-            await until(lambda: len(traffic.arrived) == 2 * count)
-            if closed is not None:
-                await lifetimes[closed].aclose()
-            traffic.round = 1
-            await until(lambda: len(traffic.kinds("target", 1)) == count)
-
-            members.exclude_target(owner)
-            trust, key = owner._config.trust, members.trust["target"].keys.public_bytes
-            await until(lambda: not trust.admits(key) or trust.permissions_of(key).publish == NOTHING)
-            for traffic.round in range(2, 2 + _ROUNDS):
-                await until(lambda: len(traffic.kinds("control", traffic.round)) == count)
-            assert traffic.kinds("target", 2 + _ROUNDS // 2) == set()
+            yield nodes, lifetimes, Traffic(stack, tasks)
         finally:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def assert_excluded(members, owner, traffic, count):
+    """Exclude the target, and check that all `count` kinds of connection end for it, but not for the control."""
+    traffic.round = 1
+    await until(lambda: len(traffic.kinds("target", 1)) == count)
+
+    members.exclude_target(owner)
+    trust, key = owner._config.trust, members.trust["target"].keys.public_bytes
+    await until(lambda: not trust.admits(key) or trust.permissions_of(key).publish == NOTHING)
+    for traffic.round in range(2, 2 + _ROUNDS):
+        await until(lambda: len(traffic.kinds("control", traffic.round)) == count)
+    assert traffic.kinds("target", 2 + _ROUNDS // 2) == set()
+
+
+@pytest.mark.parametrize("closed", [None, "target", "owner"])
+@pytest.mark.parametrize("change", CHANGES)
+async def test_a_change_of_trust_ends_all_connections_of_that_member(tmp_path, loopback, change, closed):
+    """Sockets may outlive their node, so their other end need not be a peer."""
+    members = Members(tmp_path, change)
+    async with running(members, loopback, lambda _: {"discover": "beacon"}) as (nodes, lifetimes, traffic):
+        owner = nodes.pop("owner")
+        for name, node in nodes.items():
+            await traffic.sockets(owner, node)
+            if closed is None:
+                await traffic.nodes(owner, node, name)
+                await traffic.nodes(node, owner, name)
+        count = 11 if closed is None else 4
+        await until(lambda: len(traffic.arrived) == 2 * count)
+        if closed is not None:
+            await lifetimes[closed].aclose()
+        await assert_excluded(members, owner, traffic, count)
+
+
+@pytest.mark.parametrize("path", ["relayed"])
+@pytest.mark.parametrize("change", ["revocation", "narrower certificate", "unpinning"])
+async def test_a_change_of_trust_ends_relayed_connections(tmp_path, loopback, firewall, change):
+    members = Members(tmp_path, change, "hub")
+
+    def options(name):
+        return firewall.hub_options if name == "hub" else firewall.options()
+
+    async with running(members, loopback, options) as (nodes, _, traffic):
+        owner = nodes["owner"]
+        for name in ("control", "target"):
+            await traffic.nodes(owner, nodes[name], name)
+            await traffic.nodes(nodes[name], owner, name)
+        await until(lambda: len(traffic.arrived) == 2 * 7)
+        assert {peer.name: peer.relay for peer in owner.peers()}["target"] == "hub"
+        await assert_excluded(members, owner, traffic, 7)
