@@ -21,14 +21,15 @@ _YES, _NO = b"\x01", b"\x02"
 
 
 async def has_other_owner(endpoint: str, uuid: UUID, timeout: float) -> bool:
-    """Whether the mailbox at an endpoint says that it is not that node's. A busy or older node says nothing."""
-    with suppress(OSError, EndpointError):
+    """Whether an endpoint is closed, or says that it is not that node's mailbox. A busy or older node says nothing."""
+    try:
         address, loop = parse_tcp(endpoint, for_bind=False), asyncio.get_running_loop()
         async with asyncio.timeout(timeout):
             with await connect((await lookup(address.host, address.port))[0]) as sock:
                 await loop.sock_sendall(sock, _HEAD + member_digest(uuid))
                 return await loop.sock_recv(sock, 1) == _NO
-    return False
+    except (OSError, EndpointError) as error:
+        return isinstance(error, ConnectionRefusedError)
 
 
 def answer_owner_query(sock: socket.socket, own: UUID) -> bool:

@@ -188,14 +188,16 @@ async def test_a_node_that_could_not_receive_finds_a_large_link_again(world):
     await mesh.heals(within=6)
 
 
-@pytest.mark.parametrize("layout", ["nat", "sites"])
+@pytest.mark.parametrize(("layout", "seed"), [("sites", 0), *(("nat", seed) for seed in range(5))])
 @simulated
-async def test_members_with_the_same_ports_and_private_addresses_meet(world, layout):
-    mesh = Mesh(world, layout, ports="5700-5701")
-    await mesh.start(4)
+async def test_members_with_the_same_private_address_and_few_ports_do_not_mix_each_other_up(
+    world, layout, seed
+):
+    mesh = Mesh(world, layout, ports="5700-5703")
+    await mesh.start(4 if layout == "sites" else 2)
     received = await subscribe(mesh, *mesh.members[:2])
     await mesh.call_each_other()
-    await asyncio.sleep(20)
+    await asyncio.sleep(10)
     await keeps_flowing(received)
     assert not mesh.exits
 
