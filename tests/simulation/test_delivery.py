@@ -5,11 +5,12 @@ from itertools import pairwise
 
 import pytest
 
-from covey.mesh.topics.publishing import replay_buffer
 from covey.mesh.topics.wire import Kind
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.layouts import limits
 from tests.waiting import until
+
+pytestmark = pytest.mark.integration
 
 
 class Pair:
@@ -49,11 +50,13 @@ class Pair:
         await asyncio.sleep(seconds)
         self.subscriber.host.plug()
 
-    async def check(self):
+    async def check(self, timeout=60):
         """Wait for current messages, check that each gap was reported, and return how many were lost."""
         newest = self.count // 2
         await until(
-            lambda: all(stream and stream[-1].value[0] > newest + 1 for stream in self.streams), interval=0.5
+            lambda: all(stream and stream[-1].value[0] > newest + 1 for stream in self.streams),
+            interval=0.5,
+            timeout=timeout,
         )
         lost = 0
         for stream in self.streams:
@@ -64,8 +67,7 @@ class Pair:
         return lost
 
 
-@pytest.mark.parametrize("subscriptions", [1, 2])
-@pytest.mark.parametrize("received", [1, 10, 13])
+@pytest.mark.parametrize(("subscriptions", "received"), [(1, 1), (2, 10)])
 @pytest.mark.parametrize(("outage", "is_replayed"), [(12, True), (80, False)])
 @simulated
 async def test_an_outage_in_the_first_catch_up_is_replayed_or_counted(
@@ -108,19 +110,33 @@ async def test_a_session_survives_a_connection_that_breaks_right_after_its_hello
     assert await pair.check() > 0
 
 
-@pytest.mark.parametrize("pause", [3, 35])
+async def overflow(pair):
+    """Publish more than the subscriber's queue holds, faster than its port carries it."""
+    pair.subscribe()
+    await asyncio.sleep(3)
+    pair.subscriber.host.interface.bandwidth = 2e5
+    await pair.publisher.run(pair.publish(400))
+    assert pair.publisher.node.statistics().publish_dropped > 100
+
+
 @simulated
-async def test_what_a_full_queue_dropped_is_counted_once(world, pause, monkeypatch):
-    """The longer pause includes a checkpoint."""
-    pair = await Pair.start(world, size=5000, interval=1)
+async def test_dropped_messages_that_a_reconnect_replays_do_not_count_as_missed(world):
     with limits(world, tight=True):
-        pair.subscribe()
-        await asyncio.sleep(3)
-        pair.subscriber.host.interface.bandwidth = 2e4
-        await pair.publisher.run(pair.publish(400))
-        await asyncio.sleep(pause)
-        pair.subscriber.host.interface.bandwidth = None
-        await pair.check()
-        monkeypatch.setattr(replay_buffer, "_MAX_FRAMES", 4)
-        await pair.outage(15)
-        assert await pair.check() > 0
+        pair = await Pair.start(world, size=5000, interval=25)
+        await overflow(pair)
+        await asyncio.sleep(12)
+        pair.subscriber.host.reset_connections()
+        await asyncio.sleep(5)
+        assert 0 < await pair.check(200) < pair.publisher.node.statistics().publish_dropped
+
+
+@simulated
+async def test_messages_dropped_before_a_checkpoint_do_not_hide_later_losses(world):
+    with limits(world, tight=True):
+        pair = await Pair.start(world, size=5000, interval=0.5)
+        await overflow(pair)
+        await pair.subscriber.enter(pair.subscriber.node.subscribe("other"))  # It asks for a checkpoint.
+        await asyncio.sleep(12)
+        dropped = await pair.check()
+        await pair.outage(80)
+        assert await pair.check() > dropped

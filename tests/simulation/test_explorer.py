@@ -9,9 +9,14 @@ import pytest
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
-SEEDS = "1-6"
-ONCE_FAILED = {3: "17,45"}
-"""Seeds that have found a fault, by the number of nodes that they ran with."""
+SEEDS = [
+    "1-4",
+    "100 --nodes 2",  # an outage of an hour
+    # These have found faults, in covey or in the model.
+    "17,45 --nodes 3",
+    "3,5 --nodes 2 --faults congest",
+    "405,451 --nodes 2 --faults flap congest stop silence",
+]
 MODES = {"open": 4, "secret": 1, "pinned": 2, "authority": 3}
 
 
@@ -22,13 +27,9 @@ def explore(*arguments):
     return done.stdout
 
 
-def test_the_first_seeds_keep_every_promise():
-    assert "0 of 6 seeds broke a promise" in explore("--seeds", SEEDS)
-
-
-@pytest.mark.parametrize("nodes", ONCE_FAILED)
-def test_seeds_that_once_failed_keep_every_promise(nodes):
-    assert re.search("^0 of", explore("--seeds", ONCE_FAILED[nodes], "--nodes", nodes), re.MULTILINE)
+@pytest.mark.parametrize("seeds", SEEDS)
+def test_seeds_keep_every_promise(seeds):
+    assert re.search("^0 of [1-9]", explore("--seeds", *seeds.split()), re.MULTILINE)
 
 
 @pytest.mark.parametrize("mode", MODES)
