@@ -193,7 +193,7 @@ def progress_table(progress: Progress) -> Table:
     from rich import box
     from rich.table import Table
 
-    table = Table(title=progress.phase, box=box.SIMPLE_HEAD, show_footer=True)
+    table = Table(title=progress.phase, caption="in an encrypted mesh", box=box.SIMPLE_HEAD, show_footer=True)
     table.add_column("node", footer="all")
     for heading, key in zip(HEADINGS, COUNTS, strict=True):
         total = sum(getattr(member, key) for member in progress.members)
