@@ -293,7 +293,7 @@ class PeerTable:
             record = PeerRecord(uuid, endpoint, now)
             self.add(record)
         record.via = via
-        if record.path.datagrams is Datagrams.NONE:
+        if is_reached and record.path.datagrams is Datagrams.NONE:
             record.path.heard_by(Datagrams.LINK if via == "beacon" else Datagrams.UDP)
         record.name = advertisement.name
         record.public_key = advertisement.public_key
