@@ -40,13 +40,16 @@ class TopicPattern:
         ends_in_level: whether it is a prefix that can match a part of a level, as `motor/1` does in `motor/10`.
         keys: for a pattern with wildcards, how some levels of every matching topic begin. A whole level has a final
             slash.
+        end_keys: how some of their levels end, backwards; compare `end_keys`.
         size: its approximate memory use in bytes.
 
     Raises:
         OptionError: `**` is not a level of its own, or the pattern is too long.
     """
 
-    __slots__ = ("_levels", "ends_in_level", "is_exact", "is_prefix", "keys", "prefix", "size", "text")
+    __slots__ = (
+        "_levels", "_literals", "end_keys", "ends_in_level", "is_exact", "is_prefix", "keys", "prefix", "size", "text",
+    )  # fmt: skip
 
     def __init__(self, text: str, *, exact: bool = False) -> None:
         self.text = text
@@ -55,6 +58,8 @@ class TopicPattern:
         self.is_prefix, self.is_exact = is_plain and not exact, is_plain and bool(exact)
         self.ends_in_level = self.is_prefix and encoded[-1:] not in b"/"
         self.keys: tuple[bytes, ...] = ()
+        self.end_keys: tuple[bytes, ...] = ()
+        self._literals: tuple[bytes, ...] = ()
         self.prefix = encoded
         self.size = _PATTERN_OVERHEAD + 2 * len(encoded) + _STAR_OVERHEAD * encoded.count(b"*")
         self._levels: list[_Level | None] = []
@@ -65,7 +70,10 @@ class TopicPattern:
             return
         starts = (key.partition(b"*")[0] for key in level_keys(encoded))
         self.keys = tuple(filter(None, starts))[-_MAX_KEYS:]
-        literal, _, _ = encoded.partition(b"*")
+        ends = (key.partition(b"*")[0] for key in end_keys(encoded) if b"*" in key)
+        self.end_keys = tuple(filter(None, ends))[-_MAX_KEYS:]
+        literal, *others = encoded.split(b"*")
+        self._literals = tuple(filter(None, (other.strip(b"/") for other in others)))[-_MAX_KEYS:]
         # `robot/**` also matches `robot`.
         self.prefix = literal[:-1] if encoded[len(literal) :].startswith(b"**") and literal else literal
         for level in encoded.split(b"/"):
@@ -84,6 +92,9 @@ class TopicPattern:
         if not topic.startswith(self.prefix):
             return False
         if self._levels:
+            for literal in self._literals:  # This rejects most topics at a tenth of the cost.
+                if topic.find(literal) < 0:
+                    return False
             return _match(self._levels, topic.split(b"/"))
         return self.is_prefix or len(topic) == len(self.prefix)
 
@@ -124,13 +135,14 @@ class _Buckets(Generic[P]):
 class PatternIndex(Generic[P]):
     """Finds the owners of the patterns that match a topic, without comparing it with all of them.
 
-    A pattern is filed under its prefix or under one of its levels, whichever it shares with the fewest others. A topic
-    is compared only with the patterns under its own prefixes and levels.
+    A pattern is filed under its prefix, or under the start or end of one of its levels, whichever it shares with the
+    fewest others. A topic is compared only with the patterns under its own prefixes and levels.
     """
 
     def __init__(self) -> None:
         self._by_prefix: _Buckets[P] = _Buckets()
         self._by_level: _Buckets[P] = _Buckets()
+        self._by_end: _Buckets[P] = _Buckets()
         self._places: dict[P, tuple[_Buckets[P], bytes]] = {}
 
     @staticmethod
@@ -148,6 +160,7 @@ class PatternIndex(Generic[P]):
         """Add a pattern, replacing the owner's previous one."""
         self.remove(owner)
         places = [(self._by_prefix, pattern.prefix), *((self._by_level, key) for key in pattern.keys[::-1])]
+        places += ((self._by_end, key) for key in pattern.end_keys[::-1])
         buckets, key = self._places[owner] = min(places, key=lambda at: len(at[0].by_key.get(at[1], ())))
         buckets.add(key, owner, pattern)
 
@@ -161,6 +174,8 @@ class PatternIndex(Generic[P]):
         yield from self._by_prefix.find((topic,), topic)
         if self._by_level.lengths:
             yield from self._by_level.find(level_keys(topic), topic)
+        if self._by_end.lengths:
+            yield from self._by_end.find(end_keys(topic), topic)
 
 
 class PrefixWarnings:
@@ -184,6 +199,11 @@ class PrefixWarnings:
 def level_keys(topic: bytes) -> dict[bytes, None]:
     """Return the distinct levels of a topic, each with a final slash; compare `TopicPattern.keys`."""
     return {level + b"/": None for level in topic.split(b"/")}
+
+
+def end_keys(topic: bytes) -> dict[bytes, None]:
+    """Return the distinct levels of a topic backwards, so that equal ends become equal starts."""
+    return {level[::-1]: None for level in topic.split(b"/")}
 
 
 def without_mqtt(text: str) -> str:

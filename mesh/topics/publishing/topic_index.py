@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 from operator import attrgetter
 
-from ..pattern import TopicPattern, level_keys
+from ..pattern import TopicPattern, end_keys, level_keys
 from .topic import Topic
 
 _MAX_LEVELS = 16
@@ -17,6 +17,41 @@ _MAX_STALE_BYTES, _TOPIC_OVERHEAD = 2 << 20, 200
 _FEW = 8
 """Comparing this many topics with a pattern is faster than looking for fewer candidates."""
 _by_name = attrgetter("encoded")
+_KeysOf = Callable[[bytes], Iterable[bytes]]
+
+
+class _Levels:
+    """Topics by the keys of their levels."""
+
+    def __init__(self, keys_of: _KeysOf) -> None:
+        self._keys_of = keys_of
+        self._by_key: dict[bytes, list[Topic]] = {}
+        self._keys: list[bytes] = []
+        self._deep: list[Topic] = []
+        self._is_sorted = True
+
+    def add(self, topic: Topic) -> None:
+        if topic.encoded.count(b"/") >= _MAX_LEVELS:
+            self._deep.append(topic)
+            return
+        for key in self._keys_of(topic.encoded):
+            if key not in self._by_key:
+                self._by_key[key], self._is_sorted = [], False
+                self._keys.append(key)
+            self._by_key[key].append(topic)
+
+    def starting_with(self, start: bytes, limit: int) -> list[list[Topic]] | None:
+        """Return the topics with a key that has this start; None if there are at least `limit`."""
+        keys, groups, count = self._keys, [self._deep], len(self._deep)
+        if not self._is_sorted:
+            keys.sort()
+            self._is_sorted = True
+        for at in range(bisect_left(keys, start), len(keys)):
+            if count >= limit or not keys[at].startswith(start):
+                break
+            groups.append(self._by_key[keys[at]])
+            count += len(groups[-1])
+        return groups if count < limit else None
 
 
 class TopicIndex:
@@ -29,10 +64,7 @@ class TopicIndex:
     def __init__(self, topics: Mapping[str, Topic]) -> None:
         self._topics = topics
         self._sorted: list[Topic] | None = None
-        self._by_level: dict[bytes, list[Topic]] | None = None
-        self._levels: list[bytes] = []
-        """The keys of `_by_level`."""
-        self._deep: list[Topic] = []
+        self._levels: dict[_KeysOf, _Levels] = {}
         self._is_sorted = False
         self._stale_bytes = 0
 
@@ -41,15 +73,14 @@ class TopicIndex:
         self._is_sorted = False
         if self._sorted is not None:
             self._sorted.append(topic)
-        if self._by_level is not None:
-            self._add_levels(self._by_level, topic)
+        for levels in self._levels.values():
+            levels.add(topic)
 
     def remove(self, topic: Topic) -> None:
         """Record that a topic was evicted."""
         self._stale_bytes += _TOPIC_OVERHEAD + len(topic.encoded)
         if self._stale_bytes > _MAX_STALE_BYTES:
-            self._sorted = self._by_level = None
-            self._levels, self._deep, self._stale_bytes = [], [], 0
+            self._sorted, self._levels, self._stale_bytes = None, {}, 0
 
     def with_prefix(self, prefix: bytes) -> list[Topic]:
         """Return the topics with a prefix, sorted by name."""
@@ -74,42 +105,24 @@ class TopicIndex:
         order = self._sort()
         span = _range(order, pattern.prefix)
         fewest, best = span.stop - span.start, None
-        for key in reversed(pattern.keys):
-            if fewest > _FEW and (groups := self._with_level(key, fewest)) is not None:
-                fewest, best = sum(map(len, groups)), groups
+        for keys_of, keys in ((level_keys, pattern.keys), (end_keys, pattern.end_keys)):
+            for key in reversed(keys):
+                if fewest > _FEW and (groups := self._levels_by(keys_of).starting_with(key, fewest)):
+                    fewest, best = sum(map(len, groups)), groups
         return iter(order[span]) if best is None else chain(*best)
 
-    def _with_level(self, key: bytes, limit: int) -> list[list[Topic]] | None:
-        """Return the topics with a level that begins with a key; None if there are at least `limit`."""
-        if self._by_level is None:
-            self._by_level, self._is_sorted = {}, False
+    def _levels_by(self, keys_of: _KeysOf) -> _Levels:
+        if keys_of not in self._levels:
+            self._levels[keys_of] = levels = _Levels(keys_of)
             for topic in self._topics.values():
-                self._add_levels(self._by_level, topic)
-            self._sort()
-        levels, groups, count = self._levels, [self._deep], len(self._deep)
-        for at in range(bisect_left(levels, key), len(levels)):
-            if count >= limit or not levels[at].startswith(key):
-                break
-            groups.append(self._by_level[levels[at]])
-            count += len(groups[-1])
-        return groups if count < limit else None
-
-    def _add_levels(self, by_level: dict[bytes, list[Topic]], topic: Topic) -> None:
-        if topic.encoded.count(b"/") >= _MAX_LEVELS:
-            self._deep.append(topic)
-            return
-        for key in level_keys(topic.encoded):
-            if key not in by_level:
-                by_level[key] = []
-                self._levels.append(key)
-            by_level[key].append(topic)
+                levels.add(topic)
+        return self._levels[keys_of]
 
     def _sort(self) -> list[Topic]:
         if self._sorted is None:
             self._sorted, self._is_sorted = [*self._topics.values()], False
         if not self._is_sorted:  # Python's sort takes linear time if only the end is new.
             self._sorted.sort(key=_by_name)
-            self._levels.sort()
             self._is_sorted = True
         return self._sorted
 

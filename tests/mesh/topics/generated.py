@@ -10,5 +10,5 @@ def random_topic(rng):
 
 
 def random_pattern(rng):
-    words = WORDS + ["*", "**", "a*", "*b", "a*b"] * rng.randrange(2)
+    words = WORDS + ["*", "**", "a*", "*b", "a*b", "*a*b"] * rng.randrange(2)
     return TopicPattern("/".join(rng.choices(words, k=rng.randint(1, 4))), exact=rng.random() < 0.3)

@@ -98,8 +98,9 @@ def test_the_index_agrees_with_comparing_every_pattern(seed):
         assert sorted(index.find(topic)) == sorted(key for key in patterns if patterns[key].fits(topic))
 
 
-def test_patterns_with_a_common_prefix_are_not_all_compared(monkeypatch):
-    index = PatternIndex.of(TopicPattern(f"robot/*/signal{number}") for number in range(1000))
+@pytest.mark.parametrize("form", ["robot/*/signal{}", "robot/*/*l{}", "**/sig*al{}"])
+def test_patterns_with_a_common_prefix_are_not_all_compared(form, monkeypatch):
+    index = PatternIndex.of(TopicPattern(form.format(number)) for number in range(1000))
     compared, fits = [], TopicPattern.fits
     monkeypatch.setattr(TopicPattern, "fits", lambda self, topic: compared.append(self) or fits(self, topic))
     assert [*index.find(b"robot/7/signal70")] == [70]

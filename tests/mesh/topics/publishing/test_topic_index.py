@@ -26,7 +26,9 @@ def test_the_index_agrees_with_comparing_every_topic(seed):
         assert [topic.encoded for topic in index.matching(pattern)] == expected
 
 
-@pytest.mark.parametrize("pattern", ["robot/*/signal77", "**/signal77", "robot/*/signal77*", "*/7/*"])
+@pytest.mark.parametrize(
+    "pattern", ["robot/*/signal77", "**/signal77", "robot/*/signal77*", "*/7/*", "robot/*/*l77"]
+)
 def test_only_topics_that_share_a_level_are_compared(pattern, monkeypatch):
     names = [f"robot/{number // 100}/signal{number % 100}" for number in range(10_000)]
     index = TopicIndex({name: Topic(name, name.encode()) for name in names})
