@@ -53,6 +53,8 @@ async def test_the_tutorial_works_as_written(lan, tmp_path):
     # The default of two seconds is too short for a starved machine.
     get = await start("covey get", options=["--wait", "60"])
     assert await get.readline() == "greenhouse/status online"
+    call = await start("covey call", options=["--wait", "60"])
+    assert await call.readline() == '{"open":false}'
     thermostat = await start("python thermostat.py")
     for line in ("the greenhouse is online", "the window is open", "the window is closed"):
         await thermostat.read_until(line)
