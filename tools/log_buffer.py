@@ -108,13 +108,42 @@ class LogBuffer(io.RawIOBase):
         return chunk[at:]
 
 
+class _Terminal(io.RawIOBase):
+    """Writes to a terminal until it is closed. A background job that outlives its shell gets no SIGHUP."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._output = unbuffered(stream)
+
+    def writable(self) -> bool:
+        return True
+
+    def fileno(self) -> int:
+        return self._output.fileno()
+
+    def isatty(self) -> bool:
+        return self._output.isatty()
+
+    def write(self, data: Any, /) -> int | None:
+        try:
+            return self._output.write(data)
+        except OSError:
+            return len(data)
+
+
 def buffer_logs(stack: ExitStack, *, with_stdout: bool) -> None:
-    """Replace standard error, and optionally standard output, until the stack closes. Terminals stay as they are."""
+    """Replace standard error, and optionally standard output, until the stack closes.
+
+    Terminals get no queue, because a live view must have left the screen before Ctrl-Z takes effect.
+    """
     errors = None
-    if _is_log(sys.stderr):
+    if sys.stderr.isatty():
+        stack.enter_context(redirect_stderr(_guarded(sys.stderr)))
+    elif _is_file(sys.stderr):
         errors = stack.enter_context(_buffered(sys.stderr))
         stack.enter_context(redirect_stderr(errors))
-    if with_stdout and _is_log(sys.stdout):
+    if with_stdout and sys.stdout.isatty():
+        stack.enter_context(redirect_stdout(_guarded(sys.stdout)))
+    elif with_stdout and _is_file(sys.stdout):
         if errors is not None and os.path.sameopenfile(errors.fileno(), sys.stdout.fileno()):
             output = errors  # One queue keeps the lines of both streams in order.
         else:
@@ -131,9 +160,16 @@ def _buffered(stream: TextIO, report: Callable[[bytes], object] | None = None) -
         buffer.finish()
 
 
-def _is_log(stream: TextIO) -> bool:
+def _guarded(terminal: TextIO) -> TextIO:
+    if sys.platform == "win32" or not _is_file(terminal):  # A console ends its programs when it is closed.
+        return terminal
+    buffer = io.BufferedWriter(_Terminal(terminal))
+    return io.TextIOWrapper(buffer, terminal.encoding, "backslashreplace", line_buffering=True)
+
+
+def _is_file(stream: TextIO) -> bool:
     try:
         stream.fileno()
-        return not stream.isatty()
-    except (OSError, ValueError):  # It is not a file.
+    except (OSError, ValueError):
         return False
+    return True

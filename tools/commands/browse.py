@@ -10,7 +10,7 @@ from covey.discovery.mdns import browse, service_types
 from covey.discovery.mdns.service import Service
 from covey.tools.advice import printable
 from covey.tools.options import json_option, wait_option
-from covey.tools.output import data_text, write_json, write_line, write_notice
+from covey.tools.output import LineWriter, data_text, json_line, write_json, write_line, write_notice
 from covey.tools.signals import run_daemon, run_interruptible
 
 
@@ -67,12 +67,12 @@ async def _list(service_type: str, interfaces: tuple[str, ...], wait: float, *, 
 
 
 async def _follow(service_type: str, interfaces: tuple[str, ...], *, as_json: bool) -> int:
-    async with browse(service_type, interfaces=interfaces) as events:
+    async with browse(service_type, interfaces=interfaces) as events, LineWriter() as output:
         async for event in events:
             if as_json:
-                write_json({"event": event.kind.value, **service_fields(event.service)})
+                await output.write(json_line({"event": event.kind.value, **service_fields(event.service)}))
             else:
-                write_line(f"{event.kind.value}\t{service_line(event.service)}")
+                await output.write(f"{event.kind.value}\t{service_line(event.service)}")
     return 0
 
 

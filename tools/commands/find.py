@@ -21,7 +21,7 @@ from covey.tools.catalog.formats import ansible_groups, ansible_inventory, group
 from covey.tools.input import found_program
 from covey.tools.nodes import catalog_of, incomplete_text, no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
-from covey.tools.output import write_json, write_line, write_notice
+from covey.tools.output import LineWriter, json_line, write_json, write_line, write_notice
 from covey.tools.signals import run_daemon, run_interruptible
 
 if TYPE_CHECKING:
@@ -208,18 +208,19 @@ async def follow_changes(
 ) -> None:
     """Report the whole list after each change. Changes while the program runs are reported together afterwards."""
     before: dict[tuple[str, str], Instance] = {}
-    async for instances in node.follow(name, tags=tags):
-        now = {(instance.machine, str(instance)): instance for instance in instances}
-        change = {
-            "instances": [instance_fields(instance) for instance in instances],
-            "added": [instance_fields(instance) for key, instance in now.items() if key not in before],
-            "removed": [instance_fields(instance) for key, instance in before.items() if key not in now],
-        }
-        before = now
-        if program:
-            await _run(program, json.dumps(change).encode() + b"\n", timeout)
-        else:
-            write_json(change)
+    async with LineWriter() as output:
+        async for instances in node.follow(name, tags=tags):
+            now = {(instance.machine, str(instance)): instance for instance in instances}
+            change = {
+                "instances": [instance_fields(instance) for instance in instances],
+                "added": [instance_fields(instance) for key, instance in now.items() if key not in before],
+                "removed": [instance_fields(instance) for key, instance in before.items() if key not in now],
+            }
+            before = now
+            if program:
+                await _run(program, json.dumps(change).encode() + b"\n", timeout)
+            else:
+                await output.write(json_line(change))
 
 
 async def _run(program: Sequence[str], data: bytes, timeout: float) -> None:

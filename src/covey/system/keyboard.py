@@ -119,9 +119,12 @@ else:
             self._is_ours = True
             self._loop.add_signal_handler(signal.SIGTSTP, self._suspend)
             if self._keyboard is not None:
-                self._settings = termios.tcgetattr(self._keyboard)
-                tty.setcbreak(self._keyboard)
-                self._loop.add_reader(self._keyboard, self._read, self._keyboard)
+                try:
+                    self._settings = termios.tcgetattr(self._keyboard)
+                    tty.setcbreak(self._keyboard)
+                    self._loop.add_reader(self._keyboard, self._read, self._keyboard)
+                except termios.error:  # It was closed while this job was in the background.
+                    self._keyboard = None
             self._use_screen(True)
 
         def close(self) -> None:

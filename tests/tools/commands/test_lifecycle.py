@@ -28,10 +28,18 @@ DAEMONS = {
     "keep": ["keep", "t/", "--json"],
     "record": ["record", "t/", "--json"],
     "mqtt": ["mqtt", "--port", "PORT", "--store", "retained.db"],
+    "bridge": ["mqtt", "--broker", "mqtt://127.0.0.1:PORT"],
+    "doctor": ["doctor", "--answer"],
     "pub": ["pub", "t/a", "1", "--keep"],
     "play": ["play", "run.mcap", "--loop"],
 }
-READERS = {"sub": ["sub", "t/"], "top": ["top", "t/"], "find": ["find", "web", "--follow"]}
+READERS = {
+    "sub": ["sub", "t/"],
+    "top": ["top", "t/"],
+    "find": ["find", "web", "--follow"],
+    "browse": ["browse", "_http._tcp", "--follow"],
+}
+WITHOUT_NODE = ("doctor", "browse")
 
 
 @asynccontextmanager
@@ -57,6 +65,19 @@ async def next_event(events, kind):
     return event
 
 
+def handles_sighup(process):
+    assert process.returncode is None
+    caught = Path(f"/proc/{process.pid}/status").read_text().partition("SigCgt:")[2].split()[0]
+    return int(caught, 16) >> (signal.SIGHUP - 1) & 1
+
+
+async def visit(name, mesh, loopback):
+    """A new node meets a command only if its event loop still runs."""
+    async with covey.Node("visitor", mesh=mesh, interface=loopback) as visitor:
+        await visitor.wait_for_peers(2, timeout=60)
+        assert name != "serve" or await visitor.call("upper", b"a", timeout=60) == b"A"
+
+
 @pytest.fixture
 def never_blocks():
     """The tests write small files and full pipes in the event loop."""
@@ -67,7 +88,9 @@ async def test_a_command_stops_only_on_sigterm_and_can_be_restarted(name, loopba
     mesh = f"life-{uuid.uuid4().hex}"
     write(tmp_path / "run.mcap", [message("t/a", 1), message("t/a", 2)])
     verb, *words = [word.replace("PORT", str(free_port())) for word in (DAEMONS | READERS)[name]]
-    command = covey_command(verb, "-v", "--mesh", mesh, "--interface", loopback, *words)
+    command = covey_command(
+        verb, "-v", *("--mesh", mesh) * (name != "browse"), "--interface", loopback, *words
+    )
     async with covey.Node("watcher", mesh=mesh, interface=loopback) as node:
         events = node.events()
         for log in ("stalled", "full", "closed") if name in DAEMONS else ("stalled",):
@@ -76,29 +99,52 @@ async def test_a_command_stops_only_on_sigterm_and_can_be_restarted(name, loopba
                 process = await asyncio.create_subprocess_exec(
                     *command,
                     stdin=asyncio.subprocess.DEVNULL,
-                    stdout=output if name in DAEMONS else asyncio.subprocess.DEVNULL,
+                    stdout=output,
                     stderr=output,
                     cwd=tmp_path,
                     env=covey_environment(),
                     start_new_session=True,
                 )
                 try:
-                    await next_event(events, covey.Entered)
+                    if has_node := name not in WITHOUT_NODE:
+                        await next_event(events, covey.Entered)
+                    await until(lambda: handles_sighup(process))  # noqa: B023 - used at once
                     await until(lambda: name != "offer" or (tmp_path / "ready").exists())
                     process.send_signal(signal.SIGHUP)
                     await asyncio.sleep(0.3)
-                    # A new node meets it only if its event loop still runs.
-                    async with covey.Node("visitor", mesh=mesh, interface=loopback) as visitor:
-                        await visitor.wait_for_peers(2, timeout=60)
-                        assert name != "serve" or await visitor.call("upper", b"a", timeout=60) == b"A"
-                    assert (await next_event(events, covey.Exited)).peer.name == "visitor"
+                    if has_node:
+                        await visit(name, mesh, loopback)
+                        assert (await next_event(events, covey.Exited)).peer.name == "visitor"
                     process.terminate()
-                    assert (await next_event(events, covey.Exited)).reason == "goodbye"
+                    assert not has_node or (await next_event(events, covey.Exited)).reason == "goodbye"
                     assert await process.wait() == 0
                 finally:
                     if process.returncode is None:
                         process.kill()
                     await process.wait()
+
+
+@pytest.mark.parametrize("name", ["agent", "serve"])
+async def test_a_daemon_outlives_a_terminal_that_sends_no_sighup(name, loopback):
+    mesh, (master, terminal) = uuid.uuid4().hex, os.openpty()
+    verb, *words = DAEMONS[name]
+    async with covey.Node("watcher", mesh=mesh, interface=loopback) as node:
+        process = await asyncio.create_subprocess_exec(
+            *covey_command(verb, "--mesh", mesh, "--interface", loopback, *words),
+            stdin=terminal,
+            stdout=terminal,
+            stderr=terminal,
+            env=covey_environment() | {"TERM": "xterm"},
+            start_new_session=True,
+        )
+        try:
+            await node.wait_for_peers(1, timeout=60)
+            os.close(master)
+            await visit(name, mesh, loopback)
+        finally:
+            os.close(terminal)
+            process.terminate()
+            assert await process.wait() == 0
 
 
 async def test_sighup_reloads_the_agents_file(loopback, tmp_path):
