@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import suppress
 from math import inf
+from typing import TypeAlias
 from uuid import UUID
 
 from covey.errors import (
@@ -48,6 +49,9 @@ _ERRORS: dict[int, type[CallFailed]] = {
 _OFFERS_TIMEOUT = 3.0
 """Seconds after which a provider that has not sent its offers is called anyway."""
 _LEFT = "the node left the mesh during the call"
+
+Discover: TypeAlias = Callable[[Callable[[], object], float | None], Awaitable[None]]
+"""Waits until a condition holds, no further provider is expected, or a timeout in seconds expires."""
 
 
 class Providers:
@@ -171,11 +175,18 @@ class Caller:
         sender.on_room = self.notify
 
     async def call(
-        self, service: str, data: bytes, peer: Peer | None, timeout: float | None, encoding: int = 0
+        self,
+        service: str,
+        data: bytes,
+        peer: Peer | None,
+        timeout: float | None,
+        encoding: int = 0,
+        discover: Discover | None = None,
     ) -> Answer:
         """Call a service of `peer`, or of the next provider in round-robin order, and return the answer.
 
-        Without `peer`, a call that a provider has not started moves on to the next one.
+        Without `peer`, a call that a provider has not started moves on to the next one. If all known ones have
+        withdrawn, `discover` may find another: a node that has just started may have met only the one that is leaving.
 
         Raises:
             NoService: no peer offers it.
@@ -195,8 +206,10 @@ class Caller:
                     )
                 except NotStarted as refused:
                     tried, refusal = (*tried, provider.uuid), refused.error or refusal
-                    if peer is not None:
-                        break
+                if peer is not None:
+                    break
+                if refusal is None and discover is not None:
+                    await self._find_another(service, tried, deadline, discover)
             raise refusal or NoService(service, peer.name if peer is not None else "")
         except TimeoutError:
             self.failed += 1
@@ -204,6 +217,15 @@ class Caller:
         except BaseException:
             self.failed += 1
             raise
+
+    async def _find_another(
+        self, service: str, tried: Collection[UUID], deadline: float, discover: Discover
+    ) -> None:
+        def is_found() -> bool:
+            return any(peer.uuid not in tried for peer in self.candidates(service))
+
+        if not is_found():
+            await discover(is_found, None if deadline == inf else deadline - self._loop.time())
 
     def _choose(self, service: str, tried: Collection[UUID]) -> Peer | None:
         """Return the next provider in round-robin order; an evasive one only if there is no other."""

@@ -80,7 +80,7 @@ class Services:
             provider = self._checked(await self.find_provider(peer, service, timeout), service)
         elif service not in providers:
             await self._wait_for(lambda: service in providers, timeout)
-        answer = await self._caller.call(service, request, provider, timeout, code)
+        answer = await self._caller.call(service, request, provider, timeout, code, self._wait_for)
         return read_value(answer.encoding, answer.data, kind)
 
     async def find_provider(

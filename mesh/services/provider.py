@@ -10,6 +10,7 @@ A service is drained in this order, so that no call is lost:
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
@@ -42,6 +43,7 @@ from .runner import Execution, Outcome
 from .sender import Sender
 from .server import Call, Serving
 
+_log = logging.getLogger(__name__)
 _MAX_LOST_CALLERS = 1024
 _MAX_LINGER = 2.0
 """Seconds that a leaving node waits for its callers to confirm its last messages."""
@@ -207,6 +209,13 @@ class Provider:
         try:
             if serving in self._draining:
                 await serving._runner.wait_idle(self._draining[serving])
+                if serving.drain and (late := sum(not call.is_stopped for call in self._calls_of([serving]))):
+                    _log.warning(
+                        "service %r cancels %d of its calls after %g s; to let them finish, raise drain= or --drain",
+                        serving.name,
+                        late,
+                        serving.drain,
+                    )
         finally:
             await self.end(serving, error)
 

@@ -140,6 +140,22 @@ async def test_a_call_that_crosses_the_goodbye_of_its_provider_moves_on(world, i
 
 
 @simulated
+async def test_a_new_caller_that_has_met_only_a_leaving_provider_waits_for_the_others(world):
+    lan, runs = world.link(), Counter()
+    leaving, busy = [await start_worker(world.host(name, lan), runs, limit=1) for name in "ab"]
+    await asyncio.sleep(5)
+    busy.stop()
+    caller = await world.host("caller", lan).start_node()
+    calls = [caller.run(caller.node.call("work", [number, 0.5])) for number in range(2)]
+    await until(lambda: runs)
+    exiting = asyncio.ensure_future(leaving.exit())
+    await asyncio.sleep(0.2)
+    busy.resume()
+    assert await asyncio.gather(*calls) == [0, 1]
+    await exiting
+
+
+@simulated
 async def test_orderly_restarts_cost_no_attempt(world):
     lan, runs = world.link(), Counter()
     host, boss = world.host("worker", lan), await world.host("boss", lan).start_node()
