@@ -99,6 +99,65 @@ print(covey.run(terminate()))
     assert run_program(code).stdout.split() == ["-15", "mine", "alive"]
 
 
+@pytest.mark.integration
+def test_a_second_sigterm_ends_a_program_that_waits_for_a_thread() -> None:
+    code = """
+import asyncio, covey, os, signal, time
+
+def stuck():
+    for _ in range(200):
+        os.kill(os.getpid(), signal.SIGTERM)
+        time.sleep(0.2)
+
+covey.run(asyncio.to_thread(stuck))
+"""
+    assert run_program(code).returncode == -signal.SIGTERM
+
+
+FLOOD = """
+import asyncio, covey, signal, sys
+async def main():
+    async with covey.Node("robot", **OPTIONS) as node:
+        await node.last_words("status", "offline")
+        await node.wait_subscribed("status")
+        await node.publish("status", "online")
+        await asyncio.to_thread(input)
+        for _ in range(COUNT):
+            await node.publish("data", bytes(SIZE), keep=True)
+        signal.raise_signal(signal.SIGTERM)
+        await node.forever()
+covey.run(main())
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("count", "size"), [(400, 100_000), (25_000, 1000)], ids=["long queue", "full queue"]
+)
+@pytest.mark.parametrize("never_blocks", [None], ids=["blocks"])
+def test_last_words_reach_a_subscriber_that_is_behind(count, size, loopback):
+    options = {"mesh": f"behind-{uuid.uuid4().hex}", "interface": loopback}
+    code = FLOOD.replace("OPTIONS", repr(options)).replace("COUNT", str(count)).replace("SIZE", str(size))
+
+    async def watch(robot):
+        async with (
+            covey.Node("watchdog", **options) as node,
+            node.subscribe() as messages,
+            asyncio.timeout(60),
+        ):
+            assert (await anext(messages)).value == "online"
+            robot.communicate(b"\n")  # This blocks the event loop until the robot has left.
+            while (message := await anext(messages)).topic != "status":
+                pass
+            return message.value
+
+    with subprocess.Popen([sys.executable, "-c", code], env=environment(), stdin=subprocess.PIPE) as robot:
+        try:
+            assert asyncio.run(watch(robot)) == "offline"
+        finally:
+            robot.kill()
+
+
 ASYNC = """
 import asyncio, covey, os, signal, sys
 async def main():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from covey.messaging.pipe import Pipe
 from covey.messaging.socket import Socket
@@ -122,8 +122,14 @@ async def wait_while_progressing(
         await asyncio.sleep(_POLL_INTERVAL)
 
 
-async def finish(socket: Socket, table: TopicTable, seconds: float) -> None:
-    """Send what is queued for `seconds`. Then replace the rest with a loss report, so that both sides count it."""
+async def finish(
+    socket: Socket, table: TopicTable, seconds: float, last_words: Mapping[bytes, Message]
+) -> None:
+    """Send what is queued for `seconds`. Then replace the rest with a loss report, so that both sides count it.
+
+    Args:
+        last_words: by topic, the final messages that even a slow subscriber gets.
+    """
 
     def behind() -> dict[Pipe, TopicSubscriber]:
         return {
@@ -144,7 +150,7 @@ async def finish(socket: Socket, table: TopicTable, seconds: float) -> None:
         await asyncio.sleep(_POLL_INTERVAL)
     slow = behind()
     for pipe, subscriber in slow.items():
-        lost = _discard_messages(pipe, subscriber)
+        lost = _discard_messages(pipe, subscriber, last_words)
         socket.count_dropped(pipe, lost, "the node left before the subscriber had read them")
         if lost:
             _log.warning(
@@ -172,8 +178,8 @@ async def _leave_feeds(table: TopicTable, deadline: float) -> None:
         pipe.flush()
 
 
-def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber) -> int:
-    """Replace the queued messages with MISSED frames, and return their number."""
+def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber, last_words: Mapping[bytes, Message]) -> int:
+    """Replace the queued messages, except for last words, with MISSED frames, and return their number."""
     frames = [*pipe.outbox, *subscriber.backlog.take_all()]
     pipe.reset()
     lost, lost_from_feed = Counter[bytes](), 0
@@ -195,8 +201,12 @@ def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber) -> int:
         elif head[0] not in _DISCARDABLE:
             pipe.write(frame)
     lost += _union(replays.values())
+    spared = [topic for topic in last_words if lost[topic]]
+    lost -= Counter(spared)
     for topic, count in lost.items():
         subscriber.report_loss(topic, count)
+    for topic in spared:
+        subscriber.send_message(last_words[topic])
     return lost.total() + lost_from_feed
 
 

@@ -9,13 +9,15 @@ from contextlib import suppress
 
 _INTERVAL = 1.0
 """Seconds between searches for zombies."""
+_SPARE_TIME = 0.1
+"""Seconds that this program gets to collect the status of its own child. Further zombies wait behind that one."""
 
 
 async def reap_orphans() -> None:
     """Reap zombies for ever, but never take an exit status that this program is about to collect."""
     spared = 0
     while True:
-        await asyncio.sleep(_INTERVAL)
+        await asyncio.sleep(_SPARE_TIME if spared else _INTERVAL)
         spared = _reap(spared)
 
 

@@ -83,11 +83,12 @@ class StopSignals:
         is_repeat = number == signal.SIGTERM and number in self.received
         if is_repeat and monotonic() < self._received_at + _REPEAT_WINDOW:
             return
-        # A forked child has no main task, and a loop that has not reacted to the first signal is blocked.
-        if os.getpid() != self._pid or (is_repeat and not self._has_cancelled):
+        # Cancelling has no effect on a forked child, on a blocked loop, or on a thread that outlives the main task.
+        is_stuck = is_repeat and not self._has_cancelled
+        if os.getpid() != self._pid or is_stuck or (self._has_cancelled and self._task is None):
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
-            return
+            os._exit(128 + number)  # Process 1 ignores the signals that it does not handle.
         self.received.append(number)
         self._received_at = monotonic()
         if (task := self._task) is not None:
