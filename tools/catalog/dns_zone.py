@@ -115,9 +115,10 @@ class Zone:
             entry = self._cache.get(key := (_with_name(key[0], name.lower()), is_datagram, view))
         if entry is not None and entry.version != self._catalog.version:
             entry.version = self._catalog.version
-            if self._resolve(entry.question) != entry.result:
+            if (result := self._resolve(entry.question)) != entry.result:
                 del self._cache[key]
-                entry = None
+                entry = _CacheEntry(entry.question, result, entry.version)
+                return self._build(wire, key, entry) if admit() else b""
         if entry is not None:
             entry.turn = (entry.turn + 1) % len(entry.responses)
             if response := entry.responses[entry.turn]:
