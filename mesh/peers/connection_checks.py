@@ -70,6 +70,11 @@ class ConnectionChecks:
         """Check a peer after an unauthenticated goodbye."""
         self._start_check(record, now, min(_GOODBYE_TIMEOUT, self._timings.evasive), _GOODBYE)
 
+    def closed_and_left(self, record: PeerRecord, now: float) -> None:
+        """Handle a goodbye after the connection to a peer broke. Its own may still carry its last messages."""
+        record.check_reason, record.goodbye_at = _GOODBYE, now
+        record.answer_by = min(record.answer_by, now + self._timings.last_messages)
+
     def moved(self, record: PeerRecord, endpoint: str, now: float) -> None:
         """Check a peer that has proved an address other than its connection's."""
         record.elsewhere = endpoint

@@ -229,6 +229,10 @@ class ZreCore:
                 self._checks.left(record, now)
                 self._wake_for(record)
                 return
+        elif record is not None and record.is_ready and record.speaks_covey and sighting.via != "tipc":
+            self._checks.closed_and_left(record, now)
+            self._wake_for(record)
+            return
         self._outbound.departed(sighting.uuid, now)
         if record is not None:
             self.table.exit(record, "withdrawn" if sighting.via == "tipc" else "goodbye")

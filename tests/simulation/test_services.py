@@ -123,6 +123,30 @@ async def test_a_rolling_restart_under_load_loses_no_call_and_repeats_none(world
     assert set(runs.values()) == {1}
 
 
+@pytest.mark.parametrize("seed", range(2))
+@simulated
+async def test_short_lived_callers_lose_no_call_to_workers_that_restart_at_once(world, seed):
+    chance, lan, runs = random.Random(seed), world.link(latency=0.005, jitter=0.015), Counter()
+    hosts = [world.host(f"worker{number}", lan) for number in range(3)]
+    workers = [await start_worker(host, runs, limit=2) for host in hosts]
+    numbers, is_over = iter(range(10**9)), False
+
+    async def call(host):
+        while not is_over:
+            caller, number = await host.start_node(), next(numbers)
+            assert await caller.run(caller.node.call("work", [number, chance.choice([0, 0.1])])) == number
+            await caller.exit()
+
+    load = [asyncio.ensure_future(call(world.host(name, lan))) for name in "ab"]
+    for index in [0, 1, 2] * 3:
+        await asyncio.sleep(chance.choice([0.05, 0.2, 0.5]))
+        await workers[index].exit()
+        workers[index] = await start_worker(hosts[index], runs, limit=2)
+    is_over = True
+    await asyncio.gather(*load)
+    assert set(runs.values()) == {1}
+
+
 @pytest.mark.parametrize("is_connected", [True, False])
 @simulated
 async def test_a_call_that_crosses_the_goodbye_of_its_provider_moves_on(world, is_connected):

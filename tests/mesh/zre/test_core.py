@@ -626,12 +626,15 @@ def test_an_unauthenticated_goodbye_applies_if_the_peer_stays_silent() -> None:
     assert summarize(a.take()) == [("Exited", "b", "goodbye")]
 
 
-def test_a_goodbye_followed_by_a_disconnect_applies_after_the_last_messages() -> None:
+@pytest.mark.parametrize("is_closed_first", [False, True])
+def test_a_goodbye_and_a_disconnect_apply_after_the_last_messages(is_closed_first: bool) -> None:
     a, b, net = met()
+    if is_closed_first:
+        a.core.link_lost(b.uuid, net.now)
     a.core.sighting(b.sighting(endpoint=None), net.now)
     a.core.link_lost(b.uuid, net.now)
     net.kill(b)
-    assert summarize(a.take()) == []
+    assert summarize(a.take()) == [("Evasive", "b")] * is_closed_first
     net.now += 0.25
     a.core.handle_timeout(net.now)
     net.settle()
