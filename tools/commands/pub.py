@@ -36,9 +36,9 @@ class Receipt(msgspec.Struct):
     """The smallest number of receivers of a message."""
     most: int = 0
     dropped: int = 0
-    """Copies that were dropped because a receiver was too slow, or cut off."""
+    """Copies that were dropped because a receiver was too slow, cut off or gone."""
     lost_receivers: int = 0
-    """Receivers that died, and may lack any number of messages."""
+    """Receivers that died or stopped answering, and may lack any number of messages."""
 
     def note(self, receivers: int) -> None:
         """Count one message."""
@@ -57,11 +57,15 @@ class Receipt(msgspec.Struct):
         what = f"{self.messages} message{'s' * (self.messages != 1)} on {printable(self.topic)}"
         receivers = str(self.fewest) if self.fewest == self.most else f"{self.fewest} to {self.most}"
         dropped = (
-            f"; {self.dropped} copies dropped because a receiver was too slow or cut off"
+            f"; {self.dropped} copies dropped because a receiver was too slow, cut off or gone"
             if self.dropped
             else ""
         )
-        lost = f"; {self.lost_receivers} of them died, and may lack messages" if self.lost_receivers else ""
+        lost = (
+            f"; {self.lost_receivers} died or stopped answering, and may lack messages"
+            if self.lost_receivers
+            else ""
+        )
         return f"{what}, received by {receivers} node{'s' * (self.most != 1)}{dropped}{lost}"
 
 
@@ -78,8 +82,9 @@ def command(topic: str, data: str, options: MeshOptions, wait: float, *, keep: b
     DATA is JSON, such as 21.5 or '{"x": 1}', or any other text; `-` publishes each line of standard input as
     one message. Without DATA the message is empty. The command first waits up to --wait seconds until all
     subscribing nodes have connected and one of them subscribes to TOPIC. Lines are sent only as fast as the slowest
-    subscriber reads them. The exit status is 1 if a message reached no node, or was lost on its way to any. A node
-    that connects only after --wait may still get a message, but is not counted.
+    subscriber reads them. The exit status is 1 if a message reached no node or was lost on its way to any, or if a
+    subscriber died or stopped answering before it had confirmed the lines. A node that connects only after --wait may
+    still get a message, but is not counted.
     """
     node = open_node(options, explains_itself=True)
 

@@ -34,9 +34,9 @@ def command(topic: str, options: MeshOptions, count: int | None, **flags: bool) 
 
     {patterns}
 
-    Each message is one line, `topic value`, with non-text bytes shown as \xNN. With --json, data that is not UTF-8 is
-    in `data_base64`. Notices count the messages that were missed on the way, or dropped because the reader of the
-    output stalled.
+    Each message is one line, `topic value`, with non-text bytes shown as \xNN. With --json, read numbers, text, lists
+    and dicts from `value`; the encoded message is in `data` if it is text, or else in `data_base64`. Notices count the
+    messages that were missed on the way, or dropped because the reader of the output stalled.
     """
     node = open_node(options)
 

@@ -251,6 +251,19 @@ async def test_draining_gives_up_on_a_subscriber_that_makes_no_progress(
     assert next(iter(publisher.table.subscribers)).unsent
 
 
+@pytest.mark.parametrize("is_frozen", [False, True])
+async def test_draining_counts_a_subscriber_that_does_not_confirm_what_its_kernel_has(
+    subscribe, reader, publisher, monkeypatch, is_frozen
+):
+    await subscribe("t")
+    if is_frozen:
+        monkeypatch.setattr("covey.mesh.topics.publishing.publisher.STALL_TIMEOUT", 0.02)
+        link_of(reader).pause_reading()
+    publish_numbers(publisher, "t", 3, 100, WAITED)
+    await publisher.drain(bool)
+    assert publisher.lost_receivers == is_frozen
+
+
 @pytest.mark.parametrize("size", [1000, 100_000])
 async def test_messages_that_a_closing_publisher_cannot_send_are_counted_on_both_sides(
     subscribe, reader, publisher, monkeypatch, size
