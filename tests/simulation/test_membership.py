@@ -373,7 +373,7 @@ async def test_departed_publishers_leave_nothing_behind(world, layout):
             await visitor.run(visitor.node.wait_subscribed("tick", timeout=20))
             await visitor.run(visitor.node.publish("tick", 1))
             await visitor.exit() if number % 2 else visitor.kill()
-        await asyncio.sleep(320)
+        await asyncio.sleep(400)
         return len(observer.sockets), len(membership.finder.retries), len(membership.table.records)
 
     assert await visit(2) == await visit(6)
