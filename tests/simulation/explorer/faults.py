@@ -240,7 +240,8 @@ class Faults:
 
     async def _flap(self, member, seconds):
         """Break a host's connections again and again, each time after a random number of bytes."""
-        host, random, deadline = member.host, self._random, self._world.now + min(seconds, 15)
+        host, random = member.host, self._random
+        deadline = self._world.now + min(seconds, 3 if self._scenario.is_large else 15)
         with self._disturbing(host):
             while self._world.now < deadline:
                 if random.random() < 0.15:

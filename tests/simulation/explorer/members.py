@@ -81,7 +81,7 @@ class Run:
 
     async def pause(self, seconds):
         """Sleep for about this long. During a long outage, programs do less, which saves CPU time."""
-        await asyncio.sleep(self.random.expovariate(1 / seconds))
+        await asyncio.sleep(self.random.expovariate(1 / seconds) * (3 if self.scenario.is_large else 1))
         if (rest := self.scenario.dozing_until - self.scenario.now) > 0:
             await asyncio.sleep(min(rest, 300))
 

@@ -93,7 +93,7 @@ async def publish_bursts(run):
             ((8, 0), (1000, 0), (3000, 0), (3000, 0.002), (3000, 0.01), (1000, 0.01))
         )
         waits = random.random() < 0.3
-        for number in range(random.choice((150, 300))):
+        for number in range(60 if run.scenario.is_large else random.choice((150, 300))):
             topic = f"s/{name}/burst{number % 2}"
             await _publish(run, topic, size, wait=waits and number % 7 == 0)
             if interval:

@@ -53,6 +53,11 @@ class Scenario:
         return self.world.now
 
     @property
+    def is_large(self):
+        """Whether the mesh mainly tests membership. Its programs send less, because small meshes test delivery."""
+        return len(self.members) > 4
+
+    @property
     def publishers(self):
         return [member for member in self.members if programs.publish in member.programs]
 
