@@ -41,6 +41,7 @@ class TopicPattern:
         keys: for a pattern with wildcards, how some levels of every matching topic begin. A whole level has a final
             slash.
         end_keys: how some of their levels end, backwards; compare `end_keys`.
+        literals: some texts that every matching topic contains.
         size: its approximate memory use in bytes.
 
     Raises:
@@ -48,7 +49,7 @@ class TopicPattern:
     """
 
     __slots__ = (
-        "_levels", "_literals", "end_keys", "ends_in_level", "is_exact", "is_prefix", "keys", "prefix", "size", "text",
+        "_levels", "end_keys", "ends_in_level", "is_exact", "is_prefix", "keys", "literals", "prefix", "size", "text",
     )  # fmt: skip
 
     def __init__(self, text: str, *, exact: bool = False) -> None:
@@ -59,7 +60,7 @@ class TopicPattern:
         self.ends_in_level = self.is_prefix and encoded[-1:] not in b"/"
         self.keys: tuple[bytes, ...] = ()
         self.end_keys: tuple[bytes, ...] = ()
-        self._literals: tuple[bytes, ...] = ()
+        self.literals: tuple[bytes, ...] = ()
         self.prefix = encoded
         self.size = _PATTERN_OVERHEAD + 2 * len(encoded) + _STAR_OVERHEAD * encoded.count(b"*")
         self._levels: list[_Level | None] = []
@@ -73,7 +74,7 @@ class TopicPattern:
         ends = (key.partition(b"*")[0] for key in end_keys(encoded) if b"*" in key)
         self.end_keys = tuple(filter(None, ends))[-_MAX_KEYS:]
         literal, *others = encoded.split(b"*")
-        self._literals = tuple(filter(None, (other.strip(b"/") for other in others)))[-_MAX_KEYS:]
+        self.literals = tuple(filter(None, (other.strip(b"/") for other in others)))[-_MAX_KEYS:]
         # `robot/**` also matches `robot`.
         self.prefix = literal[:-1] if encoded[len(literal) :].startswith(b"**") and literal else literal
         for level in encoded.split(b"/"):
@@ -92,7 +93,7 @@ class TopicPattern:
         if not topic.startswith(self.prefix):
             return False
         if self._levels:
-            for literal in self._literals:  # This rejects most topics at a tenth of the cost.
+            for literal in self.literals:  # This rejects most topics at a tenth of the cost.
                 if topic.find(literal) < 0:
                     return False
             return _match(self._levels, topic.split(b"/"))

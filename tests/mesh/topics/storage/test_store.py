@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import resource
 import sqlite3
 import time
@@ -18,6 +19,7 @@ import pytest
 import covey.mesh.topics.storage.ages as ages
 from covey.errors import ResourceError
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
+from tests.mesh.topics.generated import random_pattern, random_topic
 
 PUBLISHER = UUID(int=1)
 DAY = 86400
@@ -370,3 +372,15 @@ def test_a_file_of_version_1_opens_completely_even_after_an_interruption(
             after = page[-1].id
         assert found == rows
         assert newest(store) == {f"t/{n % 7}": n for n in range(11_993, 12_000)}
+
+
+def test_skipping_topics_by_their_literals_loses_no_match(tmp_path: Path) -> None:
+    rng = random.Random(0)
+    topics = {random_topic(rng) for _ in range(200)} | {"a\0/b"}
+    with opened(tmp_path / "a.db") as store:
+        store.add([message(topic, 1) for topic in topics])
+        for pattern in [random_pattern(rng) for _ in range(200)]:
+            pages = store.newest(pattern.prefix, lambda _topic, _uuid: True, PUBLISHER, pattern.literals)
+            found = {message.topic for page in pages for message in page}
+            assert found >= {topic for topic in topics if pattern.fits(topic.encode())}
+            assert all(literal in topic.encode() for topic in found for literal in pattern.literals)
