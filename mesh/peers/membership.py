@@ -36,8 +36,8 @@ _MAX_NOTIFIED = 256
 _FORGEABLE = frozenset({"beacon", "etcd"})
 """Backends whose goodbyes are verified in an open mesh, because they may be forged."""
 _FINAL_REASONS = frozenset[ExitReason]({"goodbye", "withdrawn", "replaced", *get_args(ExpulsionReason)})
-_TIMING_LIMIT = (2.0, 10.0)
-"""Rate per second and burst of the pings that check whether a slow round trip was a passing overload."""
+_TIMING_LIMIT = (0.1, 4.0)
+"""Rate per second and burst of the pings that repeat a single slow round trip. A busy start leaves many of those."""
 _MAX_TIMINGS = 6
 
 
