@@ -47,7 +47,9 @@ _ERRORS: dict[int, type[CallFailed]] = {
     CANCELLED: ProviderGone,
 }
 _OFFERS_TIMEOUT = 3.0
-"""Seconds after which a provider that has not sent its offers is called anyway."""
+"""Seconds after which a connected provider that has not sent its offers is called anyway."""
+_OFFERS_STEP = 0.5
+"""That time is counted in steps, because the clock would also count a stall in which the provider may have left."""
 _LEFT = "the node left the mesh during the call"
 
 Discover: TypeAlias = Callable[[Callable[[], object], float | None], Awaitable[None]]
@@ -170,7 +172,8 @@ class Caller:
         self._last_number = 0
         self._waiting: dict[int, OpenCall] = {}
         self._deadlines: Deadlines[OpenCall] = Deadlines(_time_out)
-        self._offers_due: dict[UUID, float] = {}
+        self._offers_waits: dict[UUID, tuple[float, float]] = {}
+        """By provider, the seconds spent waiting for its offers, and the loop time at which the current step ends."""
         self._changed = asyncio.Event()
         sender.on_room = self.notify
 
@@ -283,11 +286,18 @@ class Caller:
         if uuid not in self.providers.capacities:
             if self.is_closed or self._peer_of(uuid) is None:
                 return False
-            now = self._loop.time()
-            if service in peer.services and now < self._offers_due.setdefault(uuid, now + _OFFERS_TIMEOUT):
+            if service in peer.services and self._awaits_offers(uuid):
                 self.sender.connect(uuid)
                 return False
         return self.sender.has_room(uuid) and not self.is_closed
+
+    def _awaits_offers(self, uuid: UUID) -> bool:
+        now = self._loop.time()
+        waited, step_ends_at = self._offers_waits.setdefault(uuid, (0.0, now + _OFFERS_STEP))
+        if now >= step_ends_at:
+            waited += _OFFERS_STEP * self.sender.is_up(uuid)
+            self._offers_waits[uuid] = waited, now + _OFFERS_STEP
+        return waited < _OFFERS_TIMEOUT
 
     async def _wait_for(self, peer: Peer, service: str, deadline: float, *, is_chosen: bool) -> None:
         """Wait until `can_send`. Raises NotStarted if the provider goes first, and TimeoutError at the deadline."""
@@ -304,11 +314,9 @@ class Caller:
                 return
             if (now := self._loop.time()) >= deadline:
                 raise TimeoutError
-            offers_due = self._offers_due.get(peer.uuid, now)
+            pause = MAX_TIMEOUT if peer.uuid in self.providers.capacities else _OFFERS_STEP
             with suppress(TimeoutError):
-                async with asyncio.timeout_at(
-                    min(deadline, offers_due if offers_due > now else now + MAX_TIMEOUT)
-                ):
+                async with asyncio.timeout_at(min(deadline, now + pause)):
                     await self._changed.wait()
 
     def notify(self) -> None:
@@ -380,7 +388,7 @@ class Caller:
         """Handle the exit of a peer."""
         self.providers.withdrew_all(uuid)
         self.providers.capacities.pop(uuid, None)
-        self._offers_due.pop(uuid, None)
+        self._offers_waits.pop(uuid, None)
         self._fail(lambda call: call.peer.uuid == uuid, ProviderGone, "its provider left before it answered")
         self.notify()
 

@@ -13,6 +13,7 @@ from math import inf
 from uuid import UUID
 
 from ..links.links import Links
+from ..peers.record import LinkState
 from .messages import MAX_BUNDLED, Failure, Offers, ServiceMessage, encode, encode_bundle
 
 _BUNDLE_SIZE = 32 << 10
@@ -75,6 +76,11 @@ class Sender:
     def connect(self, uuid: UUID) -> None:
         """Connect to a peer if necessary."""
         self._links.reach(uuid)
+
+    def is_up(self, uuid: UUID) -> bool:
+        """Whether a peer is alive, and the connection to it is established."""
+        table = self._links.table
+        return table.is_alive(uuid) and table.records[uuid].link is LinkState.UP
 
     def connected(self, within: float = inf) -> list[UUID]:
         """Return the peers that have got their first message, at most `within` seconds ago."""

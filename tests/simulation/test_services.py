@@ -179,6 +179,23 @@ async def test_a_new_caller_that_has_met_only_a_leaving_provider_waits_for_the_o
     await exiting
 
 
+@pytest.mark.parametrize("connecting", [0, 0.005, 0.015])
+@simulated
+async def test_a_caller_that_stalls_while_it_connects_does_not_call_a_provider_that_has_left(
+    world, connecting
+):
+    lan, runs = world.link(latency=0.002), Counter()
+    leaving, _ = [await start_worker(world.host(name, lan), runs) for name in "ab"]
+    caller = await world.host("caller", lan).start_node()
+    await caller.run(caller.node.wait_for_service("work", 2))
+    calls = [caller.run(caller.node.call("work", [number, 0])) for number in range(2)]
+    await asyncio.sleep(0.001 + connecting)
+    caller.stop()
+    await asyncio.gather(leaving.exit(), asyncio.sleep(4))
+    caller.resume()
+    assert await asyncio.gather(*calls) == [0, 1]
+
+
 @simulated
 async def test_orderly_restarts_cost_no_attempt(world):
     lan, runs = world.link(), Counter()
