@@ -314,7 +314,11 @@ class Membership(AnnouncementListener):
         is_due = count < _MAX_TIMINGS and now > record.path.timed_at + 2**count
         # While most handshakes are slow, the overload has not passed, and pings would only prolong it.
         is_overloaded = is_due and self.announcer.rtt.delay(now) > 0
-        if is_due and not is_overloaded and (record.is_neighbour or self._timing_limit.take(now)):
+        if (
+            is_due
+            and not is_overloaded
+            and (record.is_neighbour or count > 1 or self._timing_limit.take(now))
+        ):
             record.path.timed(None, now)
             self.announcer.time_round_trip(record.uuid, now)
 
