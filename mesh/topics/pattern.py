@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from itertools import accumulate
 from typing import Generic, TypeVar
 
 from covey.bounded import BoundedTable
@@ -17,7 +18,7 @@ MAX_PATTERN_BYTES = 4096
 """The limit for a pattern with wildcards."""
 _PATTERN_OVERHEAD, _STAR_OVERHEAD = 500, 500
 """Bytes of memory for a pattern without its text, and for each of its wildcards."""
-_MAX_KEYS = 8
+_MAX_KEYS, _MAX_TAIL_BYTES = 8, 256
 _MAX_WARNED = 1000
 _Level = Callable[[bytes], bool]
 P = TypeVar("P", bound=Hashable)
@@ -69,10 +70,8 @@ class TopicPattern:
             raise OptionError("pattern", f"must have at most {limit} bytes; got {len(encoded)}")
         if is_plain:
             return
-        starts = (key.partition(b"*")[0] for key in level_keys(encoded))
-        self.keys = tuple(filter(None, starts))[-_MAX_KEYS:]
-        ends = (key.partition(b"*")[0] for key in end_keys(encoded) if b"*" in key)
-        self.end_keys = tuple(filter(None, ends))[-_MAX_KEYS:]
+        self.keys = _before_stars(level_keys(encoded))
+        self.end_keys = _before_stars(key for key in end_keys(encoded) if b"*" in key)
         literal, *others = encoded.split(b"*")
         self.literals = tuple(filter(None, (other.strip(b"/") for other in others)))[-_MAX_KEYS:]
         # `robot/**` also matches `robot`.
@@ -136,8 +135,8 @@ class _Buckets(Generic[P]):
 class PatternIndex(Generic[P]):
     """Finds the owners of the patterns that match a topic, without comparing it with all of them.
 
-    A pattern is filed under its prefix, or under the start or end of one of its levels, whichever it shares with the
-    fewest others. A topic is compared only with the patterns under its own prefixes and levels.
+    A pattern is filed under its prefix, the text from the start of a level to the next star, or the end of a level,
+    whichever it shares with the fewest others. A topic is compared only with the patterns under its own parts.
     """
 
     def __init__(self) -> None:
@@ -160,7 +159,8 @@ class PatternIndex(Generic[P]):
     def add(self, owner: P, pattern: TopicPattern) -> None:
         """Add a pattern, replacing the owner's previous one."""
         self.remove(owner)
-        places = [(self._by_prefix, pattern.prefix), *((self._by_level, key) for key in pattern.keys[::-1])]
+        keys = _before_stars(_tails(pattern.text.encode())) if pattern.keys else ()
+        places = [(self._by_prefix, pattern.prefix), *((self._by_level, key) for key in keys)]
         places += ((self._by_end, key) for key in pattern.end_keys[::-1])
         buckets, key = self._places[owner] = min(places, key=lambda at: len(at[0].by_key.get(at[1], ())))
         buckets.add(key, owner, pattern)
@@ -174,7 +174,7 @@ class PatternIndex(Generic[P]):
         """Yield the owners of the patterns that match a topic."""
         yield from self._by_prefix.find((topic,), topic)
         if self._by_level.lengths:
-            yield from self._by_level.find(level_keys(topic), topic)
+            yield from self._by_level.find(_tails(topic), topic)
         if self._by_end.lengths:
             yield from self._by_end.find(end_keys(topic), topic)
 
@@ -205,6 +205,18 @@ def level_keys(topic: bytes) -> dict[bytes, None]:
 def end_keys(topic: bytes) -> dict[bytes, None]:
     """Return the distinct levels of a topic backwards, so that equal ends become equal starts."""
     return {level[::-1]: None for level in topic.split(b"/")}
+
+
+def _tails(topic: bytes) -> dict[bytes, None]:
+    """Return how a topic continues from the start of each level, with a final slash."""
+    starts = accumulate((len(level) + 1 for level in topic.split(b"/")[:-1]), initial=0)
+    whole = topic + b"/"
+    return {whole[at : at + _MAX_TAIL_BYTES]: None for at in starts}
+
+
+def _before_stars(parts: Iterable[bytes]) -> tuple[bytes, ...]:
+    """Return how the last few parts of a pattern begin."""
+    return tuple(filter(None, (part.partition(b"*")[0] for part in parts)))[-_MAX_KEYS:]
 
 
 def without_mqtt(text: str) -> str:

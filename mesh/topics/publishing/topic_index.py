@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import chain
 from operator import attrgetter
 
@@ -16,6 +16,8 @@ _MAX_STALE_BYTES, _TOPIC_OVERHEAD = 2 << 20, 200
 """The index is rebuilt when the evicted topics that it still refers to take this much memory."""
 _FEW = 8
 """Comparing this many topics with a pattern is faster than looking for fewer candidates."""
+_INTERSECTION_SPEEDUP = 8
+"""Intersecting sets is at least this many times faster for each topic than comparing it with a pattern."""
 _by_name = attrgetter("encoded")
 _KeysOf = Callable[[bytes], Iterable[bytes]]
 
@@ -100,16 +102,20 @@ class TopicIndex:
         }
         return sorted(found, key=_by_name)
 
-    def _candidates(self, pattern: TopicPattern) -> Iterator[Topic]:
-        """Yield the topics that share the pattern's prefix or one of its levels, whichever are fewest."""
+    def _candidates(self, pattern: TopicPattern) -> Iterable[Topic]:
+        """Return the topics that share the pattern's prefix or its rarest levels, whichever are fewer."""
         order = self._sort()
         span = _range(order, pattern.prefix)
-        fewest, best = span.stop - span.start, None
+        fewest = with_prefix = span.stop - span.start
+        choices: list[tuple[int, list[list[Topic]]]] = []
         for keys_of, keys in ((level_keys, pattern.keys), (end_keys, pattern.end_keys)):
             for key in reversed(keys):
-                if fewest > _FEW and (groups := self._levels_by(keys_of).starting_with(key, fewest)):
-                    fewest, best = sum(map(len, groups)), groups
-        return iter(order[span]) if best is None else chain(*best)
+                limit = min(with_prefix, _INTERSECTION_SPEEDUP * fewest)
+                if fewest > _FEW and (groups := self._levels_by(keys_of).starting_with(key, limit)):
+                    choices.append((count := sum(map(len, groups)), groups))
+                    fewest = min(fewest, count)
+        rarest = [chain(*groups) for count, groups in choices if count <= _INTERSECTION_SPEEDUP * fewest]
+        return {*rarest[0]}.intersection(*rarest[1:]) if rarest else order[span]
 
     def _levels_by(self, keys_of: _KeysOf) -> _Levels:
         if keys_of not in self._levels:

@@ -107,6 +107,14 @@ def test_patterns_with_a_common_prefix_are_not_all_compared(form, monkeypatch):
     assert len(compared) <= 3
 
 
+def test_patterns_that_share_each_single_level_are_not_all_compared(monkeypatch):
+    index = PatternIndex.of(TopicPattern(f"site/*/line{n // 32}/sensor{n % 32}") for n in range(1000))
+    compared, fits = [], TopicPattern.fits
+    monkeypatch.setattr(TopicPattern, "fits", lambda self, topic: compared.append(self) or fits(self, topic))
+    assert [*index.find(b"site/7/line2/sensor6")] == [70]
+    assert len(compared) <= 3
+
+
 @pytest.mark.parametrize(
     ("pattern", "topic", "warns"),
     [

@@ -35,3 +35,11 @@ def test_only_topics_that_share_a_level_are_compared(pattern, monkeypatch):
     compared, fits = [], TopicPattern.fits
     monkeypatch.setattr(TopicPattern, "fits", lambda self, topic: compared.append(topic) or fits(self, topic))
     assert len(index.matching(TopicPattern(pattern))) == len(compared) == 100
+
+
+def test_only_topics_that_share_all_rare_levels_are_compared(monkeypatch):
+    names = [f"site/{n // 400}/line{n % 20}/sensor{n // 20 % 20}" for n in range(2000)]
+    index = TopicIndex({name: Topic(name, name.encode()) for name in names})
+    compared, fits = [], TopicPattern.fits
+    monkeypatch.setattr(TopicPattern, "fits", lambda self, topic: compared.append(topic) or fits(self, topic))
+    assert len(index.matching(TopicPattern("site/*/line2/sensor6"))) == len(compared) == 5
