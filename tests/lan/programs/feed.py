@@ -17,6 +17,7 @@ from contextlib import AsyncExitStack
 
 import covey
 from tests.lan.unprivileged import limit_socket_buffers
+from tests.mesh.topics.multicast.patience import be_patient
 
 MARKER = b"clear text of a frame"
 
@@ -134,6 +135,7 @@ async def subscribe(count, options):
 
 if __name__ == "__main__":
     limit_socket_buffers()
+    be_patient()
     logging.basicConfig(format="%(created).2f %(name)s %(message)s")
     logging.getLogger("covey.mesh.topics.multicast").setLevel(logging.DEBUG)
     logging.getLogger("covey.mesh.peers.directory").setLevel(logging.ERROR)  # The viewers share a name.

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from covey.system.interfaces import interface_addresses
+from tests.mesh.topics.multicast.patience import be_patient
 
 
 def multicast_on_loopback(monkeypatch):
     """Make even one message for one subscriber start a feed, and wait for it."""
+    be_patient(monkeypatch.setattr)
     link = next(interface for interface in interface_addresses() if interface.address == "127.0.0.1")
     monkeypatch.setattr("covey.mesh.topics.multicast.network.shared_link", lambda *_: link)
     monkeypatch.setattr("covey.mesh.topics.publishing.publisher._MIN_FEED_MEMBERS", 1)

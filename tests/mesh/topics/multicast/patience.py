@@ -1,0 +1,25 @@
+"""Keeps feeds running on a loaded machine, for tests in real time. The simulator tests the real time limits."""
+
+from __future__ import annotations
+
+from covey.mesh.topics.multicast import member, pace
+from covey.mesh.topics.publishing import eligibility, feeds, lag
+
+_LIMITS = (
+    (pace, "MAX_DELAY", 10.0),
+    (member, "_MAX_HOLDING", 80),
+    (member, "_MAX_HOLDING_LAG", 80),
+    (member, "_MAX_LAG", 80),
+    (member, "_MAX_STALLED", 200),
+    (feeds, "_NEW_FOR", 2.0),
+    (feeds, "_MAX_REVIEW_DELAY", 10.0),
+    (lag, "_TOLERANCE", 1.0),
+    (eligibility, "_MAX_RETRY", 2.0),
+)
+
+
+def be_patient(set_attribute=setattr):
+    """Do not take a process that waits for the CPU for a slow one, and offer a feed again soon after a failure."""
+    for module, name, value in _LIMITS:
+        assert hasattr(module, name), name
+        set_attribute(module, name, value)
