@@ -210,6 +210,10 @@ class _Play:
         host = self.world.host(f"s{index}", self.link)
         host.is_root = traits.is_root
         host.interface.bandwidth, host.interface.queue_size = traits.port * MBIT, traits.port_buffer
+        if traits.port < self.scenario.uplink:
+            # A lost segment delays whichever message it hits by a whole queue, so chance would decide the comparison.
+            # With this window, the port overflows only if multicast adds to the connection's traffic.
+            host.tcp_buffer_size = traits.port_buffer
         process = await host.start_node(secret=self.secret, multicast=traits.multicast)
 
         def is_lost(packet, receiver):
@@ -281,6 +285,9 @@ def compare(scenario):
             faults.append(f"s{index} got messages twice or out of order")
         if after.missed > before.missed:
             faults.append(f"s{index} missed {after.missed} messages instead of {before.missed}")
+        has_gaps = any(numbers[-1] - numbers[0] >= len(numbers) for numbers in after.numbers.values())
+        if has_gaps and not (traits.latest or after.missed):
+            faults.append(f"s{index} lacks messages that it was not told about")
         # Which messages `latest` skips, and where a late subscription begins, is partly chance.
         is_exact = not traits.latest and traits.joins_at < 0
         if after.received < (before.received if is_exact else 0.85 * before.received - 2):
