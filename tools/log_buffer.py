@@ -144,7 +144,7 @@ def buffer_logs(stack: ExitStack, *, with_stdout: bool) -> None:
     if with_stdout and sys.stdout.isatty():
         stack.enter_context(redirect_stdout(_guarded(sys.stdout)))
     elif with_stdout and _is_file(sys.stdout):
-        if errors is not None and os.path.sameopenfile(errors.fileno(), sys.stdout.fileno()):
+        if errors is not None and _is_same_file(errors, sys.stdout):
             output = errors  # One queue keeps the lines of both streams in order.
         else:
             output = stack.enter_context(_buffered(sys.stdout, unbuffered(sys.stderr).write))
@@ -165,6 +165,12 @@ def _guarded(terminal: TextIO) -> TextIO:
         return terminal
     buffer = io.BufferedWriter(_Terminal(terminal))
     return io.TextIOWrapper(buffer, terminal.encoding, "backslashreplace", line_buffering=True)
+
+
+def _is_same_file(first: TextIO, second: TextIO) -> bool:
+    status = os.fstat(first.fileno())
+    # On Windows, all pipes have the inode 0.
+    return bool(status.st_ino) and os.path.samestat(status, os.fstat(second.fileno()))
 
 
 def _is_file(stream: TextIO) -> bool:
