@@ -173,7 +173,7 @@ class Jobs(Generic[J, R]):
     def __init__(
         self,
         services: ServiceDispatcher,
-        bus: EventBus,
+        hub: EventBus,  # The class is public, so its arguments keep their names.
         service: str,
         jobs: Iterable[J] | AsyncIterable[J],
         *,
@@ -184,7 +184,7 @@ class Jobs(Generic[J, R]):
         authority: Trust | None = None,
     ) -> None:
         self._caller: Caller = services.caller
-        self._bus = bus
+        self._bus = hub
         self._service = service
         self._max_attempts = attempts
         self._timeout = timeout
