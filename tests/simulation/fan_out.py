@@ -213,7 +213,7 @@ class _Play:
         if traits.port < self.scenario.uplink:
             # A lost segment delays whichever message it hits by a whole queue, so chance would decide the comparison.
             # With this window, the port overflows only if multicast adds to the connection's traffic.
-            host.tcp_buffer_size = traits.port_buffer
+            host.tcp_buffer_size = traits.port_buffer * 3 // 4
         process = await host.start_node(secret=self.secret, multicast=traits.multicast)
 
         def is_lost(packet, receiver):

@@ -56,6 +56,11 @@ def test_a_subscriber_that_cannot_keep_up_adds_only_its_own_copy(odd):
     assert tested.copies < 2.2
 
 
+def test_a_majority_on_slow_ports_does_not_set_the_pace():
+    slow = [Subscriber(port=port) for port in (5, 10, 10)]
+    check([Stream(size=300_000, interval=0.2, count=8)], [FAST, FAST, *slow], uplink=1000)
+
+
 def test_a_subscriber_returns_when_it_keeps_up_again():
     assert check([Stream(count=120)], [Subscriber(stall=(0.5, 2)), *[FAST] * 3]).members == 4
 
