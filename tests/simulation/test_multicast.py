@@ -78,6 +78,14 @@ def test_a_feed_gives_up_if_the_publisher_blocks_and_names_the_remedy(log):
     assert "net.core.rmem_max" in log.text
 
 
+def test_no_feed_is_offered_again_while_the_publisher_blocks_in_step_with_the_reviews(log):
+    log.set_level("DEBUG", "covey.mesh.topics.multicast")
+    stream = Stream(size=300_000, interval=0.25, count=14, computes=True)
+    run(Scenario((stream,), (FAST,) * 4, uplink=1000), multicast=True)
+    assert log.text.count("this program blocks its event loop") == 4
+    assert log.text.count("enters a feed") <= 8  # It may resume after the last message.
+
+
 def test_overlapping_topics_share_a_feed(log):
     streams = [Stream("t/a", 11_000), Stream("t/b", 10_000)]
     assert check(streams, [Subscriber("t/a"), *[FAST] * 5]).copies < 1.7

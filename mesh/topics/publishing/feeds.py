@@ -28,8 +28,10 @@ from .table import TopicTable
 from .topic import Topic
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
-_REVIEW_INTERVAL, _MAX_REVIEW_DELAY = 0.5, 0.15
-"""Seconds between reviews, and the delay of one that shows that the program blocks its event loop."""
+_REVIEW_INTERVAL = 0.5
+_LOOP_CHECK_AFTER, _MAX_TIMER_DELAY = 0.01, 0.15
+"""Seconds from a write to a timer, and the delay of a timer that shows that the program blocks its event loop. Reviews
+alone would miss a program whose blocking calls end just when they are due."""
 _LOAD_DECAY = 0.8
 """The weight of earlier intervals in a topic's load."""
 _COST_OF_WRITE, _BUSY_LOAD = 2000, 20_000
@@ -206,6 +208,8 @@ class Feeds:
             if self._wants_measurement:
                 self._wants_measurement = False
                 self._loop.call_soon(self._eligibility.measure)
+                due = self._loop.time() + _LOOP_CHECK_AFTER
+                self._loop.call_at(due, self._check_loop, due)
         if self._timer is None:
             self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review)
 
@@ -218,10 +222,14 @@ class Feeds:
                 if is_new and backlog_of(membership.pipe) <= SMALL_BACKLOG:
                     feed.admit(membership)
 
+    def _check_loop(self, due: float) -> None:
+        if (now := self._loop.time()) > due + _MAX_TIMER_DELAY:
+            self._eligibility.note_blocked_loop(now)
+
     def _review(self) -> None:
         now, busy = self._loop.time(), dict[_Audience, _Load]()
-        if self._timer is not None and now > self._timer.when() + _MAX_REVIEW_DELAY:
-            self._eligibility.note_blocked_loop(now)
+        if self._timer is not None:
+            self._check_loop(self._timer.when())
         for audience, (topic, size, until) in self._busy.items():
             load = self._loads.get(audience, 0)
             is_sending = any(feed.sender.queue for feed, _, _ in self._feeds_of(topic))

@@ -12,7 +12,7 @@ _LIMITS = (
     (member, "_MAX_LAG", 80),
     (member, "_MAX_STALLED", 200),
     (feeds, "_NEW_FOR", 2.0),
-    (feeds, "_MAX_REVIEW_DELAY", 10.0),
+    (feeds, "_MAX_TIMER_DELAY", 10.0),
     (lag, "_TOLERANCE", 1.0),
     (eligibility, "_MAX_RETRY", 2.0),
 )
