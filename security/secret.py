@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import os
-import time
 from contextlib import suppress
-from math import inf
+from math import ceil, inf
 from typing import ClassVar, NoReturn, Self
 
 from msgspec.structs import replace
@@ -193,12 +192,14 @@ class Secret:
         secret = cls._read_file(path)
         if not os.path.isfile(path):
             return secret
-        with suppress(KeyFileError):
-            later = cls._read_file(secret._state_path())
+        with suppress(KeyFileError, OSError):
+            later = cls._read_file(state := secret._state_path())
             if later != secret:
                 secret = later
             elif later.successor is not None:
-                secret.succeed(later.successor, time.time() if secret.successor is not None else inf)
+                # Two successors are compared as of the time at which the later one was saved.
+                saved_at = ceil(max(map(os.path.getmtime, (path, state))))
+                secret.succeed(later.successor, saved_at if secret.successor is not None else inf)
         secret.path = os.path.abspath(path)
         return secret
 

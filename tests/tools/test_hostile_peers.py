@@ -85,7 +85,18 @@ RUNS: dict[str, list[Run]] = {
     # These print nothing from peers, or only signed documents whose strings must be printable.
     **{
         verb: []
-        for verb in ("secret", "invite", "join", "authority", "interfaces", "demo", "simulate", "bench")
+        for verb in (
+            "secret",
+            "invite",
+            "join",
+            "status",
+            "leave",
+            "authority",
+            "interfaces",
+            "demo",
+            "simulate",
+            "bench",
+        )
     },
 }
 """How each command is run against a hostile peer."""
