@@ -59,7 +59,7 @@ RUNS: dict[str, list[Run]] = {
         Run("play {folder}/run.mcap --wait 0", on_terminal=True),
     ],
     "keep": [
-        Run("keep ** --store {folder}/1.db", f"{len(VALUES)} messages"),
+        Run("keep ** --store {folder}/1.db", f"{len(VALUES)} messages", on_terminal=True),
         Run("keep ** --store {folder}/2.db --json", f'"stored": {len(VALUES)}'),
     ],
     "call": [
