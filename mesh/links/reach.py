@@ -43,7 +43,7 @@ class ReachChecks:
 
     def start(self, check: Check) -> None:
         """Start a check, or queue it."""
-        if len(self._open) >= _MAX_CONCURRENT:
+        if len(self._open) + len(self._asking) >= _MAX_CONCURRENT:
             self._waiting.append(check)
             return
         place = check.place
@@ -72,10 +72,17 @@ class ReachChecks:
             self._asking.add(
                 task := asyncio.create_task(_ask_owner(check, check.owner), name="owner of a port")
             )
-            task.add_done_callback(self._asking.discard)
+            task.add_done_callback(self._asked)
         else:
             check.report(error)
-        if self._waiting:
+            self._start_waiting()
+
+    def _asked(self, task: asyncio.Task[None]) -> None:
+        self._asking.discard(task)
+        self._start_waiting()
+
+    def _start_waiting(self) -> None:
+        while self._waiting and len(self._open) + len(self._asking) < _MAX_CONCURRENT:
             self.start(self._waiting.popleft())
 
     def _close(self, sock: socket.socket) -> None:

@@ -33,3 +33,25 @@ async def test_many_nodes_are_checked_and_each_result_is_reported() -> None:
         await all_found.wait()
         checks.close()
     assert found == {UUID(int=number): number % 2 == 1 for number in range(200)}
+
+
+async def test_questions_for_the_owner_count_against_the_limit(monkeypatch) -> None:
+    running, most, results = set(), 0, asyncio.Queue()
+
+    async def has_other_owner(_endpoint, uuid, _timeout):
+        nonlocal most
+        running.add(uuid)
+        most = max(most, len(running))
+        await asyncio.sleep(0.05)
+        running.remove(uuid)
+        return False
+
+    monkeypatch.setattr("covey.mesh.links.port_owner.has_other_owner", has_other_owner)
+    monkeypatch.setattr("covey.mesh.links.reach._MAX_CONCURRENT", 3)
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        checks, place = ReachChecks(), Place("127.0.0.1", listening.getsockname()[1], "lo", 1)
+        for number in range(10):
+            checks.start(Check(place, 30.0, UUID(int=number), results.put_nowait))
+        assert [await results.get() for _ in range(10)] == [None] * 10
+        checks.close()
+    assert most <= 3
