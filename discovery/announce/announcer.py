@@ -611,6 +611,10 @@ class Announcer:
         if challenge.is_exhausted or (challenge.place.relay is not None and challenge.echo == NO_TOKEN):
             del self._challenges[uuid]
         elif challenge.retry(now, self._retry_delay(challenge.place, now)) and self._query_limit.take(now):
+            if (
+                not challenge.is_promising
+            ):  # The address may be forged, and a census would amplify the retries.
+                self.census.drop_request(uuid)
             self._send_advertisement(uuid, challenge.place, WANTS_REPLY | self._flags, challenge.echo, now)
 
     def _retry_delay(self, place: Place, now: float) -> float:

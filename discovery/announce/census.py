@@ -55,6 +55,10 @@ class CensusExchange:
         elif self._requests:
             self._requests.pop(notice.uuid, None)
 
+    def drop_request(self, uuid: UUID) -> None:
+        """Send a node no census until it asks again."""
+        self._requests.pop(uuid, None)
+
     def census_for(self, uuid: UUID, place: Place, limit: int) -> Census | None:
         """Return the census to send to a node, with at most `limit` fingerprints; None to send none."""
         flags = self._requests.get(uuid, 0)
@@ -78,7 +82,7 @@ class CensusExchange:
 
     def forget(self, uuid: UUID) -> None:
         """Stop expecting a node that has left."""
-        self._requests.pop(uuid, None)
+        self.drop_request(uuid)
         if fingerprint(uuid) in self._listed:
             self._departed.add(fingerprint(uuid))
 

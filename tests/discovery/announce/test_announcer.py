@@ -343,3 +343,17 @@ def test_an_introduced_node_stays_off_link_when_its_answer_outlives_the_query():
     assert node.announcer.is_off_link(remote.uuid)
     air.announce(remote)
     assert not node.announcer.is_off_link(remote.uuid)
+
+
+def test_a_request_from_an_address_that_never_answers_gets_few_censuses() -> None:
+    air = Air()
+    new, member = Speaker(air, 1), Speaker(air, 2)
+    new.announcer.census.wanted_until = air.now + 3
+    member.announcer.census.members = lambda _place, _several: [UUID(int=number) for number in range(100)]
+    air.lost = lambda _: True
+    member.hear(request := new.announcer.announcement(air.now), new.place)
+    air.settle()
+    air.pass_time(30)
+    has_census = [len(datagram) > len(request) + 100 for datagram, _ in air.recorded]
+    assert len(has_census) > 2
+    assert sum(has_census) == 2
