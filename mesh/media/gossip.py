@@ -10,6 +10,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from covey.bounded import BoundedTable
 from covey.discovery.gossip.source import GossipNetwork, GossipSource
 from covey.discovery.gossip.wire import OpenTuples, SealedTuples
 from covey.discovery.medium import Announcement, DiscoverySource, SightingSink
@@ -33,6 +34,7 @@ _FOUND_LOCALLY = frozenset({"beacon", "mdns", "etcd"})
 """The backends that find peers which may not use gossip themselves."""
 _MAX_PEER_HUBS = 2
 """Number of peers used as hubs at a time; two, because one may leave."""
+_MAX_RELAYS = 16
 
 
 def gossip(context: DiscoveryContext, bind: str, connect: Sequence[str]) -> Medium:
@@ -85,6 +87,8 @@ class PeerExchange:
         self._on_link_hubs: dict[UUID, str] = {}
         """Hubs on the same link; if there are any, others are asked only once they relay for this node."""
         self._off_link_hubs: dict[UUID, str] = {}
+        self._relays: BoundedTable[str, None] = BoundedTable(_MAX_RELAYS)
+        """The addresses of the hubs that have relayed for this node, which needs them again after an outage."""
         self._queries: dict[UUID, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -109,6 +113,8 @@ class PeerExchange:
             hubs = self._on_link_hubs if peer.via == "beacon" else self._off_link_hubs
             hubs[peer.uuid] = f"{peer.endpoint.rpartition(':')[0]}:{peer.headers[HEADER_HUB]}"
             self._query_hubs()
+            if hubs[peer.uuid] in self._relays:
+                self.relayed_by(peer.uuid)
         if self._sources:
             self._timer.set(due)
 
@@ -129,6 +135,7 @@ class PeerExchange:
     def relayed_by(self, hub: UUID) -> None:
         """Register with a remote hub that relays for this node, because its members may not reach the local ones."""
         if hub in self._off_link_hubs and len(self._queries.keys() & self._off_link_hubs) < _MAX_PEER_HUBS:
+            self._relays[self._off_link_hubs[hub]] = None
             self._start_query(hub, self._off_link_hubs[hub])
 
     async def close(self) -> None:

@@ -9,6 +9,7 @@ import covey
 from covey.mesh.config import MEDIA
 from covey.security.secret import Successor
 from tests.simulation import simulated
+from tests.simulation.meshes import Mesh
 from tests.simulation.test_examples import names
 from tests.waiting import until
 
@@ -78,3 +79,20 @@ async def test_a_newcomer_finds_all_members_after_a_rotation(world, nat):
     newcomer = await world.host("new", world.link(routed=True, nat=nat)).start_node(seeds="seed", secret=new)
     await newcomer.run(newcomer.node.wait_settled())
     assert names(newcomer) == ["member", *["neighbour"] * (nat is None), "seed"]
+
+
+@simulated
+async def test_a_node_behind_nat_returns_to_its_relay_soon_after_an_outage(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.media.manager._MDNS_DELAY", 1e6)  # The world has no mDNS.
+    mesh = Mesh(world, "sites")
+    await mesh.start_seed(mesh.seed_hosts[0])
+    for options in 2 * [{"seeds": "seed0"}] + 2 * [{"discover": MEDIA}]:
+        await mesh.add(gossip_connect=(), **options)
+    await mesh.heals()
+    await asyncio.sleep(5)
+    world.backbone.loss = 1.0
+    await asyncio.sleep(130)
+    world.backbone.loss = 0.0
+    gateways, plain = mesh.members[:2], mesh.members[2:]
+    await asyncio.gather(*(mesh.heals(members=[*gateways, member]) for member in plain))
+    await mesh.heals()
