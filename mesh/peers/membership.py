@@ -211,6 +211,8 @@ class Membership(AnnouncementListener):
                 record, self._clock()
             )  # Its port check has only timed out, as it does on a slow path.
         elif not is_direct:
+            # Only a running process answers a call. Without this, it could exit during the handshake.
+            self._detector.handle_indirect_ack(uuid, self._clock())
             self.finder.retries.add(Attempt.CHECK_PORT, uuid, self._clock())
             if target == MAILBOX and self._host.is_hub_of(uuid):
                 self._detector.monitor(record, self._clock())

@@ -128,9 +128,9 @@ async def test_a_mesh_heals_after_a_long_outage(world, layout, seed_is):
     await mesh.call_each_other()
 
 
-@pytest.mark.parametrize("restarted", ["seed", "gateway"])
+@pytest.mark.parametrize(("restarted", "seed"), [*(("seed", seed) for seed in range(4)), ("gateway", 0)])
 @simulated
-async def test_two_lans_with_one_gateway_each_outlast_a_restart(world, restarted):
+async def test_two_lans_with_one_gateway_each_outlast_a_restart(world, restarted, seed):
     mesh = Mesh(world, "sites")
     await mesh.start_seed(mesh.seed_hosts[0])
     gateways = [await mesh.add(gossip_connect=(), seeds="seed0") for _ in range(2)]
@@ -148,6 +148,7 @@ async def test_two_lans_with_one_gateway_each_outlast_a_restart(world, restarted
     await mesh.call_each_other()
     names = {member.name for member in plain}
     assert not [report for report in mesh.exits if {report.observer, report.peer} == names]
+    assert restarted == "gateway" or not mesh.exits_among_members()
 
 
 @simulated
