@@ -230,11 +230,12 @@ class RelayRoutes:
         """Return the seconds to wait before calling a reported node that has never answered.
 
         A seed that has not seen a node exit lists it for a minute, and every newcomer calls it at every hub.
+        A new report ends the backoff, because the node may be back after an outage.
         """
         record = self._table.records.get(uuid)
         if record is None or record.is_ready or record.hello_size or record.interval is not None:
             return 0.0
-        age = asyncio.get_running_loop().time() - record.met_at
+        age = asyncio.get_running_loop().time() - max(record.met_at, record.path.reported_at)
         return min(max(age - _CALL_BACKOFF_AFTER, 0.0), _MAX_CALL_BACKOFF) if record.path.failure else 0.0
 
     async def call(

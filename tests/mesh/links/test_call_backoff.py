@@ -28,7 +28,8 @@ async def test_only_calls_to_a_node_that_was_never_heard_are_delayed(hello_size,
     assert routes._call_backoff(record.uuid) == backoff
 
 
-async def test_a_delayed_call_starts_when_the_node_is_heard(monkeypatch):
+@pytest.mark.parametrize("news", ["heard", "reported"])
+async def test_a_delayed_call_starts_on_news_of_the_node(monkeypatch, news):
     monkeypatch.setattr(relayed, "_MAX_CALL_BACKOFF", 3600.0)
     table = PeerTable("lab", Timings())
     table.add(record := PeerRecord(UUID(int=1), "tcp://10.0.0.1:1", asyncio.get_running_loop().time() - 3600))
@@ -37,5 +38,8 @@ async def test_a_delayed_call_starts_when_the_node_is_heard(monkeypatch):
     waiting = asyncio.create_task(routes._wait_before_call(record.uuid))
     await asyncio.sleep(0)
     assert not waiting.done()
-    record.hello_size = 100
+    if news == "heard":
+        record.hello_size = 100
+    else:
+        record.path.reported(asyncio.get_running_loop().time() + 3600)  # It stays new on a slow machine.
     await until(waiting.done)
