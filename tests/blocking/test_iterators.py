@@ -48,7 +48,8 @@ _MAP_OF_STDIN = """
 import sys
 import covey.blocking as covey
 
-options = {"secret": covey.Secret.generate(), "interface": sys.argv[1]}
+# CPython forgets the interrupt if another thread still imports a module, as mDNS does soon after the start.
+options = {"secret": covey.Secret.generate(), "interface": sys.argv[1], "discover": "beacon"}
 with covey.Node("a", **options) as boss, covey.Node("b", **options) as worker:
     with worker.serve("echo", lambda call: call.data):
         for result in boss.map("echo", sys.stdin.buffer):
