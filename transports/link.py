@@ -25,7 +25,7 @@ __all__ = [
     "LostReport",
     "MalformedReport",
     "Message",
-    "Reporter",
+    "LinkReporter",
     "AppearedReport",
     "VanishedReport",
     "message_size",
@@ -61,7 +61,7 @@ class VanishedReport(Value):
 
 
 LinkReport = LostReport | MalformedReport | AppearedReport | VanishedReport
-Reporter = Callable[[str, LinkReport], None]
+LinkReporter = Callable[[str, LinkReport], None]
 """Called with the endpoint and the report."""
 
 
@@ -79,7 +79,7 @@ class LinkSettings(Value):
     routing_id: bytes = b""
     raw: bool = False
     """Whether to send and receive raw bytes (STREAM)."""
-    report: Reporter | None = None
+    report: LinkReporter | None = None
     """Called with a multicast link's reports, such as packet loss."""
 
 

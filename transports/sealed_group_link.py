@@ -19,7 +19,7 @@ from covey.security.group.receiver import GroupCounts
 from covey.security.sealed_group import SealedGroup
 from covey.values import Value
 
-from .link import Link, LinkOwner, LinkSettings, MalformedReport, Message, Reporter
+from .link import Link, LinkOwner, LinkReporter, LinkSettings, MalformedReport, Message
 from .transport import GroupLink, StreamOptions
 from .zmtp.events import PeerProperties
 
@@ -56,7 +56,7 @@ class SealedGroupLink:
     received = 0
 
     def __init__(
-        self, group: SealedGroup, owner: LinkOwner, datagram: int, report: Reporter | None = None
+        self, group: SealedGroup, owner: LinkOwner, datagram: int, report: LinkReporter | None = None
     ) -> None:
         self._group = group
         self._owner = owner

@@ -29,7 +29,7 @@ _PROBE_INTERVAL: Final = 0.1
 """Seconds without progress before a receiver that blocks the sender is probed, and the interval between probes."""
 
 
-class _Reporter(Struct):
+class _ReceiverProgress(Struct):
     expected: int
     lead: int
     window: int
@@ -56,7 +56,7 @@ class FlowControl:
         self._silence = silence
         self._silent_from, self._silent_at = first, now
         """The next sequence number at the moment when reports stopped, and the time of that moment."""
-        self._reporters: dict[str, _Reporter] = {}
+        self._reporters: dict[str, _ReceiverProgress] = {}
         self._limit: int | None = None
         self.given_up = 0
         self._suspects: list[str] = []
@@ -71,7 +71,7 @@ class FlowControl:
         if reporter is None:
             if len(self._reporters) < _MAX_RECEIVERS:
                 has_progressed = receiver in self._proven
-                self._reporters[receiver] = _Reporter(expected, lead, window, now, has_progressed)
+                self._reporters[receiver] = _ReceiverProgress(expected, lead, window, now, has_progressed)
             return
         if expected > reporter.expected or lead > reporter.lead:
             reporter.progressed_at = now

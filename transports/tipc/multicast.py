@@ -32,9 +32,9 @@ from covey.transports.link import (
     AppearedReport,
     LinkOwner,
     LinkReport,
+    LinkReporter,
     LinkSettings,
     Message,
-    Reporter,
     VanishedReport,
 )
 from covey.transports.radio_datagram import decode_datagram as decode
@@ -111,7 +111,7 @@ class TipcGroupLink(BaseGroupLink):
         self,
         address: ServiceAddress | ServiceRange,
         owner: LinkOwner,
-        report: Reporter | None = None,
+        report: LinkReporter | None = None,
         *,
         receives: bool,
     ) -> None:

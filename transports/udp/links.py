@@ -15,7 +15,7 @@ from covey.endpoint import parse_number
 from covey.errors import ProtocolError, UsageError
 from covey.system.datagrams import SENDS_RUNS, receive
 from covey.transports.group_link import BaseGroupLink
-from covey.transports.link import LinkOwner, MalformedReport, Message, Reporter
+from covey.transports.link import LinkOwner, LinkReporter, MalformedReport, Message
 from covey.transports.radio_datagram import decode_datagram, encode_datagram
 from covey.transports.transport import StreamOptions
 from covey.values import Value
@@ -58,7 +58,7 @@ class UdpReader(BaseGroupLink):
         address: UdpAddress,
         options: StreamOptions,
         owner: LinkOwner,
-        report: Reporter | None,
+        report: LinkReporter | None,
     ) -> None:
         self._receiver = open_receiver(
             endpoint, address, options, self._on_readable, sends=self._max_size > 0
@@ -166,7 +166,7 @@ class UdpDgramLink(UdpReader):
         address: UdpAddress,
         options: StreamOptions,
         owner: LinkOwner,
-        report: Reporter | None,
+        report: LinkReporter | None,
     ) -> None:
         super().__init__(endpoint, address, options, owner, report)
         self._unicast = (address.is_multicast and open_unicast_sender(address, options)) or self._receiver

@@ -25,7 +25,7 @@ _ACKS_PER_WINDOW = 4
 
 
 class Connection(Protocol):
-    """The part of a `TopicSubscriber` or a `Feed` that a conflator writes to."""
+    """The part of a `TopicSubscriber` or a `MulticastFeed` that a conflator writes to."""
 
     def send_message(self, frame: Message) -> None:
         """Write a MESSAGE frame."""

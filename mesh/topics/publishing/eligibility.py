@@ -60,7 +60,7 @@ class Eligibility:
         """
         links, best, lags = self._permitted(subscribers, now), dict(feed_lags), dict[TopicSubscriber, float]()
         for subscriber, link in links.items():
-            if subscriber.membership is None or self._candidates[subscriber].lag is not None:
+            if subscriber.feed_slot is None or self._candidates[subscriber].lag is not None:
                 lags[subscriber] = self._lag_of(subscriber).seconds()
                 best[link] = min(best.get(link, inf), lags[subscriber])
         for subscriber, lag in lags.items():

@@ -50,7 +50,7 @@ _JOIN_TIME = 0.03
 
 def can_be_offered(subscriber: TopicSubscriber) -> bool:
     """Return whether a subscriber can be offered a feed. An offer may overtake at most one STOP frame."""
-    if subscriber.membership is not None or subscriber.backlog.is_behind or subscriber.pipe is None:
+    if subscriber.feed_slot is not None or subscriber.backlog.is_behind or subscriber.pipe is None:
         return False
     return subscriber.pipe.outbox.count(bytes((Kind.STOP,))) <= 1
 
@@ -61,10 +61,10 @@ def can_move(pipe: Pipe | None) -> bool:
     return properties is not None and properties.metadata.get(MULTICAST_PROPERTY, b"1") != b"1"
 
 
-class Membership:
-    """A subscriber's membership in a feed. Implements `subscriber.Membership`."""
+class FeedSlot:
+    """A subscriber's place in a feed. Implements `subscriber.FeedSlot`."""
 
-    def __init__(self, feed: Feed, subscriber: TopicSubscriber, pipe: Pipe, member_id: int) -> None:
+    def __init__(self, feed: MulticastFeed, subscriber: TopicSubscriber, pipe: Pipe, member_id: int) -> None:
         self.feed, self.subscriber, self.pipe = feed, subscriber, pipe
         self.member = Member(member_id)
         self.is_connected = True
@@ -128,13 +128,13 @@ class Membership:
             self.member.failure = Failure.LOSSY
 
 
-class Feed:
+class MulticastFeed:
     """One multicast group on one interface, and its members.
 
     Args:
         link: the interface.
         is_protected: whether records are encrypted.
-        on_change: called with a membership that was admitted or has ended.
+        on_change: called with the slot of a member that was admitted or has left.
         on_room: called when the queue has become shorter.
 
     Attributes:
@@ -149,8 +149,8 @@ class Feed:
         link: Interface,
         *,
         is_protected: bool,
-        on_change: Callable[[Membership], None],
-        on_room: Callable[[Feed], None],
+        on_change: Callable[[FeedSlot], None],
+        on_room: Callable[[MulticastFeed], None],
     ) -> None:
         self.link, self._on_change, self._on_room = link, on_change, on_room
         sealer = None
@@ -165,7 +165,7 @@ class Feed:
             self._socket.close()
             raise ResourceError(link.name, "its MTU is too small")
         self.sender = FeedSender(feed_id, self._socket.max_datagram_size, sealer)
-        self.memberships: dict[Member, Membership] = {}
+        self.slots: dict[Member, FeedSlot] = {}
         self.conflator = Conflator(self)
         """Holds back messages on topics for which all members want only the newest."""
         self._syncs: deque[tuple[int, int]] = deque()
@@ -186,9 +186,9 @@ class Feed:
         """The weight of the `wait=True` messages admitted to a long queue, and the frame at which that count began."""
 
     @property
-    def admitted(self) -> list[Membership]:
+    def admitted(self) -> list[FeedSlot]:
         """The members that get its frames."""
-        return [membership for membership in self.memberships.values() if membership.is_admitted]
+        return [slot for slot in self.slots.values() if slot.is_admitted]
 
     @property
     def lag(self) -> float:
@@ -219,54 +219,54 @@ class Feed:
             self._move(self.sender.feed)
             if self._group != self.sender.feed:
                 return
-        subscriber.membership = membership = Membership(self, subscriber, subscriber.pipe, member_id)
-        self.memberships[membership.member] = membership
-        self.sender.offer(membership.member)
+        subscriber.feed_slot = slot = FeedSlot(self, subscriber, subscriber.pipe, member_id)
+        self.slots[slot.member] = slot
+        self.sender.offer(slot.member)
         if self._group != self.sender.feed:
-            self.sender.move([membership.member], self._group)
+            self.sender.move([slot.member], self._group)
         self.write_output()
 
-    def admit(self, membership: Membership) -> None:
+    def admit(self, slot: FeedSlot) -> None:
         """Send a subscriber's messages through the feed from now on. If it has not answered yet, they wait for that."""
-        membership.subscriber.release_held()
-        membership.published_before = self.sender.queue.published
-        membership.drained_at = delivered_by(membership.pipe) + backlog_of(membership.pipe)
-        self.sender.admit(membership.member)
-        self._yields = self._yields and not membership.is_drained
-        self._on_change(membership)
+        slot.subscriber.release_held()
+        slot.published_before = self.sender.queue.published
+        slot.drained_at = delivered_by(slot.pipe) + backlog_of(slot.pipe)
+        self.sender.admit(slot.member)
+        self._yields = self._yields and not slot.is_drained
+        self._on_change(slot)
 
-    def dismiss(self, membership: Membership) -> None:
+    def dismiss(self, slot: FeedSlot) -> None:
         """Move a subscriber back to its connection, and resend all frames that it has not acknowledged."""
         self.conflator.release_all()
-        if membership.member not in self.sender.members:  # Its connection broke while frames were written.
+        if slot.member not in self.sender.members:  # Its connection broke while frames were written.
             return
-        member, subscriber = membership.member, membership.subscriber
-        if subscriber.was_cut_off and not membership.is_connected:
+        member, subscriber = slot.member, slot.subscriber
+        if subscriber.was_cut_off and not slot.is_connected:
             subscriber.in_transit += sum(entry.messages for entry in self.sender.unacknowledged(member))
         is_slow = member.is_reached and member.failure in (Failure.SLOW, Failure.LOSSY)
-        self._must_move |= member.has_joined and membership.is_connected
+        self._must_move |= member.has_joined and slot.is_connected
         if member.holding:
             self.pace.begin_recovery()
         skips = subscriber.conflates if is_slow and subscriber.latest else None
-        self.sender.dismiss(member, is_connected=membership.is_connected, skips=skips)
+        self.sender.dismiss(member, is_connected=slot.is_connected, skips=skips)
         self.write_output()
-        del self.memberships[membership.member]
-        membership.subscriber.membership = None
-        if membership.is_admitted:
-            membership.subscriber.written += self.sender.queue.published - membership.published_before
+        del self.slots[slot.member]
+        slot.subscriber.feed_slot = None
+        if slot.is_admitted:
+            slot.subscriber.written += self.sender.queue.published - slot.published_before
         self._yields = not any(other.is_drained for other in self.admitted)
-        self._on_change(membership)
+        self._on_change(slot)
         self._send_soon()
 
-    def handle_report(self, membership: Membership, report: Report) -> None:
+    def handle_report(self, slot: FeedSlot, report: Report) -> None:
         """Handle a member's report."""
         if report.gaps and (now := self._loop.time()) < self._blocked_at + _FULL_FOR:
             self._is_contended, self._contended_at = True, now
-        is_unblocked = self.sender.handle_report(membership.member, report)
-        if membership.member.failure is not None:
-            self.dismiss(membership)
-        elif membership.member.is_reached and not membership.is_admitted:
-            self.admit(membership)
+        is_unblocked = self.sender.handle_report(slot.member, report)
+        if slot.member.failure is not None:
+            self.dismiss(slot)
+        elif slot.member.is_reached and not slot.is_admitted:
+            self.admit(slot)
         self._acknowledge(is_held=False)
         if is_unblocked:
             self.send()  # The program may block the event loop before its next iteration.
@@ -279,7 +279,7 @@ class Feed:
         output = self.sender.output
         while output:
             member, frame, is_urgent, messages = output.popleft()
-            self.memberships[member].write(frame, messages, is_urgent=is_urgent)
+            self.slots[member].write(frame, messages, is_urgent=is_urgent)
 
     # -- frames
 
@@ -357,7 +357,7 @@ class Feed:
         sender, now, taken, sent = self.sender, self._loop.time(), self.sender.queue.taken, 0
         # Asking the kernel about the link is not worth a system call for each small message.
         is_link_busy = self._is_loaded and self._socket.is_busy
-        self.pace.resume(now, len(self.memberships), is_link_busy=is_link_busy)
+        self.pace.resume(now, len(self.slots), is_link_busy=is_link_busy)
         self._idle_at = self._idle_at if is_link_busy else now
         if self._must_move:
             # A switch would go on flooding the port of a former member for seconds, or for as long as it is stopped.
@@ -382,9 +382,7 @@ class Feed:
     def _move(self, group: int) -> None:
         """Change the multicast group, if all members can follow."""
         self._must_move = False
-        if not self.memberships or not all(
-            can_move(membership.pipe) for membership in self.memberships.values()
-        ):
+        if not self.slots or not all(can_move(slot.pipe) for slot in self.slots.values()):
             return
         with suppress(ResourceError):
             old, self._socket = self._socket, network.open_sender(self.link, group, self.send)
@@ -399,22 +397,22 @@ class Feed:
 
     def _give_up(self) -> None:
         failure = Failure.LOOP_BLOCKED if self.pace.blames_event_loop else Failure.FEED_SLOW
-        for membership in self.admitted:
-            membership.member.fail(failure)
-            self.dismiss(membership)
+        for slot in self.admitted:
+            slot.member.fail(failure)
+            self.dismiss(slot)
 
     def _tick(self, ticks: int) -> None:
         self._timer, now, sender = None, self._loop.time(), self.sender
         self._is_contended &= now < self._contended_at + _CONTENDED_FOR
-        self._yields = self._yields and not any(membership.is_drained for membership in self.admitted)
+        self._yields = self._yields and not any(slot.is_drained for slot in self.admitted)
         is_link_busy = self._is_loaded and self._socket.is_busy
         is_link_full = is_link_busy or now < self._blocked_at + _FULL_FOR
         for member in sender.lagging():
-            member.is_congested = is_link_full or _is_congested(self.memberships[member].pipe)
+            member.is_congested = is_link_full or _is_congested(self.slots[member].pipe)
         blame = _LEAVING_BLAME if self.is_leaving else _AHEAD_BLAME if self.pace.is_ahead else 1.0
         for member in sender.tick(ticks, blame=0.0 if is_link_busy or self._yields else blame):
-            if member in self.memberships:
-                self.dismiss(self.memberships[member])
+            if member in self.slots:
+                self.dismiss(self.slots[member])
         self._acknowledge(is_held=sender.is_held)
         self.send()
 
@@ -424,8 +422,8 @@ class Feed:
         self._socket.close()
         if self._timer is not None:
             self._timer.cancel()
-        for membership in list(self.memberships.values()):
-            self.dismiss(membership)
+        for slot in list(self.slots.values()):
+            self.dismiss(slot)
 
 
 def _is_congested(pipe: Pipe) -> bool:

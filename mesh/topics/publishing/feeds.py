@@ -21,7 +21,7 @@ from ..multicast.grouping import group
 from ..multicast.member import Failure
 from ..properties import WAITED
 from .eligibility import Eligibility
-from .feed import Feed, Membership, can_be_offered
+from .feed import FeedSlot, MulticastFeed, can_be_offered
 from .lag import SMALL_BACKLOG, backlog_of
 from .subscriber import TopicSubscriber
 from .table import TopicTable
@@ -57,16 +57,16 @@ class _Route:
     Attributes:
         feeds: the feeds whose members all get the messages, each with its members and whether they want conflation.
         direct: the remaining connections.
-        fenced: the memberships of those connections in other feeds.
+        fenced: the slots of those connections in other feeds.
     """
 
     __slots__ = ("direct", "feeds", "fenced")
 
-    def __init__(self, topic: Topic, feeds: Iterable[Feed]) -> None:
+    def __init__(self, topic: Topic, feeds: Iterable[MulticastFeed]) -> None:
         conflated = set(topic.conflated)
         complete, served = set(topic.pipes) - conflated, set[Pipe]()
-        self.feeds: list[tuple[Feed, list[Membership], bool]] = []
-        self.fenced: list[Membership] = []
+        self.feeds: list[tuple[MulticastFeed, list[FeedSlot], bool]] = []
+        self.fenced: list[FeedSlot] = []
         for feed in feeds:
             members = feed.admitted
             pipes = {member.pipe for member in members}
@@ -108,7 +108,7 @@ class Feeds:
     ) -> None:
         self._table, self._host, self._min_members = table, host, min_members
         self._count_dropped, self._on_room = count_dropped, on_room
-        self._feeds: list[Feed] = []
+        self._feeds: list[MulticastFeed] = []
         self._routes: dict[_Audience, _Route] = {}
         self._loads: dict[_Audience, int] = {}
         """Bytes since the last review."""
@@ -120,7 +120,7 @@ class Feeds:
         self._is_leaving = self._wants_measurement = False
         self._explained: set[str] = set()
         """The busy topics for which the log has said why they bypass the feeds."""
-        self._sent_all_at: dict[Feed, float] = {}
+        self._sent_all_at: dict[MulticastFeed, float] = {}
 
     # -- messages
 
@@ -148,11 +148,11 @@ class Feeds:
             else:
                 feed.write(frames, messages, at_once=at_once)
             receivers += len(members)
-        for membership in route.fenced:
-            membership.before_direct()
+        for slot in route.fenced:
+            slot.before_direct()
         return route.direct, receivers
 
-    def _miss(self, topic: Topic, members: list[Membership], messages: int) -> None:
+    def _miss(self, topic: Topic, members: list[FeedSlot], messages: int) -> None:
         for member in members:
             member.subscriber.lost[topic] = member.subscriber.lost.get(topic, 0) + messages
             self._count_dropped(topic, member.pipe, messages)
@@ -161,7 +161,7 @@ class Feeds:
         route = self._routes[topic.pipes, topic.conflated] = _Route(topic, self._feeds)
         return route
 
-    def _feeds_of(self, topic: Topic) -> list[tuple[Feed, list[Membership], bool]]:
+    def _feeds_of(self, topic: Topic) -> list[tuple[MulticastFeed, list[FeedSlot], bool]]:
         return (
             (self._routes.get((topic.pipes, topic.conflated)) or _Route(topic, self._feeds)).feeds
             if self._feeds
@@ -169,7 +169,7 @@ class Feeds:
         )
 
     def is_congested(self, topic: Topic, weight: int) -> bool:
-        """Return whether a message with `wait=True` must wait for a feed; see `Feed.is_congested`."""
+        """Return whether a message with `wait=True` must wait for a feed; see `MulticastFeed.is_congested`."""
         feeds = self._feeds_of(topic)
         return any(not is_conflated and feed.is_congested(weight) for feed, _, is_conflated in feeds)
 
@@ -182,15 +182,15 @@ class Feeds:
         )
         return sum(member.member.is_reached for members in groups for member in members)
 
-    def _on_feed_room(self, feed: Feed) -> None:
+    def _on_feed_room(self, feed: MulticastFeed) -> None:
         if not feed.is_full:
-            for membership in feed.admitted:
-                self._report_losses(membership)
+            for slot in feed.admitted:
+                self._report_losses(slot)
         self._on_room()
 
-    def _report_losses(self, membership: Membership) -> None:
-        if membership.subscriber.lost and not membership.pipe.full:
-            membership.subscriber.report_losses()
+    def _report_losses(self, slot: FeedSlot) -> None:
+        if slot.subscriber.lost and not slot.pipe.full:
+            slot.subscriber.report_losses()
 
     # -- grouping
 
@@ -217,10 +217,10 @@ class Feeds:
         for feed in self._feeds:
             if self._loop.time() >= feed.opened_at + _NEW_FOR:
                 continue
-            for membership in list(feed.memberships.values()):
-                is_new = not (membership.is_admitted or self._eligibility.has_failed(membership.subscriber))
-                if is_new and backlog_of(membership.pipe) <= SMALL_BACKLOG:
-                    feed.admit(membership)
+            for slot in list(feed.slots.values()):
+                is_new = not (slot.is_admitted or self._eligibility.has_failed(slot.subscriber))
+                if is_new and backlog_of(slot.pipe) <= SMALL_BACKLOG:
+                    feed.admit(slot)
 
     def _check_loop(self, due: float) -> None:
         if (now := self._loop.time()) > due + _MAX_TIMER_DELAY:
@@ -247,9 +247,9 @@ class Feeds:
         self._routes.clear()
         for feed in self._feeds:
             feed.measure()
-            for membership in feed.memberships.values():
-                if membership.member.seems_unreached:
-                    self._eligibility.explain(membership.subscriber, Failure.UNREACHED.value)
+            for slot in feed.slots.values():
+                if slot.member.seems_unreached:
+                    self._eligibility.explain(slot.subscriber, Failure.UNREACHED.value)
         self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review) if busy else None
         if not self._is_leaving:
             self._regroup()
@@ -275,20 +275,13 @@ class Feeds:
         unused, plans = self._feeds.copy(), []
         for link, subscribers in self._groups():
             present = Counter(
-                feed
-                for feed in unused
-                for membership in feed.memberships.values()
-                if membership.subscriber in subscribers
+                feed for feed in unused for slot in feed.slots.values() if slot.subscriber in subscribers
             )
             feed = max(present, key=present.__getitem__, default=None)
             plans.append((link, subscribers, feed))
             if feed is not None:
                 unused.remove(feed)
-                for leaving in [
-                    membership
-                    for membership in feed.memberships.values()
-                    if membership.subscriber not in subscribers
-                ]:
+                for leaving in [slot for slot in feed.slots.values() if slot.subscriber not in subscribers]:
                     feed.dismiss(leaving)
         for feed in unused:
             self._close(feed)
@@ -319,7 +312,7 @@ class Feeds:
                     parts[links[subscriber], pipe in topic.conflated].add(subscriber)
             for (link, _), part in parts.items():
                 audiences[link].append((part, size))
-        present = [[member.subscriber for member in feed.memberships.values()] for feed in self._feeds]
+        present = [[member.subscriber for member in feed.slots.values()] for feed in self._feeds]
         groups = [
             (link, group_members)
             for link, link_audiences in audiences.items()
@@ -334,14 +327,14 @@ class Feeds:
 
     def _is_worthwhile(self, subscribers: frozenset[TopicSubscriber]) -> bool:
         members = sum(
-            subscriber.membership is not None or self._eligibility.has_lost_feed(subscriber)
+            subscriber.feed_slot is not None or self._eligibility.has_lost_feed(subscriber)
             for subscriber in subscribers
         )
         return len(subscribers) >= self._min_members or members >= _MIN_REMAINING
 
-    def _open(self, link: Interface, subscribers: list[TopicSubscriber]) -> Feed | None:
+    def _open(self, link: Interface, subscribers: list[TopicSubscriber]) -> MulticastFeed | None:
         try:
-            feed = Feed(
+            feed = MulticastFeed(
                 link,
                 is_protected=self._host.is_protected,
                 on_change=self._on_change,
@@ -356,36 +349,36 @@ class Feeds:
         self._feeds.append(feed)
         return feed
 
-    def _close(self, feed: Feed) -> None:
+    def _close(self, feed: MulticastFeed) -> None:
         feed.close()
         self._feeds.remove(feed)
         self._routes.clear()
 
-    def _on_change(self, membership: Membership) -> None:
+    def _on_change(self, slot: FeedSlot) -> None:
         self._routes.clear()
-        subscriber = membership.subscriber
-        if subscriber.membership is membership:
-            self._eligibility.record_admission(subscriber, membership.feed.link)
+        subscriber = slot.subscriber
+        if subscriber.feed_slot is slot:
+            self._eligibility.record_admission(subscriber, slot.feed.link)
             return
-        if membership.is_connected:
-            if membership.member.failure is not None:
-                self._eligibility.record_failure(subscriber, membership.member.failure, self._loop.time())
-            self._report_losses(membership)
+        if slot.is_connected:
+            if slot.member.failure is not None:
+                self._eligibility.record_failure(subscriber, slot.member.failure, self._loop.time())
+            self._report_losses(slot)
         self._on_room()
 
     def remove(self, subscriber: TopicSubscriber) -> None:
         """Forget a subscriber whose connection is gone."""
         self._routes.clear()
-        if isinstance(membership := subscriber.membership, Membership):
-            membership.is_connected = False
-            membership.feed.dismiss(membership)
+        if isinstance(slot := subscriber.feed_slot, FeedSlot):
+            slot.is_connected = False
+            slot.feed.dismiss(slot)
         self._eligibility.forget(subscriber)
 
     # -- leaving
 
     def progress(self) -> int:
         """Return a number that changes while members receive."""
-        return sum(membership.received for feed in self._feeds for membership in feed.memberships)
+        return sum(slot.received for feed in self._feeds for slot in feed.slots)
 
     def wind_down(self) -> bool:
         """Start no more feeds, and close those that have sent everything. Return whether any is left."""
@@ -398,7 +391,7 @@ class Feeds:
             is_sent = (
                 not feed.sender.queue and now >= self._sent_all_at.setdefault(feed, now) + _LEAVING_GRACE
             )
-            if is_sent or feed.sender.is_reported or not feed.memberships:
+            if is_sent or feed.sender.is_reported or not feed.slots:
                 self._close(feed)
         return bool(self._feeds)
 

@@ -82,7 +82,7 @@ class ConnectionLag:
         subscriber = self._subscriber
         self._collect()
         # An open offer puts the feed's traffic on its port, in addition to its own copy.
-        is_doubtful = self._is_suspect or subscriber.membership is not None or self.seconds() > _TOLERANCE
+        is_doubtful = self._is_suspect or subscriber.feed_slot is not None or self.seconds() > _TOLERANCE
         if is_doubtful and subscriber.has_acks and not self._token:
             self._token = subscriber.request_ack()
 

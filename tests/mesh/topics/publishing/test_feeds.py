@@ -140,11 +140,11 @@ async def test_repairs_that_a_member_does_not_read_end_its_membership(link, monk
     _, subscription = await link.subscribe("t")
     await link.publish_until("t", 1)
     (subscriber,) = link.publisher.table.subscribers.values()
-    membership = subscriber.membership
+    slot = subscriber.feed_slot
     link.publisher.publish("t", bytes(200_000))
-    membership.feed.send()
+    slot.feed.send()
     for _ in range(2):  # The connection gets no turn to send the first repairs.
-        membership.handle_report(Report(membership.member.id, Status.OK, gaps=[(1, 1000)]).encode())
+        slot.handle_report(Report(slot.member.id, Status.OK, gaps=[(1, 1000)]).encode())
     assert "by TCP: it loses too many datagrams" in caplog.text
     assert await read(subscription, 1) == [("t", bytes(200_000))]
 
