@@ -370,7 +370,8 @@ class Announcer:
         if place.interface:
             self._off_link.pop(uuid, None)
         challenge = self._challenges.get(uuid)
-        if challenge is None or (challenge.has_failed and self.has_met(uuid)):
+        # A lost node may be back on its direct path long before a query through a hub times out.
+        if challenge is None or ((challenge.has_failed or challenge.is_left_to_hub) and self.has_met(uuid)):
             self._send_challenge(uuid, place, NO_TOKEN, now)
             return True
         # A node whose announcements arrive will receive ours sooner or later; connecting does not help.
@@ -608,7 +609,7 @@ class Announcer:
 
     def _retry_challenge(self, uuid: UUID, challenge: Challenge, now: float) -> None:
         # The caller of `query` repeats a forwarded query, because it knows whether a hub has delivered it.
-        if challenge.is_exhausted or (challenge.place.relay is not None and challenge.echo == NO_TOKEN):
+        if challenge.is_exhausted or challenge.is_left_to_hub:
             del self._challenges[uuid]
         elif challenge.retry(now, self._retry_delay(challenge.place, now)) and self._query_limit.take(now):
             if (

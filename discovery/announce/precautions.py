@@ -226,6 +226,11 @@ class Challenge:
         return self.tries >= (_REFERRED if self.is_off_link else len(RETRIES))
 
     @property
+    def is_left_to_hub(self) -> bool:
+        """Whether it was sent through a hub to a node that has not been heard."""
+        return self.place.relay is not None and self.echo == NO_TOKEN
+
+    @property
     def is_promising(self) -> bool:
         """Whether the node itself was heard, and its answer is not overdue."""
         return self.echo != NO_TOKEN and self.tries < _PROMPT_TRIES and not self.has_failed

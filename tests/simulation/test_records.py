@@ -81,8 +81,9 @@ async def test_a_newcomer_finds_all_members_after_a_rotation(world, nat):
     assert names(newcomer) == ["member", *["neighbour"] * (nat is None), "seed"]
 
 
+@pytest.mark.parametrize("seed", range(2))
 @simulated
-async def test_a_node_behind_nat_returns_to_its_relay_soon_after_an_outage(world, monkeypatch):
+async def test_a_node_behind_nat_returns_to_its_relay_soon_after_an_outage(world, monkeypatch, seed):
     monkeypatch.setattr("covey.mesh.media.manager._MDNS_DELAY", 1e6)  # The world has no mDNS.
     mesh = Mesh(world, "sites")
     await mesh.start_seed(mesh.seed_hosts[0])
@@ -93,6 +94,4 @@ async def test_a_node_behind_nat_returns_to_its_relay_soon_after_an_outage(world
     world.backbone.loss = 1.0
     await asyncio.sleep(130)
     world.backbone.loss = 0.0
-    gateways, plain = mesh.members[:2], mesh.members[2:]
-    await asyncio.gather(*(mesh.heals(members=[*gateways, member]) for member in plain))
     await mesh.heals()
