@@ -26,11 +26,13 @@ from msgspec.structs import replace
 
 from covey.bounded import BoundedTable
 from covey.errors import ProtocolError
+from covey.rate_limits import TokenBucket
+from covey.rtt import RttEstimator
 
 from ..sighting import Place, announces
 from .census import CensusExchange
 from .listener import AnnouncementListener
-from .precautions import Challenge, DepartedNodes, ProvenNode, Quorum, RttEstimator, TokenBucket, Tokens
+from .precautions import Challenge, DepartedNodes, ProvenNode, Quorum, Tokens
 from .wire import (
     BRIEF,
     HAS_CENSUS,

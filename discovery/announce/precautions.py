@@ -6,12 +6,14 @@ rate-limited.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 from math import inf
 from uuid import UUID
 
 from covey.bounded import BoundedTable
+from covey.rate_limits import RateLimits as RateLimits
+from covey.rate_limits import TokenBucket as TokenBucket
+from covey.rtt import RttEstimator as RttEstimator
 
 from ..sighting import Place
 from .wire import NO_TOKEN, TOKEN_SIZE
@@ -32,8 +34,6 @@ _REORDER_TIME = 5.0
 """Seconds by which datagrams may be reordered, across interfaces or in our receive buffer."""
 _QUORUM, _QUORUM_WINDOW = 3, 10.0
 """The number of nodes that make a `Quorum`, and the seconds within which they must be counted."""
-_UNLIMITED = (1e9, 1e9)
-"""A (rate, burst) that is effectively unlimited."""
 _TOKEN_INTERVAL = 5.0
 """Seconds after which a new token is generated."""
 _TOKEN_LIFETIME = 30.0
@@ -107,33 +107,6 @@ class DepartedNodes:
     def is_ignored(self, uuid: UUID, now: float) -> bool:
         """Whether a node is still to be ignored."""
         return uuid in self._nodes and now < self._nodes[uuid][1]
-
-
-class TokenBucket:
-    """A token bucket. Times are monotonic seconds.
-
-    Args:
-        rate: tokens per second.
-        burst: the most tokens that it holds.
-    """
-
-    __slots__ = ("_at", "_burst", "_rate", "_tokens")
-
-    def __init__(self, rate: float, burst: float) -> None:
-        self._rate = rate
-        self._burst = self._tokens = burst
-        self._at = 0.0
-
-    def take(self, now: float, count: int = 1) -> bool:
-        """Take `count` tokens and return True, or none if fewer are left."""
-        self._tokens = (
-            min(self._burst, self._tokens + (now - self._at) * self._rate) if self._at else self._burst
-        )
-        self._at = now
-        if self._tokens < count:
-            return False
-        self._tokens -= count
-        return True
 
 
 class ProvenNode:
@@ -268,87 +241,3 @@ class Quorum:
             return False
         self._events.clear()
         return True
-
-
-class RateLimits:
-    """A token bucket per address, with LRU eviction. Times are monotonic seconds.
-
-    Args:
-        rate: tokens per second for each address.
-        burst: the burst size for each address.
-        max_addresses: the number of addresses tracked.
-        global_limit: the global (rate, burst) for all addresses.
-    """
-
-    def __init__(
-        self, rate: float, burst: float, max_addresses: int, global_limit: tuple[float, float] = _UNLIMITED
-    ) -> None:
-        self._rate = rate
-        self._burst = burst
-        self._global_bucket = TokenBucket(*global_limit)
-        self._buckets: BoundedTable[str, TokenBucket] = BoundedTable(max_addresses)
-
-    def __len__(self) -> int:
-        """Return the number of stored addresses."""
-        return len(self._buckets)
-
-    def take(self, source: str, now: float) -> bool:
-        """Take a token for this address; return whether one was available."""
-        bucket = self._buckets.get(source)
-        if bucket is None:
-            bucket = self._buckets[source] = TokenBucket(self._rate, self._burst)
-        else:
-            self._buckets.move_to_end(source)
-        return bucket.take(now) and self._global_bucket.take(now)
-
-
-_SAMPLES = 16
-"""Number of round-trip samples kept; with fewer, no delay is estimated."""
-_PERCENTILE_INDEX = 12
-"""Index of the percentile that is used, within the sorted samples."""
-_SAMPLE_TTL = 15.0
-"""Seconds after which a sample expires."""
-_RECOVERY_SAMPLES, _RECOVERY_TIME = 4, 2.0
-"""Consecutive fast samples, and seconds without a slow one, after which an overload is over."""
-_MIN_RTT = 0.02
-"""Round trips below this many seconds are ignored."""
-_MARGIN = 2.0
-"""Ratio of retry delay to round-trip time. A reply to the previous query then makes a short delay grow."""
-_MAX_DELAY = 5.0
-"""Maximum delay in seconds."""
-
-
-class RttEstimator:
-    """Estimates the current round-trip time. Times are monotonic seconds.
-
-    On an overloaded machine or link, a reply can take seconds. Retrying meanwhile adds load, until no reply
-    arrives in time. The retry delay therefore grows with the round-trip time. That is measured from the most
-    recent query, because an earlier query or its reply may have been lost.
-    """
-
-    __slots__ = ("_fast_samples", "_samples", "_slow_at")
-
-    def __init__(self) -> None:
-        self._samples: deque[tuple[float, float]] = deque(maxlen=_SAMPLES)
-        self._slow_at = -inf
-        self._fast_samples = 0
-        """The number of samples since the last slow one."""
-
-    def answered(self, sent_at: float, now: float) -> None:
-        """Record a reply from a node that was last queried at `sent_at`."""
-        self._samples.append((now, now - sent_at))
-        if now - sent_at >= _MIN_RTT:
-            self._slow_at, self._fast_samples = now, 0
-        else:
-            self._fast_samples += 1
-
-    def delay(self, now: float) -> float:
-        """Return how many seconds to add to the usual retry timeout."""
-        if now >= self._slow_at + (
-            _RECOVERY_TIME if self._fast_samples >= _RECOVERY_SAMPLES else _SAMPLE_TTL
-        ):
-            return 0.0
-        times = sorted(took for at, took in self._samples if now - at < _SAMPLE_TTL)
-        if len(times) < _SAMPLES or times[_PERCENTILE_INDEX] < _MIN_RTT:
-            return 0.0
-        return min(_MARGIN * times[_PERCENTILE_INDEX], _MAX_DELAY)

@@ -14,10 +14,10 @@ from uuid import UUID
 
 from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
+from covey.rate_limits import TokenBucket
 
 from ..sighting import Place, Sighting, announces
 from .announcer import Announcer
-from .precautions import TokenBucket
 
 _QUERY_LIMIT = (200.0, 100.0)
 """Query rate and burst. Thousands of nodes may be reported at once, and the announcer has other work."""

@@ -9,9 +9,9 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from covey.rate_limits import RateLimits
 from covey.values import Value
 
-from ..announce.precautions import RateLimits
 from ..medium import Announcement
 from ..sighting import Place, Sighting, announces
 from .codec import BEACON_PERIOD, Beacon, BeaconCodec

@@ -9,11 +9,11 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from covey.bounded import BoundedTable
+from covey.rate_limits import TokenBucket
 from covey.system.interface import Interface
 from covey.system.readers import socket_watcher
 from covey.unexpected import note
 
-from ..announce.precautions import TokenBucket
 from ..sighting import Place
 from .routes import Mode, Route
 from .udp import Datagram, UdpSocket

@@ -14,10 +14,10 @@ from uuid import UUID
 
 from covey.endpoint import TcpAddress
 from covey.errors import CoveyError
+from covey.rate_limits import TokenBucket
 from covey.system.interface import Interface
 from covey.unexpected import contained, keep_running, stop_task
 
-from ..announce.precautions import TokenBucket
 from ..beacon.codec import Beacon, BeaconCodec
 from ..beacon.replay import ReplayGuard
 from ..interfaces import InterfaceUnavailable

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from uuid import UUID
 
 from covey.bounded import BoundedTable
+from covey.rate_limits import TokenBucket
 
-from ..announce.precautions import TokenBucket
 from .wire import NOBODY, Forward, encode, member_digest
 
 _OPT_IN, _RELEASE = Forward(NOBODY, 0, b""), Forward(NOBODY, 1, b"")

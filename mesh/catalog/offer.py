@@ -13,8 +13,8 @@ from typing import Any, Self
 
 from msgspec.structs import asdict, replace
 
-from covey.discovery.announce.precautions import TokenBucket
 from covey.errors import OptionError, PermissionDenied, ServiceError, StateError
+from covey.rate_limits import TokenBucket
 from covey.security.trust.permissions import Action, Permissions
 from covey.unexpected import keep_running, stop_task
 from covey.values import Value

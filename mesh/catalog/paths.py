@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from uuid import UUID
 
 from covey.bounded import BoundedTable
-from covey.discovery.announce.precautions import TokenBucket
 from covey.endpoint import TcpAddress
+from covey.rate_limits import TokenBucket
 from covey.system.descriptors import OUT_OF_RESOURCES
 from covey.system.sockets import CONNECTS_UNNOTICED, connect_unnoticed, open_socket
 from covey.unexpected import contained

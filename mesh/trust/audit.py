@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from covey.bounded import BoundedTable
-from covey.discovery.announce.precautions import RateLimits, TokenBucket
+from covey.rate_limits import RateLimits, TokenBucket
 
 from ..events import Offence, Refused
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from covey.system.datagrams import last_datagram_age, receive
 from covey.system.interface import Interface
+from covey.timers import EarliestTimer
 from covey.transports.group_link import BaseGroupLink
 from covey.transports.link import LinkOwner
 from covey.transports.memory import keep_freed_memory
@@ -25,7 +26,6 @@ from .endpoint import MulticastEndpoint
 from .group import GroupReceiver
 from .settings import receiver_settings
 from .sockets import strip_ip
-from .timer import DeadlineTimer
 from .upstream import UpstreamSockets
 
 _MAX_BATCH_SIZE: Final = 64
@@ -100,7 +100,7 @@ class PgmReceiverLink(BaseGroupLink):
         self._core = PgmReceiver(
             endpoint.address.port, endpoint.send_group, receiver_settings(options, buffer), os.urandom
         )
-        self._timer = DeadlineTimer(self._loop, self._process)
+        self._timer = EarliestTimer(self._process)
         self._strips_ip = endpoint.raw and not endpoint.address.is_ipv6
         self._lag = 0.0
         """Age of the last datagram read while a backlog remains; 0.0 once the socket is drained."""
@@ -181,6 +181,7 @@ class PgmReceiverLink(BaseGroupLink):
                 self._report(event)
         if self._closed:
             return
-        self._timer.set(core.next_timer())
+        if (due := core.next_timer()) is not None:
+            self._timer.set(due)
         if self._owner.link_capacity() <= 0:
             self.pause_reading()

@@ -14,6 +14,7 @@ from typing import Final
 from covey.system.datagrams import enable_error_queue, receive_refusal
 from covey.system.interface import Interface
 from covey.system.readers import socket_watcher
+from covey.timers import EarliestTimer
 from covey.transports.group_link import BaseGroupLink
 from covey.transports.link import LinkOwner, Message
 from covey.transports.memory import keep_freed_memory
@@ -28,7 +29,6 @@ from .group import GroupSender
 from .settings import sender_settings
 from .siblings import SiblingSocket
 from .sockets import open_listening_sockets, socket_address, strip_ip
-from .timer import DeadlineTimer
 
 
 def probe_receivers(sock: socket.socket, interface: Interface, receivers: Iterable[str]) -> None:
@@ -95,7 +95,7 @@ class PgmSenderLink(BaseGroupLink):
             self._siblings = SiblingSocket(tsi, port, endpoint.interface.address)
             undo.pop_all()
         self._core = Sender(session, settings, self._loop.time())
-        self._timer = DeadlineTimer(self._loop, self._on_time)
+        self._timer = EarliestTimer(self._on_time)
         self._pump_scheduled = False
         self._owner_waits = False
         self._owner_has_more = False
@@ -261,7 +261,8 @@ class PgmSenderLink(BaseGroupLink):
                 return
         else:
             self._schedule_pump()
-        self._timer.set(core.next_timer())
+        if (due := core.next_timer()) is not None:
+            self._timer.set(due)
         if core.is_done and self._done is not None and not self._done.done():
             self._done.set_result(None)
         self._notify_owner()

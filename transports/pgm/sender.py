@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from math import inf
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from covey.errors import PgmError
+from covey.rate_limits import TokenBucket
 
 from . import constants as c
 from .events import SenderStatistics
@@ -22,13 +24,15 @@ from .options import FlowReport, JoinOption, PacketOption, ParityParameters, Par
 from .packet import Ack, Nak, Packet, PacketHeader, Spm, decode_packet, encode_packet, unwrap
 from .repairer import Repairer
 from .settings import SenderIdentity, SenderSettings
-from .timers import RateMeter, SpmSchedule, TokenBucket
+from .timers import RateMeter, SpmSchedule
 from .transmit_window import DataBuilder, TransmitWindow
 
 _SPM_COPIES = 3
 """Number of SPMs sent at the start and end of a session, in case some are lost."""
 _SPMR_PAUSE = 0.001
 _MAX_CONFIRMATIONS = 1024
+_MIN_BURST, _BURST_TIME = 65_536, 0.002
+"""The rate limit allows a burst of this many bytes, or of this many seconds of data if that is more."""
 _MAX_REPAIR_BURST = 65_536
 """Data gets a turn after this many bytes of repairs, so that (possibly forged) NAKs cannot starve the stream."""
 _CONFIRMATION_COST = 1024
@@ -65,7 +69,8 @@ class Sender:
         self._packer = Packer()
         self._builder = DataBuilder(session.gsi, session.source_port, session.destination_port, settings.tsdu)
         self._window = TransmitWindow(first, settings.window_octets, settings.window_seconds)
-        self._rate = TokenBucket(settings.rate, now)
+        rate = inf if settings.rate is None else settings.rate
+        self._rate = TokenBucket(rate, max(_MIN_BURST, rate * _BURST_TIME))
         self._meter = RateMeter(now)
         self._heartbeat = SpmSchedule(_HEARTBEAT_MIN, _HEARTBEAT_MAX, _AMBIENT, now)
         self._repairer = Repairer(session, settings, self._window)
@@ -268,7 +273,7 @@ class Sender:
 
     def _allowed(self, now: float) -> int:
         """Return how many data packets may be built now."""
-        if not self._packer.byte_count or not self._rate.allows(now):
+        if not self._packer.byte_count or self._rate.available(now) <= 0:
             return 0
         limit = self._flow.limit(now) if self._flow is not None else None
         segments = self._settings.segments

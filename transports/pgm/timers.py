@@ -1,4 +1,4 @@
-"""Timers for PGM: deadlines, SPM heartbeats, round-trip estimation, NAK back-off and rate limiting."""
+"""Timers for PGM: deadlines, SPM heartbeats, round-trip estimation, NAK back-off and rate measurement."""
 
 from __future__ import annotations
 
@@ -227,37 +227,3 @@ class RateMeter:
             self.rate = self._byte_count / elapsed
             self._byte_count = 0
             self._since = now
-
-
-_BURST: Final = 0.002
-"""Bucket size, expressed in seconds' worth of tokens."""
-
-
-class TokenBucket:
-    """Limits bytes per second. One call of `spend` may exceed the available tokens; the debt delays the next one."""
-
-    def __init__(self, rate: float | None, now: float, *, burst: float = 65536.0) -> None:
-        """Create a full bucket of at least `burst` bytes; `rate` is in bytes per second, None for no limit."""
-        self._rate = rate
-        self._burst = max(burst, (rate or 0.0) * _BURST)
-        self._tokens = self._burst
-        self._refilled_at = now
-
-    def allows(self, now: float) -> bool:
-        """Whether bytes may be sent now."""
-        if self._rate is None:
-            return True
-        self._tokens = min(self._burst, self._tokens + (now - self._refilled_at) * self._rate)
-        self._refilled_at = now
-        return self._tokens > 0
-
-    def spend(self, byte_count: int) -> None:
-        """Take `byte_count` tokens from the bucket."""
-        if self._rate is not None:
-            self._tokens -= byte_count
-
-    def ready_at(self) -> float:
-        """Return the time at which bytes may be sent again; 0.0 if there is no limit."""
-        if self._rate is None:
-            return 0.0
-        return self._refilled_at + max(0.0, -self._tokens + 1) / self._rate

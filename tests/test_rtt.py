@@ -1,30 +1,6 @@
-"""Limits on the work that unauthenticated hosts can cause."""
-
-from __future__ import annotations
-
 import random
 
-from covey.discovery.announce.precautions import RateLimits, RttEstimator
-
-
-def test_each_address_has_its_own_bucket_that_refills() -> None:
-    limits = RateLimits(10.0, 20.0, 4)
-    assert sum(limits.take("a", 100.0) for _ in range(1000)) == 20
-    assert limits.take("b", 100.0)
-    assert sum(limits.take("a", 101.0) for _ in range(1000)) == 10
-
-
-def test_addresses_are_bounded() -> None:
-    limits = RateLimits(10.0, 20.0, 4)
-    for number in range(1000):
-        limits.take(str(number), 100.0)
-    assert len(limits) == 4
-
-
-def test_all_addresses_share_a_global_limit() -> None:
-    limits = RateLimits(10.0, 20.0, 4, (5.0, 30.0))
-    assert sum(limits.take(str(number), 100.0) for number in range(1000)) == 30
-    assert sum(limits.take(str(number), 101.0) for number in range(1000)) == 5
+from covey.rtt import RttEstimator
 
 
 def after(*seconds: float) -> RttEstimator:
