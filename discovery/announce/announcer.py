@@ -37,7 +37,7 @@ from .wire import (
     BRIEF,
     HAS_CENSUS,
     KIND_ADVERTISEMENT,
-    KIND_CALL,
+    KIND_DIAL_BACK,
     KIND_GOODBYE,
     KIND_INDIRECT_ACK,
     KIND_INDIRECT_PROBE,
@@ -55,13 +55,13 @@ from .wire import (
     Suspicion,
     census_room,
     decode_advertisement,
-    decode_call,
+    decode_dial_back,
     decode_member_status,
     decode_notice,
     decode_report,
     encode_advertisement,
-    encode_call,
     encode_census,
+    encode_dial_back,
     encode_member_status,
     encode_notice,
     encode_report,
@@ -320,9 +320,9 @@ class Announcer:
         if self._returned.is_reached(uuid, now):
             self.on_heal(now)
 
-    def call(self, callee: UUID, ticket: bytes, target: int, now: float) -> bool:
+    def request_dial_back(self, callee: UUID, ticket: bytes, target: int, now: float) -> bool:
         """Ask a known node to connect to this one; return False if it is unknown."""
-        return self._send_to_known(callee, KIND_CALL, encode_call(ticket, target), now)
+        return self._send_to_known(callee, KIND_DIAL_BACK, encode_dial_back(ticket, target), now)
 
     def datagrams_to_send(self) -> list[tuple[Place, bytes]]:
         """Return the queued datagrams with their destinations, and clear the queue."""
@@ -576,8 +576,8 @@ class Announcer:
             if notice.flags & WANTS_REPLY and self._reply_limit.take(now):
                 self._send_advertisement(uuid, known.place, self._flags, notice.token, now)
             return
-        if notice.kind == KIND_CALL:
-            listener.called(uuid, *decode_call(notice.content))
+        if notice.kind == KIND_DIAL_BACK:
+            listener.dial_back_requested(uuid, *decode_dial_back(notice.content))
             return
         if notice.kind == KIND_GOODBYE:
             listener.said_goodbye(uuid)

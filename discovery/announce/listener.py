@@ -48,5 +48,5 @@ class AnnouncementListener:
     def rejoined(self) -> None:
         """Handle a return after several nodes dropped this one. It may have missed reports meanwhile."""
 
-    def called(self, caller: UUID, ticket: bytes, target: int) -> None:
-        """Handle a request for a reverse connection from a known node that cannot connect to this one."""
+    def dial_back_requested(self, caller: UUID, ticket: bytes, target: int) -> None:
+        """Handle a request for a dial-back from a known node that cannot connect to this one."""

@@ -249,8 +249,8 @@ class MemberAnnouncer(Announcer):
     def _meet(self, notice: Notice, place: Place, now: float) -> None:
         uuid = notice.uuid
         challenge = self._challenges.get(uuid)
-        is_crowded = self._is_overloaded or len(self._challenges) >= _MANY_QUERIES
-        if is_crowded and challenge is not None and now > challenge.sent_at + _SLOW_ANSWER:
+        is_overloaded = self._is_overloaded or len(self._challenges) >= _MANY_QUERIES
+        if is_overloaded and challenge is not None and now > challenge.sent_at + _SLOW_ANSWER:
             self._progress_at = now
         if notice.flags & BRIEF:
             # It is present, but did not yet know that we are a member. Our answer may already be on its way.

@@ -43,7 +43,7 @@ NO_TOKEN = bytes(TOKEN_SIZE)
 KIND_ADVERTISEMENT = 1
 KIND_INDIRECT_PROBE = 2
 KIND_INDIRECT_ACK = 3
-KIND_CALL = 4
+KIND_DIAL_BACK = 4
 KIND_REPORT = 5
 KIND_GOODBYE = 6
 
@@ -330,15 +330,15 @@ def decode_report(content: bytes) -> tuple[UUID, Suspicion]:
     return UUID(bytes=report[0]), Suspicion(report[1])
 
 
-def encode_call(ticket: bytes, target: int) -> bytes:
-    """Encode a call: a 16-byte ticket, and the target that the receiver should connect to this node."""
+def encode_dial_back(ticket: bytes, target: int) -> bytes:
+    """Encode a dial-back request: a 16-byte ticket, and the target that the receiver should connect to this node."""
     return _ID_AND_NUMBER.pack(ticket, target)
 
 
-def decode_call(content: bytes) -> tuple[bytes, int]:
-    """Return a call's ticket and target. Raises ProtocolError if it is too short or its target is unknown."""
+def decode_dial_back(content: bytes) -> tuple[bytes, int]:
+    """Return the ticket and target of a dial-back request. Raises ProtocolError if it is invalid."""
     if len(content) < _ID_AND_NUMBER.size or (call := _ID_AND_NUMBER.unpack_from(content))[1] > 1:
-        raise ProtocolError("a call without a ticket, or to an unknown target")
+        raise ProtocolError("a dial-back without a ticket, or to an unknown target")
     return call
 
 

@@ -26,7 +26,7 @@ class Answers:
         """Yield a new ticket, and a future for the connection that presents it. An exception closes that connection.
 
         Args:
-            confirm: whether the callee waits for JOINED, as it does when a hub rang it.
+            confirm: whether the callee waits for JOINED, as it does when a hub notified it.
         """
         ticket = os.urandom(TICKET_SIZE)
         answered: asyncio.Future[socket.socket] = asyncio.get_running_loop().create_future()

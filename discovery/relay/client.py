@@ -25,7 +25,7 @@ from .wire import (
     CallMember,
     Forward,
     HubSealing,
-    Ring,
+    Notification,
     Seen,
     Target,
     Wait,
@@ -34,7 +34,7 @@ from .wire import (
 )
 
 _log = logging.getLogger(__name__)
-_CALL_BACK_TIMEOUT = 0.3
+_DIAL_BACK_TIMEOUT = 0.3
 """Seconds that a callee tries to connect to its caller directly before it uses the relay."""
 _NEXT_HUB_DELAY = 0.25
 """Seconds before the next hub is tried as well, unless the previous one fails sooner."""
@@ -79,7 +79,7 @@ class RelayClient:
         sealing: seals requests.
         port: returns the port of this node's mailbox.
         adopt: takes ownership of the connections to callers.
-        answers: matches the connections of callees that call back.
+        answers: matches the connections of callees that dial back.
         is_peer: returns whether a member is a peer of this node now.
         datagrams: exchanges announcements with other members through the hubs; by default this node opts out.
 
@@ -146,7 +146,9 @@ class RelayClient:
         message = decode(data, self._sealing)
         if isinstance(message, Forward) and hub.uuid is not None:
             self.datagrams.handle_forward(hub.uuid, message)
-        if not isinstance(message, Seen | Ring) or not self._replay.accept(message.uuid, message.sequence):
+        if not isinstance(message, Seen | Notification) or not self._replay.accept(
+            message.uuid, message.sequence
+        ):
             return
         if isinstance(message, Seen):
             hub.uuid, hub.sees = message.uuid, message.place
@@ -214,38 +216,40 @@ class RelayClient:
 
     # -- answering
 
-    async def _answer(self, hub: Hub, ring: Ring) -> None:
+    async def _answer(self, hub: Hub, notification: Notification) -> None:
         """Connect to a caller, directly if possible and otherwise through the hub."""
         try:
-            if not await self._call_back(hub, ring):
+            if not await self._dial_back(hub, notification):
                 async with asyncio.timeout(ANSWER_TIMEOUT):
-                    await self._present_ticket(await connect(hub.address), ring)
+                    await self._present_ticket(await connect(hub.address), notification)
         except (OSError, EOFError) as error:
-            _log.debug("a call of %s by %s: %s", ring.caller, hub.host, error or type(error).__name__)
+            _log.debug("a call of %s by %s: %s", notification.caller, hub.host, error or type(error).__name__)
 
-    async def _call_back(self, hub: Hub, ring: Ring) -> bool:
-        if self.is_out_of_reach(ring.caller):
+    async def _dial_back(self, hub: Hub, notification: Notification) -> bool:
+        if self.is_out_of_reach(notification.caller):
             return False
-        is_on_hub = ring.address.startswith("127.") or ring.address == "::1"
+        is_on_hub = notification.address.startswith("127.") or notification.address == "::1"
         try:
-            async with asyncio.timeout(_CALL_BACK_TIMEOUT):
-                sock = await connect((await lookup(hub.host if is_on_hub else ring.address, ring.port))[0])
+            async with asyncio.timeout(_DIAL_BACK_TIMEOUT):
+                sock = await connect(
+                    (await lookup(hub.host if is_on_hub else notification.address, notification.port))[0]
+                )
         except OSError:
-            self._not_reached(ring.caller)
+            self._not_reached(notification.caller)
             return False
         # The caller's machine has accepted, so its program gets more time: it may be busy.
         with suppress(OSError, EOFError):
             async with asyncio.timeout(ANSWER_TIMEOUT / 2):
-                await self._present_ticket(sock, ring)
+                await self._present_ticket(sock, notification)
             return True
         return False
 
-    async def _present_ticket(self, sock: socket.socket, ring: Ring) -> None:
+    async def _present_ticket(self, sock: socket.socket, notification: Notification) -> None:
         try:
-            await asyncio.get_running_loop().sock_sendall(sock, encode(ring.ticket))
+            await asyncio.get_running_loop().sock_sendall(sock, encode(notification.ticket))
             if await read_exactly(sock, 1) != bytes((CallAnswer.JOINED,)):
                 raise ConnectionRefusedError("the call has ended")
-            self._adopt(sock, ring.target, ring.address)
+            self._adopt(sock, notification.target, notification.address)
         except BaseException:
             sock.close()
             raise
@@ -259,7 +263,7 @@ class RelayClient:
         others: Sequence[Hub] = (),
         notified: Callable[[], None] = lambda: None,
     ) -> tuple[socket.socket, Hub | None]:
-        """Return a connection to a member, and the hub that it leads to; None if the member called back.
+        """Return a connection to a member, and the hub that it leads to; None if the member dialed back.
 
         Args:
             others: further hubs that may know the callee.
@@ -278,19 +282,19 @@ class RelayClient:
             call = CallMember(self._uuid, self._sequence(), callee, target, ticket, self._port(), nonce)
             return encode(call, self._sealing)
 
-        with self._answers.expect(confirm=True) as (ticket, called_back):
+        with self._answers.expect(confirm=True) as (ticket, dialed_back):
             relayed = asyncio.create_task(_call_through(hubs, callee, request, notified))
             try:
-                await asyncio.wait((called_back, relayed), return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait((dialed_back, relayed), return_when=asyncio.FIRST_COMPLETED)
             except BaseException:
                 abandon(relayed)
                 raise
-            if not called_back.done():
+            if not dialed_back.done():
                 connection = relayed.result()
                 self._not_reached(callee)  # Its own call usually follows.
                 return connection
             abandon(relayed)
-            return called_back.result(), None
+            return dialed_back.result(), None
 
 
 async def _call_through(

@@ -32,8 +32,8 @@ from .wire import (
     HubSealing,
     Invite,
     JoinByCode,
+    Notification,
     Request,
-    Ring,
     Seen,
     Target,
     Wait,
@@ -50,7 +50,7 @@ _MAX_BACKLOG = 4096
 _CHECK_INTERVAL = 1.0
 """Seconds between checks that both ends of a pair are alive, and that its member still belongs to the mesh."""
 _ACK_POLL_INTERVAL = 0.05
-"""Seconds between checks whether a RING or probe was acknowledged; the kernel has no event for that."""
+"""Seconds between checks whether a NOTIFY or probe was acknowledged; the kernel has no event for that."""
 Adopt = Callable[[socket.socket, Target, str], None]
 """Adopts a member's connection as if it had arrived at this node's own port; the string is the member's address."""
 _Partner = asyncio.Future[socket.socket | None]
@@ -188,7 +188,7 @@ class RelayHub:
         return self._board.admit(request, started_at, is_peer=self._is_peer(request.uuid))
 
     def _notify_again(self, member: UUID) -> None:
-        """Notify a member again after its connections have changed: the last RING may have gone to a dead one."""
+        """Notify a member again after its connections have changed: the last NOTIFY may have gone to a dead one."""
         for call, address, partner in self._pending.values():
             if call.callee == member and not partner.done():
                 self._notify(call, address, partner)
@@ -196,8 +196,10 @@ class RelayHub:
     def _notify(self, call: CallMember, address: str, partner: _Partner) -> None:
         is_notified = False
         for client in self._board.clients_of(call.callee):
-            ring = Ring(self._own, self._sequence(), call.ticket, call.target, call.uuid, call.port, address)
-            is_notified |= self._try_send(client, encode(ring, self._sealing))
+            notification = Notification(
+                self._own, self._sequence(), call.ticket, call.target, call.uuid, call.port, address
+            )
+            is_notified |= self._try_send(client, encode(notification, self._sealing))
         if not is_notified:
             partner.set_result(None)
 
@@ -268,7 +270,7 @@ class RelayHub:
             await self._join((sock, other), call.uuid, proof)
 
     async def _confirm_notice(self, sock: socket.socket, callee: UUID) -> None:
-        """Reply WAITING once the callee's kernel has acknowledged the RING, as it does for a stopped process."""
+        """Reply WAITING once the callee's kernel has acknowledged the NOTIFY, as it does for a stopped process."""
         await self._wait_for_ack(callee, inf)
         with suppress(OSError):
             sock.send(bytes((CallAnswer.WAITING,)))  # Nothing was forwarded yet, so there is room.

@@ -7,7 +7,7 @@
     callee → hub, on its gossip connection          WAIT
     hub → callee, there                             SEEN    address:port                    how the hub sees it
     caller → hub, on a new connection               CALL    callee (16) target (1) ticket (16) port (2)
-    hub → callee, on its gossip connection          RING    ticket (16) target (1) caller (16) port (2) address
+    hub → callee, on its gossip connection          NOTIFY  ticket (16) target (1) caller (16) port (2) address
     member → hub, on a new connection               INVITE  number (1)
     callee → caller or hub, on a new connection     ANSWER  ticket (16)
     new machine → hub, on a new connection          JOIN    number (1)
@@ -57,7 +57,7 @@ class HubMessage(enum.IntEnum):
 
     WAIT = 0
     CALL = 1
-    RING = 2
+    NOTIFY = 2
     ANSWER = 3
     SEEN = 4
     INVITE = 5
@@ -81,7 +81,7 @@ class CallAnswer(enum.IntEnum):
     BUSY = 3
     """The hub joins no more connections now, or the number of an invitation is taken."""
     WAITING = 4
-    """The callee's host has received the ring, or an invitation waits for a new machine. Another reply follows."""
+    """The callee's host was notified, or an invitation waits for a new machine. Another reply follows."""
     WRONG_NONCE = 5
     """The hub's nonce follows, and the request may be repeated with it once."""
 
@@ -120,7 +120,7 @@ class Invite(Sealed):
     nonce: bytes | None = None
 
 
-class Ring(Sealed):
+class Notification(Sealed):
     """A hub's notification that another member wants to connect to this one."""
 
     ticket: bytes
@@ -214,9 +214,9 @@ def _content(message: Sealed) -> tuple[HubMessage, bytes]:
     if isinstance(message, CallMember):
         content = message.callee.bytes + bytes((message.target,)) + message.ticket + message.port.to_bytes(2)
         return HubMessage.CALL, content
-    if isinstance(message, Ring):
+    if isinstance(message, Notification):
         content = message.ticket + bytes((message.target,)) + message.caller.bytes + message.port.to_bytes(2)
-        return HubMessage.RING, content + message.address.encode()
+        return HubMessage.NOTIFY, content + message.address.encode()
     if isinstance(message, Seen):
         return HubMessage.SEEN, message.place.encode()
     if isinstance(message, Invite):
@@ -256,10 +256,10 @@ def _read_call(fields: Fields) -> CallMember:
     return CallMember(*sender, callee, target, ticket, port, _nonce(fields, HubMessage.CALL))
 
 
-def _read_ring(fields: Fields) -> Ring:
+def _read_notification(fields: Fields) -> Notification:
     sender, ticket, target = _sender(fields), fields.take(TICKET_SIZE), _target(fields)
     caller, port = UUID(bytes=fields.take(16)), fields.number(2)
-    return Ring(*sender, ticket, target, caller, port, _address(fields, _ADDRESS))
+    return Notification(*sender, ticket, target, caller, port, _address(fields, _ADDRESS))
 
 
 def _read_forward(fields: Fields) -> Forward:
@@ -272,7 +272,7 @@ def _read_forward(fields: Fields) -> Forward:
 _READERS: dict[int, Callable[[Fields], Message]] = {
     HubMessage.WAIT: lambda fields: Wait(*_sender(fields), _nonce(fields, HubMessage.WAIT)),
     HubMessage.CALL: _read_call,
-    HubMessage.RING: _read_ring,
+    HubMessage.NOTIFY: _read_notification,
     HubMessage.ANSWER: lambda fields: fields.take(TICKET_SIZE),
     HubMessage.SEEN: lambda fields: Seen(*_sender(fields), _address(fields, _ADDRESS_AND_PORT)),
     HubMessage.INVITE: lambda fields: Invite(

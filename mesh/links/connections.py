@@ -179,7 +179,7 @@ class PeerConnections:
 
     def _request_dial_back(self, uuid: UUID, ticket: bytes, target: int) -> bool:
         """Ask a peer by datagram to connect to this node; return False if no datagram reaches it."""
-        is_known = self._announcer.call(uuid, ticket, target, self._loop.time())
+        is_known = self._announcer.request_dial_back(uuid, ticket, target, self._loop.time())
         self._announcer.transmit()
         return is_known
 

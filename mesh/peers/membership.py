@@ -354,7 +354,7 @@ class Membership(AnnouncementListener):
         self._host.verified(sighting := Sighting(uuid, "beacon", None))
         self.sighted(sighting)
 
-    def called(self, caller: UUID, ticket: bytes, target: int) -> None:
+    def dial_back_requested(self, caller: UUID, ticket: bytes, target: int) -> None:
         """Connect to a node that cannot connect to this one."""
         if (record := self.table.records.get(caller)) is not None:
             self._host.dial_back(record.endpoint, ticket, target)

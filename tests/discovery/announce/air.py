@@ -81,7 +81,7 @@ class Speaker:
     def timed(self, uuid: UUID, seconds: float) -> None:
         pass
 
-    def called(self, caller: UUID, ticket: bytes, target: int) -> None:
+    def dial_back_requested(self, caller: UUID, ticket: bytes, target: int) -> None:
         self.calls.append((caller, ticket, target))
 
     def hear(self, datagram: bytes, place: Place) -> None:

@@ -326,10 +326,10 @@ def test_uuids_of_announcing_nodes_are_recognizable() -> None:
 
 def test_a_call_reaches_only_known_nodes(pair: tuple[Air, Speaker, Speaker]) -> None:
     air, a, b = pair
-    assert not a.announcer.call(b.uuid, b"t" * 16, 1, air.now)
+    assert not a.announcer.request_dial_back(b.uuid, b"t" * 16, 1, air.now)
     air.announce(a)
     air.settle()
-    assert a.announcer.call(b.uuid, b"t" * 16, 1, air.now)
+    assert a.announcer.request_dial_back(b.uuid, b"t" * 16, 1, air.now)
     air.settle()
     assert b.calls == [(a.uuid, b"t" * 16, 1)]
 

@@ -21,7 +21,7 @@ from covey.discovery.relay.wire import (
     Forward,
     Invite,
     JoinByCode,
-    Ring,
+    Notification,
     Seen,
     Target,
     Unsealed,
@@ -89,7 +89,10 @@ async def joined(hub, sequence=LATER):
     calling = await hub.connect(
         encode(CallMember(CALLER, sequence, CALLEE, Target.TOPICS, ticket, 5000), Unsealed())
     )
-    assert await hub.sent.get() == (b"callee", Ring(OWN, 7, ticket, Target.TOPICS, CALLER, 5000, "127.0.0.1"))
+    assert await hub.sent.get() == (
+        b"callee",
+        Notification(OWN, 7, ticket, Target.TOPICS, CALLER, 5000, "127.0.0.1"),
+    )
     answering = await hub.connect(encode(ticket))
     for end in (calling, answering):
         assert await read_exactly(end, 1) == bytes((CallAnswer.JOINED,))
@@ -192,8 +195,8 @@ async def test_a_waiting_call_follows_the_callee_to_its_new_connection_and_ends_
     assert await read_exactly(calling, 1) == bytes((CallAnswer.WAITING,))
     hub.relay.handle_message(b"moved", encode(Wait(CALLEE, 2), Unsealed()), "10.0.0.4:700")
     sent = [await hub.sent.get() for _ in range(4)]
-    rung = [client for client, message in sent if isinstance(message, Ring)]
-    assert rung == [b"callee", b"callee", b"moved"]
+    notified = [client for client, message in sent if isinstance(message, Notification)]
+    assert notified == [b"callee", b"callee", b"moved"]
     for place in ("10.0.0.3:700", "10.0.0.4:700"):
         hub.relay.handle_disconnect(place)
     assert await read_exactly(calling, 1) == bytes((CallAnswer.UNKNOWN,))
