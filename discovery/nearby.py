@@ -19,7 +19,7 @@ from covey.security.trust.signed_seal import MAGIC as SIGNED
 from covey.values import Value
 
 from .announce.wire import KIND_ADVERTISEMENT, OpenSealing, decode_advertisement, decode_notice
-from .beacon.codec import PREFIX, Beacon, BeaconCodec, MalformedBeacon, decode
+from .beacon.codec import Beacon, BeaconCodec, decode
 from .sighting import Place, announces
 
 if TYPE_CHECKING:
@@ -117,14 +117,6 @@ def format_addresses(nodes: Iterable[NearbyNode]) -> str:
     return f" ({', '.join(addresses[:_MAX_LISTED])}{', ...' if len(addresses) > _MAX_LISTED else ''})"
 
 
-def open_beacon(data: bytes) -> Beacon | None:
-    """Return the open beacon in a datagram; None for anything else."""
-    try:
-        return decode(data) if data.startswith(PREFIX) else None
-    except MalformedBeacon:
-        return None
-
-
 class NearbyNodes:
     """Keeps one entry for each node, up to `_MAX_NODES`.
 
@@ -149,7 +141,7 @@ class NearbyNodes:
 
     def record(self, datagram: Datagram, place: Place) -> None:
         """Record the sender of a datagram, if it is a node."""
-        beacon = open_beacon(datagram.data)
+        beacon = decode(datagram.data)
         if datagram.data.startswith(_COVEY) or (
             beacon is not None and beacon.port and announces(beacon.uuid)
         ):
@@ -174,7 +166,7 @@ class NearbyNodes:
                 return sealed
             ahead = (beacon.sequence or 0) / 1e6 - time.time()
             return replace(sealed, kind="ours", clock_ahead=ahead, port=beacon.port, uuid=beacon.uuid.hex)
-        if (beacon := open_beacon(data)) is not None:  # port 0 is a goodbye
+        if (beacon := decode(data)) is not None:  # port 0 is a goodbye
             return (
                 NearbyNode(beacon.uuid.hex, source, "open", interface, port=beacon.port)
                 if beacon.port

@@ -30,44 +30,11 @@ from covey.rate_limits import TokenBucket
 from covey.rtt import RttEstimator
 
 from ..sighting import Place, announces
+from . import wire
 from .census import CensusExchange
 from .listener import AnnouncementListener
 from .precautions import Challenge, DepartedNodes, ProvenNode, Quorum, Tokens
-from .wire import (
-    BRIEF,
-    HAS_CENSUS,
-    KIND_ADVERTISEMENT,
-    KIND_DIAL_BACK,
-    KIND_GOODBYE,
-    KIND_INDIRECT_ACK,
-    KIND_INDIRECT_PROBE,
-    KIND_REPORT,
-    MAX_BODY,
-    NO_TOKEN,
-    PARTIAL,
-    QUERY_LIMIT,
-    UUID_AT,
-    WANTS_REPLY,
-    Advertisement,
-    AnnouncementSealing,
-    MemberStatus,
-    Notice,
-    Suspicion,
-    census_room,
-    decode_advertisement,
-    decode_dial_back,
-    decode_member_status,
-    decode_notice,
-    decode_report,
-    encode_advertisement,
-    encode_census,
-    encode_dial_back,
-    encode_member_status,
-    encode_notice,
-    encode_report,
-    present_in,
-    repetition,
-)
+from .wire import NO_TOKEN, WANTS_REPLY, Advertisement, AnnouncementSealing, MemberStatus, Notice, Suspicion
 
 _MIN_SCAN_INTERVAL = 0.02
 """Minimum seconds between scans for queries to retry, however many are outstanding."""
@@ -125,14 +92,14 @@ class Announcer:
         self._returned, self._dropped_by = Quorum(), Quorum()
         self._rejoin_limit = TokenBucket(*_REJOIN_LIMIT)
         self._off_ring: set[UUID] = set()
-        self._reports: list[bytes] = []
+        self._reports: list[tuple[UUID, Suspicion]] = []
         self._uuid = uuid
         self._raw = uuid.bytes
         self._sealing = sealing
-        self._listener = listener
+        self.listener = listener
         self._sequence = first_sequence
         self._tokens = Tokens(random)
-        self._query_limit, self._reply_limit = TokenBucket(*QUERY_LIMIT), TokenBucket(*QUERY_LIMIT)
+        self._query_limit, self._reply_limit = TokenBucket(*wire.QUERY_LIMIT), TokenBucket(*wire.QUERY_LIMIT)
         self._known: dict[UUID, ProvenNode] = {}
         self._raw_known: dict[bytes, ProvenNode] = {}
         self._challenges: BoundedTable[UUID, Challenge] = BoundedTable(_MAX_CHALLENGES)
@@ -144,7 +111,7 @@ class Announcer:
         self._outgoing: list[tuple[Place, bytes]] = []
         self._content = b""
         self._flags = 0
-        self._room = MAX_BODY
+        self._room = wire.MAX_BODY
         self._due = inf
         self._transmit: Callable[[], None] | None = None
         self._repeat: Callable[[], None] | None = None
@@ -167,10 +134,6 @@ class Announcer:
         self._tokens.next_version()
         if self._repeat is not None:
             self._repeat()
-
-    def relocated(self) -> None:
-        """Handle the loss of one of our addresses."""
-        self._listener.relocated()
 
     # -- sending
 
@@ -237,23 +200,24 @@ class Announcer:
         if advertisement == self.advertisement:
             return
         self.advertisement = advertisement
-        content = encode_advertisement(advertisement, self._room)
-        self._flags = 0 if content is not None else PARTIAL
+        content = wire.encode_advertisement(advertisement, self._room)
+        self._flags = 0 if content is not None else wire.PARTIAL
         if content is None:
-            content = encode_advertisement(
-                replace(advertisement, headers={}, groups=(), services=()), self._room
-            )
+            essentials = replace(advertisement, headers={}, groups=(), services=())
+            content = wire.encode_advertisement(essentials, self._room)
         self._content = content or b""
 
     def announcement(self, now: float) -> bytes:
         """Return the next datagram to broadcast."""
-        return self._sealing.seal(self._body(KIND_ADVERTISEMENT, self._flags, NO_TOKEN, self._content, now))
+        return self._sealing.seal(
+            self._body(wire.KIND_ADVERTISEMENT, self._flags, NO_TOKEN, self._content, now)
+        )
 
     def ping(self, uuid: UUID, now: float) -> None:
         """Ping a known node."""
         known = self._known.get(uuid)
         if known is not None:
-            self._send_advertisement(uuid, known.place, WANTS_REPLY | self._flags, NO_TOKEN, now)
+            self._send_advertisement(uuid, known.place, WANTS_REPLY, NO_TOKEN, now)
 
     def time_round_trip(self, uuid: UUID, now: float) -> None:
         """Ping a known node with a new token, so that the reply can be timed."""
@@ -263,7 +227,7 @@ class Announcer:
     def query(self, uuid: UUID, place: Place, now: float, key: bytes | None = None) -> None:
         """Query a node by a new path, which is used from its reply on. `key` is as for `beacon_heard`."""
         if uuid in self._known:
-            self._send_advertisement(uuid, place, WANTS_REPLY | self._flags, NO_TOKEN, now)
+            self._send_advertisement(uuid, place, WANTS_REPLY, NO_TOKEN, now)
         else:
             self._send_challenge(uuid, place, NO_TOKEN, now)
 
@@ -282,38 +246,37 @@ class Announcer:
         places |= {uuid: known.place for uuid, known in self._known.items()}
         relayed = {uuid: place for uuid, place in places.items() if place.relay is not None}
         for uuid, place in relayed.items():
-            self._post(uuid, place, self._body(KIND_GOODBYE, 0, NO_TOKEN, b"", now))
+            self._post(uuid, place, self._body(wire.KIND_GOODBYE, 0, NO_TOKEN, b"", now))
         return bool(relayed)
 
     def send_indirect_probe(self, member: UUID, status: MemberStatus, now: float) -> None:
         """Send an indirect probe: ask a known node whether it has heard another one."""
-        self._send_to_known(member, KIND_INDIRECT_PROBE, encode_member_status(status), now)
+        self._send_to_known(member, wire.KIND_INDIRECT_PROBE, wire.encode_member_status(status), now)
 
     def send_indirect_ack(self, member: UUID, status: MemberStatus, now: float) -> None:
         """Reply to an indirect probe with the time that a node was last heard."""
-        self._send_to_known(member, KIND_INDIRECT_ACK, encode_member_status(status), now)
+        self._send_to_known(member, wire.KIND_INDIRECT_ACK, wire.encode_member_status(status), now)
 
     def report(
         self, uuid: UUID, suspicion: Suspicion, recipients: Iterable[UUID], now: float, *, broadcast: bool
     ) -> None:
         """Report a suspect node to known nodes, and to the whole link if `broadcast` is set."""
-        content = encode_report(uuid, suspicion)
         for recipient in recipients:
-            self._send_to_known(recipient, KIND_REPORT, content, now)
+            self._send_to_known(
+                recipient, wire.KIND_REPORT, wire.encode_reference(uuid.bytes, suspicion.value), now
+            )
         if broadcast:
-            self._reports.append(content)
+            self._reports.append((uuid, suspicion))
 
     def reports_to_broadcast(self, copies: int, now: float) -> list[list[bytes]]:
         """Return `copies` datagrams for each queued report, and clear the queue. None looks like a replay."""
         reports, self._reports = self._reports, []
-        return [[self._seal_report(content, now) for _ in range(copies)] for content in reports]
+        return [[self.sealed_report(*report, now) for _ in range(copies)] for report in reports]
 
     def sealed_report(self, uuid: UUID, suspicion: Suspicion, now: float) -> bytes:
         """Return a report that any number of members can read, by any path."""
-        return self._seal_report(encode_report(uuid, suspicion), now)
-
-    def _seal_report(self, content: bytes, now: float) -> bytes:
-        return self._sealing.seal(self._body(KIND_REPORT, BRIEF, NO_TOKEN, content, now))
+        content = wire.encode_reference(uuid.bytes, suspicion.value)
+        return self._sealing.seal(self._body(wire.KIND_REPORT, wire.BRIEF, NO_TOKEN, content, now))
 
     def returned(self, uuid: UUID, now: float) -> None:
         """Count a node that is back after it was unreachable, or after it had dropped us."""
@@ -322,7 +285,7 @@ class Announcer:
 
     def request_dial_back(self, callee: UUID, ticket: bytes, target: int, now: float) -> bool:
         """Ask a known node to connect to this one; return False if it is unknown."""
-        return self._send_to_known(callee, KIND_DIAL_BACK, encode_dial_back(ticket, target), now)
+        return self._send_to_known(callee, wire.KIND_DIAL_BACK, wire.encode_reference(ticket, target), now)
 
     def datagrams_to_send(self) -> list[tuple[Place, bytes]]:
         """Return the queued datagrams with their destinations, and clear the queue."""
@@ -338,10 +301,8 @@ class Announcer:
         for uuid, challenge in list(self._challenges.items()):
             if now >= challenge.due:
                 self._retry_challenge(uuid, challenge, now)
-        self._due = max(
-            min((challenge.due for challenge in self._challenges.values()), default=inf),
-            now + _MIN_SCAN_INTERVAL,
-        )
+        earliest = min((challenge.due for challenge in self._challenges.values()), default=inf)
+        self._due = max(earliest, now + _MIN_SCAN_INTERVAL)
 
     def forget(self, uuid: UUID, until: float) -> None:
         """Treat a node as gone, and ignore it until `until` (monotonic seconds); then it must prove itself again."""
@@ -358,7 +319,7 @@ class Announcer:
 
     def is_redundant_beacon(self, beacon: bytes) -> bool:
         """Whether a datagram is a known node's plain beacon and not a goodbye, and therefore redundant."""
-        return present_in(beacon) in self._raw_known
+        return wire.present_in(beacon) in self._raw_known
 
     def beacon_heard(self, uuid: UUID, place: Place, now: float, key: bytes | None = None) -> bool:
         """Handle a plain beacon or another sighting; return False if we must connect to its sender.
@@ -388,7 +349,7 @@ class Announcer:
         if self._is_repetition(body, place, now):
             return
         try:
-            notice = decode_notice(body)
+            notice = wire.decode_notice(body)
             if notice.uuid != self._uuid:
                 self._handle_notice(notice, place, now)
         except ProtocolError:
@@ -396,20 +357,20 @@ class Announcer:
 
     def _is_repetition(self, body: bytes, place: Place, now: float) -> bool:
         """Fast path for a known node's unchanged announcement; return False for anything else."""
-        known = self._raw_known.get(body[UUID_AT])
-        sequence = repetition(body, known.content) if known is not None else 0
+        known = self._raw_known.get(body[wire.UUID_AT])
+        sequence = wire.repetition(body, known.content) if known is not None else 0
         if known is None or sequence <= known.highest or place.host != known.place.host:
             return False
         known.accept(sequence, now)
         known.seen_at = now
         known.is_off_link = False
-        self._listener.heard(known.uuid, None, partial=False)
+        self.listener.heard(known.uuid, None, partial=False)
         return True
 
     def _handle_notice(self, notice: Notice, place: Place, now: float) -> None:
         uuid = notice.uuid
         known = self._known.get(uuid)
-        if known is not None and notice.kind == KIND_REPORT and notice.flags & BRIEF:
+        if known is not None and notice.kind == wire.KIND_REPORT and notice.flags & wire.BRIEF:
             self._handle_broadcast_report(known, notice)
             return
         if notice.sequence <= (known.highest if known else self._departed.sequence(uuid)):
@@ -418,19 +379,19 @@ class Announcer:
         is_proven = self._tokens.is_recent(notice.echo, now)
         if is_proven:
             self._time_reply(notice, now)
-        if notice.kind == KIND_ADVERTISEMENT:
+        if notice.kind == wire.KIND_ADVERTISEMENT:
             self.census.handle_request(notice)
         if known is not None:
             known.accept(notice.sequence, now)
             known.is_off_link = known.is_off_link and not notice.is_for_all
             if is_proven:
                 known.acked_version = max(known.acked_version, self._tokens.version_of(notice.echo))
-                self._store_census(notice, now)
+                self.census.handle_census(notice, self.link_of(uuid), now)
             self._follow(known, notice, place, now, is_proven=is_proven)
             if is_proven and notice.flags & WANTS_REPLY and now > known.met_at + _HANDSHAKE_TIME:
                 self._challenged_again(uuid, now)
             self._handle_known(known, notice, now)
-        elif self._departed.is_ignored(uuid, now) or notice.kind != KIND_ADVERTISEMENT:
+        elif self._departed.is_ignored(uuid, now) or notice.kind != wire.KIND_ADVERTISEMENT:
             self.discarded += 1
         elif is_proven:
             self._meet(notice, place, now)
@@ -443,7 +404,7 @@ class Announcer:
         if sent_at is not None and token == notice.echo:
             self._timed[notice.uuid] = token, None
             if not notice.flags & WANTS_REPLY:
-                self._listener.timed(notice.uuid, now - sent_at)
+                self.listener.timed(notice.uuid, now - sent_at)
 
     def _handle_stale(self, known: ProvenNode | None, notice: Notice, place: Place, now: float) -> None:
         """Discard a replayed or reordered datagram, except a goodbye, or a recent query for the path through a hub."""
@@ -452,12 +413,12 @@ class Announcer:
         is_past = known.is_past(notice.sequence) if known else not self._departed.is_ignored(uuid, now)
         if is_past and place.relay is None and self.replayed is not None:
             self.replayed(place)
-        elif known and notice.kind == KIND_GOODBYE:  # It is final, so its order does not matter.
-            self._listener.said_goodbye(uuid)
+        elif known and notice.kind == wire.KIND_GOODBYE:  # It is final, so its order does not matter.
+            self.listener.said_goodbye(uuid)
         elif known and not is_past and notice.flags & WANTS_REPLY and self._is_new_hub_path(known, place):
             # The node's own UDP datagrams keep overtaking a busy hub, so all its forwarded queries may look stale.
             self._reroute(known, place)
-            self._send_advertisement(uuid, place, self._flags, notice.token, now)
+            self._send_advertisement(uuid, place, 0, notice.token, now)
 
     def _is_new_hub_path(self, known: ProvenNode, place: Place) -> bool:
         is_third_node = place.relay not in (None, self._uuid, known.uuid)
@@ -469,22 +430,20 @@ class Announcer:
             self.discarded += 1
             return
         known.last_report = notice.sequence
-        self._listener.reported(notice.uuid, *decode_report(notice.content))
+        self.listener.reported(notice.uuid, *wire.decode_report(notice.content))
 
     def _challenged_again(self, uuid: UUID, now: float) -> None:
         """Handle a challenge from a known node, which shows that it has dropped us."""
         self.returned(uuid, now)
         if self._dropped_by.is_reached(uuid, now) and self._rejoin_limit.take(now):
-            self._listener.rejoined()
+            self.listener.rejoined()
 
     def _challenge(self, notice: Notice, place: Place, now: float) -> None:
         """Query an unknown node, unless it was just queried."""
         challenge = self._challenges.get(notice.uuid)
-        if challenge is not None and challenge.was_just_sent(
-            now, wants_reply=bool(notice.flags & WANTS_REPLY)
-        ):
+        if challenge is not None and challenge.was_just_sent(notice, now):
             return
-        if self.is_open and self._is_foreign(notice.uuid, decode_advertisement(notice.content), now):
+        if self._is_foreign(notice, now):
             return
         if notice.is_for_all:
             self._off_link.pop(notice.uuid, None)
@@ -493,17 +452,18 @@ class Announcer:
         if has_failed and (challenge := self._challenges.get(notice.uuid)) is not None:
             challenge.has_failed = True
 
-    def _is_foreign(self, uuid: UUID, advertisement: Advertisement, now: float) -> bool:
-        """Whether a node belongs to another mesh; if so, it is ignored for a while."""
-        if self.advertisement is None or advertisement.mesh == self.advertisement.mesh:
+    def _is_foreign(self, notice: Notice, now: float) -> bool:
+        """Whether a node belongs to another open mesh; if so, it is ignored for a while."""
+        ours = self.advertisement
+        if not self.is_open or ours is None or wire.decode_advertisement(notice.content).mesh == ours.mesh:
             return False
-        self._departed.add(uuid, -1, now + _FOREIGN)
+        self._departed.add(notice.uuid, -1, now + _FOREIGN)
         self.discarded += 1
         return True
 
     def _meet(self, notice: Notice, place: Place, now: float) -> None:
-        advertisement, uuid = decode_advertisement(notice.content), notice.uuid
-        if len(self._known) >= _MAX_KNOWN or (self.is_open and self._is_foreign(uuid, advertisement, now)):
+        advertisement, uuid = wire.decode_advertisement(notice.content), notice.uuid
+        if len(self._known) >= _MAX_KNOWN or self._is_foreign(notice, now):
             return
         challenge = self._challenges.pop(uuid, None)
         known = ProvenNode(uuid, place, notice.sequence, notice.content, now)
@@ -515,18 +475,14 @@ class Announcer:
         if not advertisement.probe_interval:
             self._off_ring.add(uuid)
             self.on_off_ring(now)
-        self._store_census(notice, now)
-        if not self._listener.met(uuid, advertisement, place, partial=bool(notice.flags & PARTIAL)):
+        self.census.handle_census(notice, self.link_of(uuid), now)
+        if not self.listener.met(uuid, advertisement, place, partial=bool(notice.flags & wire.PARTIAL)):
             self.forget(uuid, now)
             return
         if self.has_met(uuid):
             self.returned(uuid, now)
         if notice.flags & WANTS_REPLY and (challenge is None or challenge.echo == NO_TOKEN):
-            self._send_advertisement(uuid, place, self._flags, notice.token, now)
-
-    def _store_census(self, notice: Notice, now: float) -> None:
-        if notice.census is not None:
-            self.census.handle_census(notice.uuid, notice.census, self.link_of(notice.uuid), now)
+            self._send_advertisement(uuid, place, 0, notice.token, now)
 
     def _follow(
         self, known: ProvenNode, notice: Notice, place: Place, now: float, *, is_proven: bool
@@ -535,26 +491,25 @@ class Announcer:
         # A hub and its client ping each other every second, so waiting for silence would keep them off UDP.
         may_move = now - known.seen_at > _MOVED or known.place.relay in (self._uuid, known.uuid)
         if place.relay is not None and may_move:
-            known.is_off_link = (
-                True  # Its link no longer carries its datagrams, for example with client isolation.
-            )
+            # Its link no longer carries its datagrams, for example with client isolation.
+            known.is_off_link = True
         if known.is_at(place):
             known.seen_at = now
             if is_proven or place.relay is not None:
                 self._reroute(known, place)
             elif known.is_off_link and place.port != known.place.port and notice.flags & WANTS_REPLY:
                 self._ask_for_proof(known, notice, place, now)  # Its NAT has assigned another port.
-        elif place.relay is None and may_move and notice.kind == KIND_ADVERTISEMENT:
+        elif place.relay is None and may_move and notice.kind == wire.KIND_ADVERTISEMENT:
             if is_proven:
                 known.seen_at = now
                 self._reroute(known, place)
-                self._listener.moved(notice.uuid, decode_advertisement(notice.content), place)
+                self.listener.moved(notice.uuid, wire.decode_advertisement(notice.content), place)
             else:
                 self._ask_for_proof(known, notice, place, now)
 
     def _ask_for_proof(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
         if self._query_limit.take(now):
-            self._send_advertisement(notice.uuid, place, WANTS_REPLY | self._flags, notice.token, now)
+            self._send_advertisement(notice.uuid, place, WANTS_REPLY, notice.token, now)
             if known.place.relay is not None:
                 notice.flags &= ~WANTS_REPLY  # A second reply through the hub would move the node back there.
 
@@ -563,35 +518,32 @@ class Announcer:
         if place.relay is None:
             known.direct = place
         if place.relay != former.relay:
-            self._listener.rerouted(known.uuid, place.relay)
+            self.listener.rerouted(known.uuid, place.relay)
 
     def _handle_known(self, known: ProvenNode, notice: Notice, now: float) -> None:
-        listener, uuid = self._listener, notice.uuid
-        if notice.kind == KIND_ADVERTISEMENT:
+        listener, uuid = self.listener, notice.uuid
+        if notice.kind == wire.KIND_ADVERTISEMENT:
             advertisement = None
             if notice.content != known.content:
-                advertisement = decode_advertisement(notice.content)
+                advertisement = wire.decode_advertisement(notice.content)
                 known.content = notice.content
-            listener.heard(uuid, advertisement, partial=bool(notice.flags & PARTIAL))
+            listener.heard(uuid, advertisement, partial=bool(notice.flags & wire.PARTIAL))
             if notice.flags & WANTS_REPLY and self._reply_limit.take(now):
-                self._send_advertisement(uuid, known.place, self._flags, notice.token, now)
-            return
-        if notice.kind == KIND_DIAL_BACK:
-            listener.dial_back_requested(uuid, *decode_dial_back(notice.content))
-            return
-        if notice.kind == KIND_GOODBYE:
+                self._send_advertisement(uuid, known.place, 0, notice.token, now)
+        elif notice.kind == wire.KIND_DIAL_BACK:
+            listener.dial_back_requested(uuid, *wire.decode_reference(notice.content, maximum=1))
+        elif notice.kind == wire.KIND_GOODBYE:
             listener.said_goodbye(uuid)
-            return
-        if notice.kind == KIND_REPORT:
+        elif notice.kind == wire.KIND_REPORT:
             listener.heard(uuid, None, partial=False)
-            listener.reported(uuid, *decode_report(notice.content))
-            return
-        status = decode_member_status(notice.content)
-        listener.heard(uuid, None, partial=False)
-        if notice.kind == KIND_INDIRECT_PROBE:
-            listener.handle_indirect_probe(uuid, status)
-        elif notice.kind == KIND_INDIRECT_ACK:
-            listener.handle_indirect_ack(uuid, status)
+            listener.reported(uuid, *wire.decode_report(notice.content))
+        else:
+            status = wire.decode_member_status(notice.content)
+            listener.heard(uuid, None, partial=False)
+            if notice.kind == wire.KIND_INDIRECT_PROBE:
+                listener.handle_indirect_probe(uuid, status)
+            elif notice.kind == wire.KIND_INDIRECT_ACK:
+                listener.handle_indirect_ack(uuid, status)
 
     # -- queries
 
@@ -602,23 +554,22 @@ class Announcer:
             return
         if is_off_link or not place.interface:
             self._off_link[uuid] = None
-        is_off_link = uuid in self._off_link
-        self._challenges[uuid] = challenge = Challenge(
-            place, echo, now, self._retry_delay(place, now), is_off_link=is_off_link
+        challenge = Challenge(
+            place, echo, now, self._retry_delay(place, now), is_off_link=uuid in self._off_link
         )
+        self._challenges[uuid] = challenge
         self._due = min(self._due, challenge.due)
-        self._send_advertisement(uuid, place, WANTS_REPLY | self._flags, echo, now)
+        self._send_advertisement(uuid, place, WANTS_REPLY, echo, now)
 
     def _retry_challenge(self, uuid: UUID, challenge: Challenge, now: float) -> None:
         # The caller of `query` repeats a forwarded query, because it knows whether a hub has delivered it.
         if challenge.is_exhausted or challenge.is_left_to_hub:
             del self._challenges[uuid]
         elif challenge.retry(now, self._retry_delay(challenge.place, now)) and self._query_limit.take(now):
-            if (
-                not challenge.is_promising
-            ):  # The address may be forged, and a census would amplify the retries.
+            if not challenge.is_promising:
+                # The address may be forged, and a census would amplify the retries.
                 self.census.drop_request(uuid)
-            self._send_advertisement(uuid, challenge.place, WANTS_REPLY | self._flags, challenge.echo, now)
+            self._send_advertisement(uuid, challenge.place, WANTS_REPLY, challenge.echo, now)
 
     def _retry_delay(self, place: Place, now: float) -> float:
         return self.rtt.delay(now) + (0.0 if place.relay is None else _FORWARDED_DELAY)
@@ -630,14 +581,13 @@ class Announcer:
         return known is not None
 
     def _send_advertisement(self, uuid: UUID, place: Place, flags: int, echo: bytes, now: float) -> None:
-        content, token = self._content, self._tokens.current(now)
+        flags, content, token = flags | self._flags, self._content, self._tokens.current(now)
         if flags & WANTS_REPLY and self._timed.get(uuid, (NO_TOKEN,))[0] != token:
             self._timed[uuid] = token, now
-        if echo != NO_TOKEN and (
-            census := self.census.census_for(uuid, place, census_room(content, self._room))
-        ):
-            flags, content = flags | HAS_CENSUS, content + encode_census(census)
-        self._post(uuid, place, self._body(KIND_ADVERTISEMENT, flags, echo, content, now))
+        room = wire.census_room(content, self._room)
+        if echo != NO_TOKEN and (census := self.census.census_for(uuid, place, room)):
+            flags, content = flags | wire.HAS_CENSUS, content + wire.encode_census(census)
+        self._post(uuid, place, self._body(wire.KIND_ADVERTISEMENT, flags, echo, content, now))
 
     def _post(self, uuid: UUID, place: Place, body: bytes) -> None:
         """Queue a datagram for one node, or pass it to a hub."""
@@ -653,7 +603,7 @@ class Announcer:
 
     def _body(self, kind: int, flags: int, echo: bytes, content: bytes, now: float) -> bytes:
         self._sequence += 1
-        if kind == KIND_ADVERTISEMENT:
+        if kind == wire.KIND_ADVERTISEMENT:
             flags |= self.census.request_flags(now)
         tokens = (self._tokens.current(now), echo)
-        return encode_notice((kind, flags), self._raw, self._sequence, tokens, content)
+        return wire.encode_notice((kind, flags), self._raw, self._sequence, tokens, content)

@@ -68,9 +68,10 @@ class CensusExchange:
         others = [member for member in members if member.int != uuid.int]
         return Census(len(others), tuple(map(fingerprint, others[max(0, len(others) - limit) :])))
 
-    def handle_census(self, sender: UUID, census: Census, link: str, now: float) -> None:
-        """Store the census of a verified member. `link` is empty if it is not a neighbour."""
-        if now >= self.wanted_until:
+    def handle_census(self, notice: Notice, link: str, now: float) -> None:
+        """Store the census in a verified member's notice, if any. `link` is empty if it is not a neighbour."""
+        sender, census = notice.uuid, notice.census
+        if census is None or now >= self.wanted_until:
             return
         if (previous := self._received.get(sender)) is not None and census.count == len(census.fingerprints):
             self._departed |= set(previous.fingerprints).difference(census.fingerprints)

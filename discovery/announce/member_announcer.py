@@ -28,24 +28,11 @@ from covey.errors import ProtocolError
 from covey.security.trust.node_ids import belongs_to
 
 from ..sighting import Place, announces
+from . import wire
 from .announcer import Announcer
 from .listener import AnnouncementListener
 from .precautions import Challenge, ProvenNode
-from .wire import (
-    BEHIND,
-    BRIEF,
-    CONTENT_AT,
-    KIND_ADVERTISEMENT,
-    NO_TOKEN,
-    SEQUENCE_AT,
-    UUID_AT,
-    WANTS_REPLY,
-    Advertisement,
-    Notice,
-    decode_advertisement,
-    decode_notice,
-    encode_advertisement,
-)
+from .wire import BRIEF, KIND_ADVERTISEMENT, NO_TOKEN, WANTS_REPLY, Advertisement, Notice
 
 if TYPE_CHECKING:
     from covey.security.trust.signed_seal import MemberAnnouncements
@@ -91,8 +78,6 @@ class MemberAnnouncer(Announcer):
         self._progress_at = -inf
         """When a queried node last gave a slow answer."""
         self._is_overloaded = False
-        self._introduced: BoundedTable[UUID, None] = BoundedTable(_MAX_KEYS)
-        """The nodes that are being queried, and were sent our full advertisement."""
 
     # -- sending
 
@@ -110,7 +95,7 @@ class MemberAnnouncer(Announcer):
             interval=advertisement.interval,
             public_key=advertisement.public_key,
         )
-        self._brief = encode_advertisement(brief) or b""
+        self._brief = wire.encode_advertisement(brief) or b""
 
     def announcement(self, now: float) -> bytes:
         """Return the next datagram to broadcast."""
@@ -121,7 +106,8 @@ class MemberAnnouncer(Announcer):
         if key is not None and self._members.is_member(key):
             super()._send_advertisement(uuid, place, flags, echo, now)
         else:
-            self._post(uuid, place, self._body(KIND_ADVERTISEMENT, flags | BRIEF, echo, self._brief, now))
+            flags |= self._flags | BRIEF
+            self._post(uuid, place, self._body(KIND_ADVERTISEMENT, flags, echo, self._brief, now))
 
     def query(self, uuid: UUID, place: Place, now: float, key: bytes | None = None) -> None:
         """Query a node by a new path. An unknown one needs its `key`."""
@@ -149,12 +135,8 @@ class MemberAnnouncer(Announcer):
             return False
         self._keys[uuid] = key
         challenge = self._challenges.get(uuid)
-        if (
-            challenge is not None
-            and challenge.has_failed
-            and uuid not in self._known
-            and not self.has_met(uuid)
-        ):
+        is_new = uuid not in self._known and not self.has_met(uuid)
+        if is_new and challenge is not None and challenge.has_failed:
             return False
         super().beacon_heard(uuid, place, now, key)
         return True
@@ -170,41 +152,39 @@ class MemberAnnouncer(Announcer):
             return
         body, sender, certificate = opened
         try:
-            notice = decode_notice(body)
+            notice = wire.decode_notice(body)
             if notice.uuid != self._uuid:
                 if notice.uuid not in self._known and self._members.is_behind(datagram):
-                    notice.flags |= BEHIND
-                self._examine(notice, (sender, certificate), place, now)
+                    notice.flags |= wire.BEHIND
+                self._examine(notice, sender, certificate, place, now)
         except ProtocolError:
             self.discarded += 1
 
     def _is_redundant(self, body: bytes, place: Place, now: float) -> bool:
         """Whether an unverified broadcast repeats what a neighbour has just said, so that it can be dropped."""
-        if len(body) < CONTENT_AT or body[0] != KIND_ADVERTISEMENT:
+        if len(body) < wire.CONTENT_AT or body[0] != KIND_ADVERTISEMENT:
             return False
-        if (known := self._raw_known.get(body[UUID_AT])) is None:
-            return self._is_answer_queued(UUID(bytes=body[UUID_AT]), now)
+        if (known := self._raw_known.get(body[wire.UUID_AT])) is None:
+            return self._is_answer_queued(UUID(bytes=body[wire.UUID_AT]), now)
         if known.is_off_link:
             return False
-        if int.from_bytes(body[SEQUENCE_AT], "big") <= known.highest:
+        if int.from_bytes(body[wire.SEQUENCE_AT], "big") <= known.highest:
             return True  # A unicast has overtaken it.
         return (
             now < known.seen_at + _REDUNDANT_FOR
             and place.host == known.place.host
-            and int.from_bytes(body[CONTENT_AT:][_STATUS_AT], "big") == _digest(known.content)
+            and int.from_bytes(body[wire.CONTENT_AT :][_STATUS_AT], "big") == _digest(known.content)
         )
 
     def _examine(
-        self, notice: Notice, proof: tuple[bytes | None, bytes | None], place: Place, now: float
+        self, notice: Notice, sender: bytes | None, certificate: bytes | None, place: Place, now: float
     ) -> None:
         """Check the sender's identity, then handle the content."""
-        sender, certificate = proof
         key = sender
         if notice.kind == KIND_ADVERTISEMENT:
-            claimed = decode_advertisement(notice.content).public_key
-            if sender is not None and claimed != sender:
+            key = wire.decode_advertisement(notice.content).public_key
+            if sender is not None and key != sender:
                 raise ProtocolError("the advertisement has the key of another node")
-            key = claimed
         if key is None or not belongs_to(notice.uuid, key):
             raise ProtocolError("the node id belongs to another key")
         if certificate is None and not notice.flags & BRIEF:
@@ -223,10 +203,10 @@ class MemberAnnouncer(Announcer):
 
     def _challenge(self, notice: Notice, place: Place, now: float) -> None:
         """Query an unknown node, or connect if it could not decrypt the query, so that it learns why."""
-        if not notice.flags & BEHIND:
+        if not notice.flags & wire.BEHIND:
             super()._challenge(notice, place, now)
         elif self._query_limit.take(now):
-            self._listener.met(notice.uuid, decode_advertisement(notice.content), place, partial=True)
+            self.listener.met(notice.uuid, wire.decode_advertisement(notice.content), place, partial=True)
 
     def _is_queued(self, challenge: Challenge, now: float) -> bool:
         """Whether a query is more likely queued than lost, because slow answers to others keep arriving.
@@ -254,19 +234,15 @@ class MemberAnnouncer(Announcer):
             self._progress_at = now
         if notice.flags & BRIEF:
             # It is present, but did not yet know that we are a member. Our answer may already be on its way.
-            if challenge is None or uuid not in self._introduced or not self._is_queued(challenge, now):
-                self._introduced[uuid] = None
+            if challenge is None or not challenge.is_introduced or not self._is_queued(challenge, now):
                 self._send_challenge(uuid, place, notice.token, now)
+                if uuid in self._challenges:
+                    self._challenges[uuid].is_introduced = True
             return
-        self._introduced.pop(uuid, None)
         super()._meet(notice, place, now)
-        if (
-            notice.flags & WANTS_REPLY
-            and challenge is not None
-            and challenge.echo != NO_TOKEN
-            and uuid in self._known
-        ):
-            self._send_advertisement(uuid, place, self._flags, notice.token, now)
+        was_answered = challenge is not None and challenge.echo != NO_TOKEN
+        if notice.flags & WANTS_REPLY and was_answered and uuid in self._known:
+            self._send_advertisement(uuid, place, 0, notice.token, now)
 
     def _follow(
         self, known: ProvenNode, notice: Notice, place: Place, now: float, *, is_proven: bool
@@ -278,13 +254,11 @@ class MemberAnnouncer(Announcer):
             super()._handle_known(known, notice, now)
             return
         uuid = notice.uuid
-        self._listener.heard(uuid, None, partial=False)
-        has_changed = decode_advertisement(notice.content).status != _digest(known.content)
+        self.listener.heard(uuid, None, partial=False)
+        has_changed = wire.decode_advertisement(notice.content).status != _digest(known.content)
         if (has_changed or notice.flags & WANTS_REPLY) and self._query_limit.take(now):
-            flags = self._flags | (WANTS_REPLY if has_changed else 0)
-            self._send_advertisement(
-                uuid, known.place, flags, notice.token if notice.flags & WANTS_REPLY else NO_TOKEN, now
-            )
+            echo = notice.token if notice.flags & WANTS_REPLY else NO_TOKEN
+            self._send_advertisement(uuid, known.place, WANTS_REPLY if has_changed else 0, echo, now)
 
 
 def _digest(content: bytes) -> int:

@@ -41,7 +41,7 @@ class OpenAnnouncer(Announcer):
     def _answer(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
         """Answer a query that looks stale, because its sender needs the reply to prove that it is not."""
         if notice.flags & WANTS_REPLY and known.is_at(place) and self._reply_limit.take(now):
-            self._send_advertisement(notice.uuid, known.place, self._flags, notice.token, now)
+            self._send_advertisement(notice.uuid, known.place, 0, notice.token, now)
 
     def _handle_unverified(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
         """Handle an unverified datagram from a different address, and query the known address about any change."""

@@ -1,8 +1,4 @@
-"""Per-node announcer state, and protection against floods and replays.
-
-Echoed tokens and increasing sequence numbers prove that a node is present now. Unknown nodes are
-rate-limited.
-"""
+"""Per-node announcer state. Echoed tokens and increasing sequence numbers prove that a node is present now."""
 
 from __future__ import annotations
 
@@ -16,7 +12,7 @@ from covey.rate_limits import TokenBucket as TokenBucket
 from covey.rtt import RttEstimator as RttEstimator
 
 from ..sighting import Place
-from .wire import NO_TOKEN, TOKEN_SIZE
+from .wire import NO_TOKEN, TOKEN_SIZE, WANTS_REPLY, Notice
 
 RETRIES = (0.25, 0.5, 0.75, 1.0, 1.25)
 """Timeout in seconds for each successive query; after the last one, covey connects to the node."""
@@ -47,8 +43,6 @@ class Tokens:
     Each token belongs to one version of our advertisement, so an echo also acknowledges that version.
     """
 
-    __slots__ = ("_current", "_issued", "_random", "_rotate_at", "version")
-
     def __init__(self, random: Callable[[int], bytes]) -> None:
         self.version = 0
         self._random = random
@@ -60,7 +54,9 @@ class Tokens:
     def current(self, now: float) -> bytes:
         """Return the token to send now."""
         if now >= self._rotate_at:
-            self._current, self._rotate_at = self._fresh(), now + _TOKEN_INTERVAL
+            self._current, self._rotate_at = NO_TOKEN, now + _TOKEN_INTERVAL
+            while self._current == NO_TOKEN:
+                self._current = self._random(TOKEN_SIZE)
             self._issued[self._current] = now + _TOKEN_LIFETIME, self.version
             while not self.is_recent(next(iter(self._issued)), now):
                 self._issued.popitem(last=False)
@@ -83,30 +79,21 @@ class Tokens:
         """Return the version that a recent echo acknowledges."""
         return self._issued[echo][1]
 
-    def _fresh(self) -> bytes:
-        token = self._random(TOKEN_SIZE)
-        return token if token != NO_TOKEN else self._fresh()
 
-
-class DepartedNodes:
+class DepartedNodes(BoundedTable[UUID, tuple[int, float]]):
     """The last sequence number of each departed node, and the time until which it is ignored."""
-
-    __slots__ = ("_nodes",)
-
-    def __init__(self, limit: int) -> None:
-        self._nodes: BoundedTable[UUID, tuple[int, float]] = BoundedTable(limit)
 
     def add(self, uuid: UUID, sequence: int, until: float) -> None:
         """Remember a node."""
-        self._nodes[uuid] = (max(sequence, self.sequence(uuid)), until)
+        self[uuid] = (max(sequence, self.sequence(uuid)), until)
 
     def sequence(self, uuid: UUID) -> int:
         """Return a departed node's last sequence number, or -1 if it is unknown."""
-        return self._nodes.get(uuid, (-1, 0.0))[0]
+        return self.get(uuid, (-1, 0.0))[0]
 
     def is_ignored(self, uuid: UUID, now: float) -> bool:
         """Whether a node is still to be ignored."""
-        return uuid in self._nodes and now < self._nodes[uuid][1]
+        return uuid in self and now < self[uuid][1]
 
 
 class ProvenNode:
@@ -117,22 +104,6 @@ class ProvenNode:
         direct: its last proven UDP address; None if it has only been heard through hubs.
         acked_version: the newest version of our advertisement that it has acknowledged.
     """
-
-    __slots__ = (
-        "_marked_at",
-        "_past",
-        "_recent",
-        "acked_version",
-        "content",
-        "direct",
-        "highest",
-        "is_off_link",
-        "last_report",
-        "met_at",
-        "place",
-        "seen_at",
-        "uuid",
-    )
 
     def __init__(self, uuid: UUID, place: Place, highest: int, content: bytes, now: float) -> None:
         self.uuid = uuid
@@ -168,19 +139,9 @@ class Challenge:
 
     Attributes:
         is_off_link: whether it is off-link: a third node introduced us, so it does not receive our broadcasts.
+        is_introduced: whether a member with long-term keys was sent our full advertisement.
         sent_at: the monotonic time of the last query.
     """
-
-    __slots__ = (
-        "_quiet_until",
-        "due",
-        "echo",
-        "has_failed",
-        "is_off_link",
-        "place",
-        "sent_at",
-        "tries",
-    )
 
     def __init__(self, place: Place, echo: bytes, now: float, delay: float, *, is_off_link: bool) -> None:
         self.place = place
@@ -188,7 +149,7 @@ class Challenge:
         self.tries = 0
         self.sent_at = now
         self.due = self._quiet_until = now + RETRIES[0] + delay
-        self.has_failed = False
+        self.has_failed = self.is_introduced = False
         self.is_off_link = is_off_link
 
     @property
@@ -219,17 +180,14 @@ class Challenge:
         self.due = self._quiet_until = now + RETRIES[min(self.tries, len(RETRIES) - 1)] + delay
         return True
 
-    def was_just_sent(self, now: float, *, wants_reply: bool) -> bool:
+    def was_just_sent(self, notice: Notice, now: float) -> bool:
         """Whether it is too early to retry. If the node queries us itself, it has missed our earlier query."""
-        return self.echo != NO_TOKEN and now < (
-            self.sent_at + _CROSSING_TIME if wants_reply else self._quiet_until
-        )
+        earliest = self.sent_at + _CROSSING_TIME if notice.flags & WANTS_REPLY else self._quiet_until
+        return self.echo != NO_TOKEN and now < earliest
 
 
 class Quorum:
     """Detects that an event concerned several different nodes within a short time."""
-
-    __slots__ = ("_events",)
 
     def __init__(self) -> None:
         self._events: BoundedTable[UUID, float] = BoundedTable(_QUORUM)

@@ -65,8 +65,6 @@ HAS_CENSUS = 32
 BEHIND = 1 << 8
 """Not on the wire: the sender is a member without the newest revocation list, so it cannot read our datagrams."""
 
-PLAIN_ADVERTISEMENT = bytes((KIND_ADVERTISEMENT, 0))
-"""First bytes of an advertisement that is complete and asks for nothing."""
 UUID_AT, SEQUENCE_AT, ECHO_AT, CONTENT_AT = slice(2, 18), slice(18, 26), slice(34, 42), 42
 """Offsets in the body (see the top of this file)."""
 
@@ -81,7 +79,7 @@ MAX_SERVICES = 256
 
 _HEAD = Struct(f"!BB16sQ{TOKEN_SIZE}s{TOKEN_SIZE}s")
 _ADVERTISEMENT = Struct("!HHII32s")
-_ID_AND_NUMBER = Struct("!16sI")
+_ID_AND_NUMBER, _MAX_NUMBER = Struct("!16sI"), 0xFFFFFFFF
 _SHORT = Struct("!H")
 _CENSUS_END = Struct("!HB")
 _CENSUS_FLAGS = WANTS_CENSUS | USES_SEVERAL_LINKS
@@ -114,9 +112,7 @@ class Advertisement(Value):
     interval: float = 1.0
     """Seconds between its announcements."""
     public_key: bytes | None = None
-    """32 bytes."""
     services: tuple[str, ...] = ()
-    """Services that it offers."""
     is_silent: bool = False
     """Whether it has not published anything yet, so that subscribers need not connect."""
     has_no_subscriptions: bool = False
@@ -230,10 +226,8 @@ def encode_advertisement(advertisement: Advertisement, room: int = MAX_BODY) -> 
         if len(encoded) > MAX_BODY:
             return None
         parts += (_text(key), _SHORT.pack(len(encoded)), encoded)
-    parts.append(_SHORT.pack(min(len(advertisement.groups), 0xFFFF)))
-    parts += map(_text, advertisement.groups)
-    parts.append(_SHORT.pack(min(len(advertisement.services), 0xFFFF)))
-    parts += map(_text, advertisement.services)
+    for names in (advertisement.groups, advertisement.services):
+        parts += (_SHORT.pack(min(len(names), 0xFFFF)), *map(_text, names))
     parts.append(_encode_flags(advertisement))
     whole = b"".join(parts)
     return whole if len(whole) <= room - _HEAD.size else None
@@ -260,15 +254,9 @@ def present_in(beacon: bytes) -> bytes:
 
 
 def decode_advertisement(content: bytes) -> Advertisement:
-    """Return the advertisement in the content of a notice. Bytes after it are ignored.
-
-    Raises:
-        ProtocolError: it is too short, too long, or has an invalid value.
-    """
-    if len(content) < _ADVERTISEMENT.size:
-        raise ProtocolError(f"an advertisement has at least {_ADVERTISEMENT.size} bytes, got {len(content)}")
-    port, topics_port, interval, status, key = _ADVERTISEMENT.unpack_from(content)
-    fields = Fields(content, "an advertisement", _ADVERTISEMENT.size)
+    """Return the advertisement at the start of a notice's content. Raises ProtocolError if it is invalid."""
+    fields = Fields(content, "an advertisement")
+    port, topics_port, interval, status, key = _ADVERTISEMENT.unpack(fields.take(_ADVERTISEMENT.size))
     name, mesh = fields.text(), fields.text()
     headers = {fields.text(): fields.text(2) for _ in range(fields.count(2, MAX_HEADERS))}
     groups = tuple([fields.text() for _ in range(fields.count(2, MAX_GROUPS))])
@@ -305,41 +293,31 @@ def _checked_key(key: bytes) -> bytes:
 
 def encode_member_status(status: MemberStatus) -> bytes:
     """Encode an indirect probe or its reply; the age is capped at 49 days."""
-    return _ID_AND_NUMBER.pack(status.uuid.bytes, min(round(1000 * status.age), 0xFFFFFFFF))
+    return _ID_AND_NUMBER.pack(status.uuid.bytes, min(round(1000 * status.age), _MAX_NUMBER))
 
 
 def decode_member_status(content: bytes) -> MemberStatus:
     """Decode an indirect probe or its reply. Raises ProtocolError if it is too short."""
-    if len(content) < _ID_AND_NUMBER.size:
-        raise ProtocolError(f"a member status has {_ID_AND_NUMBER.size} bytes, got {len(content)}")
-    uuid, age = _ID_AND_NUMBER.unpack_from(content)
+    uuid, age = decode_reference(content)
     return MemberStatus(UUID(bytes=uuid), age / 1000)
-
-
-def encode_report(uuid: UUID, suspicion: Suspicion) -> bytes:
-    """Encode a report about a member."""
-    return _ID_AND_NUMBER.pack(uuid.bytes, suspicion.value)
 
 
 def decode_report(content: bytes) -> tuple[UUID, Suspicion]:
     """Decode a report. Raises ProtocolError if it is too short or its suspicion is unknown."""
-    if len(content) < _ID_AND_NUMBER.size or (report := _ID_AND_NUMBER.unpack_from(content))[1] >= len(
-        Suspicion
-    ):
-        raise ProtocolError("a report without a member, or with an unknown suspicion")
-    return UUID(bytes=report[0]), Suspicion(report[1])
+    uuid, suspicion = decode_reference(content, len(Suspicion) - 1)
+    return UUID(bytes=uuid), Suspicion(suspicion)
 
 
-def encode_dial_back(ticket: bytes, target: int) -> bytes:
-    """Encode a dial-back request: a 16-byte ticket, and the target that the receiver should connect to this node."""
-    return _ID_AND_NUMBER.pack(ticket, target)
+def encode_reference(identifier: bytes, number: int) -> bytes:
+    """Encode a report (a member and a `Suspicion`) or a dial-back request (a ticket and a target)."""
+    return _ID_AND_NUMBER.pack(identifier, number)
 
 
-def decode_dial_back(content: bytes) -> tuple[bytes, int]:
-    """Return the ticket and target of a dial-back request. Raises ProtocolError if it is invalid."""
-    if len(content) < _ID_AND_NUMBER.size or (call := _ID_AND_NUMBER.unpack_from(content))[1] > 1:
-        raise ProtocolError("a dial-back without a ticket, or to an unknown target")
-    return call
+def decode_reference(content: bytes, maximum: int = _MAX_NUMBER) -> tuple[bytes, int]:
+    """Return a 16-byte identifier and a number. Raises ProtocolError if they are cut off, or the number is too high."""
+    if len(content) < _ID_AND_NUMBER.size or (reference := _ID_AND_NUMBER.unpack_from(content))[1] > maximum:
+        raise ProtocolError(f"a notice needs an identifier and a number up to {maximum}")
+    return reference
 
 
 def _text(text: str) -> bytes:
@@ -352,8 +330,6 @@ class OpenSealing:
 
     A checksum detects damaged datagrams; it does not protect against forged ones.
     """
-
-    __slots__ = ()
 
     def seal(self, body: bytes) -> bytes:
         """Return the datagram."""

@@ -12,15 +12,13 @@ Framing and Protocol"; the key is Zyre's extension.
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 from uuid import UUID
 
 from covey.values import Value
 
 from ..medium import Announcement
-
-if TYPE_CHECKING:
-    from ..record import Discard
+from ..record import Discard
 
 PORT = 5670
 """UDP port, registered with IANA for ZRE."""
@@ -30,13 +28,8 @@ czmq joins it if ZSYS_IPV4_MCAST_ADDRESS is set to it."""
 MULTICAST_V6 = "ff02::1"
 """The link-local all-nodes group; czmq uses this address over IPv6."""
 PREFIX = b"ZRE"
-"""Prefix of every open beacon."""
 VERSION_OPEN = 1
-"""Header, uuid, port."""
 VERSION_KEYED = 3
-"""The same, followed by a CURVE public key."""
-OPEN_LENGTH = 22
-KEYED_LENGTH = 54
 MAX_DATAGRAM_SIZE = 1472
 """Maximum datagram size in bytes. Longer datagrams are not covey's, and the receive buffer truncates them."""
 BEACON_PERIOD = 4
@@ -61,10 +54,6 @@ class Beacon(Value):
     """Increases with each datagram from a sender; None if beacons can be forged (open meshes)."""
 
 
-class MalformedBeacon(ValueError):
-    """A datagram that is not an open beacon."""
-
-
 def encode(beacon: Beacon) -> bytes:
     """Return the datagram: 22 bytes, or 54 with a key."""
     if beacon.public_key is None:
@@ -72,24 +61,20 @@ def encode(beacon: Beacon) -> bytes:
     return _KEYED.pack(PREFIX, VERSION_KEYED, beacon.uuid.bytes, beacon.port, beacon.public_key)
 
 
-def decode(datagram: bytes) -> Beacon:
-    """Return the beacon in a datagram.
-
-    Raises:
-        MalformedBeacon: it is not a beacon of version 1 or 3, or has the wrong length or an invalid key.
-    """
-    if len(datagram) == OPEN_LENGTH:
+def decode(datagram: bytes) -> Beacon | None:
+    """Return the beacon in a datagram; None unless it is a valid one of version 1 or 3."""
+    if len(datagram) == _OPEN.size:
         prefix, version, uuid, port = _OPEN.unpack(datagram)
         if prefix == PREFIX and version == VERSION_OPEN:
             return Beacon(UUID(bytes=uuid), port)
-    elif len(datagram) == KEYED_LENGTH:
+    elif len(datagram) == _KEYED.size:
         prefix, version, uuid, port, key = _KEYED.unpack(datagram)
         # Open meshes have no keys, so they never import the security package.
         from covey.security.z85 import is_canonical_key
 
         if prefix == PREFIX and version == VERSION_KEYED and key != _NO_KEY and is_canonical_key(key):
             return Beacon(UUID(bytes=uuid), port, key)
-    raise MalformedBeacon(f"not an open beacon: {len(datagram)} bytes starting {datagram[:4].hex()}")
+    return None
 
 
 class OpenBeacons:
@@ -102,12 +87,7 @@ class OpenBeacons:
 
     def decode(self, datagram: bytes) -> Beacon | Discard:
         """Return the beacon, or why the datagram is ignored."""
-        try:
-            return decode(datagram)
-        except MalformedBeacon:
-            from ..record import Discard
-
-            return Discard.MALFORMED if datagram.startswith(PREFIX) else Discard.FOREIGN
+        return decode(datagram) or (Discard.MALFORMED if datagram.startswith(PREFIX) else Discard.FOREIGN)
 
 
 class BeaconCodec(Protocol):
@@ -115,8 +95,6 @@ class BeaconCodec(Protocol):
 
     def encode(self, announcement: Announcement, *, departing: bool) -> bytes:
         """Return one datagram; a sealed one is different each time."""
-        ...
 
     def decode(self, datagram: bytes) -> Beacon | Discard:
         """Return the beacon, or why the datagram is ignored. Never raises."""
-        ...

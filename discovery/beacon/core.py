@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Sequence
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -15,11 +14,9 @@ from covey.values import Value
 from ..medium import Announcement
 from ..sighting import Place, Sighting, announces
 from .codec import BEACON_PERIOD, Beacon, BeaconCodec
-from .pace import Audience, BeaconSettings, Pace, phase_of
+from .pace import DEFAULTS, Audience, BeaconSettings, Pace, phase_of
+from .replay import ReplayGuard
 from .routes import Mode, Route
-
-if TYPE_CHECKING:
-    from .replay import ReplayGuard
 
 _MAX_REORDERING = 16
 """The number of a sender's beacons that may be overtaken by a newer one that arrives on another interface."""
@@ -66,10 +63,7 @@ class BeaconCore:
     """
 
     def __init__(
-        self,
-        announcement: Announcement,
-        codec: BeaconCodec,
-        settings: BeaconSettings = BeaconSettings(),  # noqa: B008 - a frozen value
+        self, announcement: Announcement, codec: BeaconCodec, settings: BeaconSettings = DEFAULTS
     ) -> None:
         self._announcement = announcement
         self._announcer = announcement.announcer
@@ -78,7 +72,7 @@ class BeaconCore:
         self._pace = Pace(settings, phase_of(announcement.uuid))
         if self._announcer is not None:
             self._announcer.on_heal, self._announcer.on_off_ring = self._healed, self._speed_up
-        self._replay: ReplayGuard | None = None
+        self._replay = ReplayGuard(settings.known)
         self._audience = Audience(settings.known)
         self._unknown_nodes = RateLimits(
             settings.strangers, _UNKNOWN_NODE_BURST, _MAX_TRACKED_ADDRESSES, _GLOBAL_UNKNOWN_NODE_LIMIT
@@ -88,17 +82,14 @@ class BeaconCore:
         self._beacon_at = 0.0
         self._unanswered: set[Mode] = set()
         self._outgoing: list[tuple[Route, bytes]] = []
-        self.stale = 0
-        """The number of replayed beacons that are too old to be explained by reordering."""
+        self.on_replay: Callable[[str], None] = lambda _source: None
+        """Called with the source of a replayed beacon that is too old to be explained by reordering."""
         self._counts: Counter[str] = Counter()
         """Counters, keyed by their names in the statistics."""
 
     @property
     def interval(self) -> float:
-        """The current interval between our beacons, in seconds.
-
-        Nodes that receive the same beacons use about the same interval.
-        """
+        """The current seconds between our beacons. Nodes that receive the same beacons use about the same interval."""
         return self._pace.interval
 
     @property
@@ -143,7 +134,8 @@ class BeaconCore:
         """Queue the datagrams that are due. Answers use the new node's mode; others rotate through the modes."""
         if now < self._pace.next_timeout():
             return
-        self._forget_silent(now)
+        self._audience.forget_silent(now, self._settings.forget_after * self._pace.interval)
+        self._count_nodes()
         if not self._pace.is_due(now):
             return
         modes = self._unanswered
@@ -166,32 +158,20 @@ class BeaconCore:
         if self._announcer is not None:
             for copies in self._announcer.reports_to_broadcast(len(self._routes), now):
                 self._outgoing += zip(self._routes, copies, strict=True)
-                self._counts["sent"] += len(copies)
 
     def datagrams_to_send(self) -> list[tuple[Route, bytes]]:
         """Return the queued datagrams with their routes, and clear the queue."""
         outgoing, self._outgoing = self._outgoing, []
+        self._counts["sent"] += len(outgoing)
         return outgoing
 
     def receive_datagram(
-        self,
-        datagram: bytes,
-        source: str,
-        interface: str,
-        now: float,
-        mode: Mode = Mode.BROADCAST,
-        index: int = 0,
+        self, datagram: bytes, place: Place, now: float, mode: Mode = Mode.BROADCAST
     ) -> Sighting | None:
-        """Handle a datagram.
-
-        Args:
-            mode: how the datagram was addressed; a new node is answered the same way.
-            index: the interface index; 0 if it is unknown.
-
-        Returns:
-            The sighting of another node; None if there is nothing new, or the datagram is our own.
-        """
+        """Return the sighting in a datagram, or None if it has no news. A new node is answered in the same `mode`."""
         self._counts["received"] += 1
+        if self._announcer is not None and self._announcer.is_redundant_beacon(datagram):
+            return None
         beacon = self._codec.decode(datagram)
         if not isinstance(beacon, Beacon):
             self._counts[beacon.value] += 1
@@ -199,34 +179,22 @@ class BeaconCore:
         if beacon.uuid == self._announcement.uuid:
             self._counts["own"] += 1
             return None
-        if beacon.sequence is not None and not self._is_new(beacon.uuid, beacon.sequence):
+        if beacon.sequence is not None and not self._replay.accept(beacon.uuid, beacon.sequence):
             self._counts["replayed"] += 1
-            age = self._replay.age(beacon.uuid, beacon.sequence) if self._replay is not None else 0
-            self.stale += age > _MAX_REORDERING
+            if self._replay.age(beacon.uuid, beacon.sequence) > _MAX_REORDERING:
+                self.on_replay(place.host)
             return None
-        if beacon.sequence is None and self._is_rate_limited(beacon.uuid, source, now):
+        if beacon.sequence is None and self._is_rate_limited(beacon.uuid, place.host, now):
             self._counts["rationed"] += 1
             return None
         self._record_sender(beacon, now, mode)
-        return _sighting(beacon, Place(source, 0, interface, index))
+        return _sighting(beacon, place)
 
     def _is_rate_limited(self, uuid: UUID, source: str, now: float) -> bool:
         """Whether an address has exceeded its rate limit for unknown nodes in open beacons."""
         if self._audience.knows(uuid) or (self._announcer is not None and announces(uuid)):
             return False
         return not self._unknown_nodes.take(source, now)
-
-    def _is_new(self, uuid: UUID, sequence: int) -> bool:
-        """Whether a sealed beacon is newer than all earlier ones from its sender."""
-        if self._replay is None:
-            from .replay import ReplayGuard
-
-            self._replay = ReplayGuard(self._settings.known)
-        return self._replay.accept(uuid, sequence)
-
-    def count_skipped(self) -> None:
-        """Count a beacon that was skipped undecoded because the announcer already knows its sender."""
-        self._counts["received"] += 1
 
     def send_failed(self) -> None:
         """Count a datagram that the kernel refused."""
@@ -243,9 +211,7 @@ class BeaconCore:
         if announcer is None or announcer.advertisement is None:
             return
         self._advertise_intervals()
-        for route in routes:
-            self._outgoing.append((route, announcer.announcement(now)))
-            self._counts["sent"] += 1
+        self._outgoing += [(route, announcer.announcement(now)) for route in routes]
 
     def _advertise_intervals(self) -> None:
         if self._announcer is not None and (current := self._announcer.advertisement) is not None:
@@ -270,7 +236,6 @@ class BeaconCore:
         """Queue one datagram per route; each is sealed separately, so that the second does not look like a replay."""
         for route in routes:
             self._outgoing.append((route, self._codec.encode(self._announcement, departing=departing)))
-            self._counts["sent"] += 1
 
     def _is_beacon_due(self, now: float) -> bool:
         """Whether to send a plain beacon with an announcement: once per interval, or less often in large meshes.
@@ -302,11 +267,6 @@ class BeaconCore:
             self._unanswered.add(mode)
             self._count_nodes()
             self._pace.newcomer_heard(now)
-
-    def _forget_silent(self, now: float) -> None:
-        """Drop nodes that have been silent for too long."""
-        self._audience.forget_silent(now, self._settings.forget_after * self._pace.interval)
-        self._count_nodes()
 
     def _count_nodes(self) -> None:
         met = self._announcer.met if self._announcer is not None else 0

@@ -86,11 +86,6 @@ class FloodFilter:
         """Unblock the addresses whose filter has expired."""
         self.blocked = {source: until for source, until in self.blocked.items() if until > now}
 
-    @property
-    def expires_at(self) -> float:
-        """When to call `expire`; infinity if no address is blocked."""
-        return min(self.blocked.values(), default=inf)
-
 
 def build_filter(sources: Sequence[str], family: int) -> bytes:
     """Return a classic BPF program that drops all but one in 64 datagrams from these addresses."""

@@ -123,4 +123,4 @@ class LinuxSocket(UdpSocket):
                     mode = Mode.MULTICAST_V4
             elif kind == _IPV6_PKTINFO and len(content) >= _PKTINFO6.size:
                 index = _PKTINFO6.unpack_from(content)[1]
-        return Datagram(data, (address[0].partition("%")[0], address[1]), index, mode)
+        return Datagram(data, address[0].partition("%")[0], address[1], index, mode)

@@ -64,6 +64,9 @@ class BeaconSettings(Value):
     """
 
 
+DEFAULTS = BeaconSettings()
+
+
 class Pace:
     """The send schedule of one node; all times are monotonic seconds.
 
@@ -73,21 +76,6 @@ class Pace:
     Attributes:
         interval: seconds between regular beacons, stretched so that all nodes together stay within `segment_rate`.
     """
-
-    __slots__ = (
-        "_answer",
-        "_backoff",
-        "_burst",
-        "_heard",
-        "_is_on_ring",
-        "_last_answer",
-        "_last_pause",
-        "_last_sent",
-        "_phase",
-        "_regular",
-        "_settings",
-        "interval",
-    )
 
     def __init__(self, settings: BeaconSettings, phase: float = 0.0) -> None:
         self._settings = settings
@@ -199,8 +187,6 @@ class Audience:
     Nodes that were heard once are tracked separately: forged ones appear once, and must neither lengthen our interval
     nor displace real nodes.
     """
-
-    __slots__ = ("_once", "_regular")
 
     def __init__(self, limit: int) -> None:
         self._regular: BoundedTable[UUID, float] = BoundedTable(limit)

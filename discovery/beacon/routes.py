@@ -34,11 +34,7 @@ class Route(Value):
 
 
 def plan_routes(interfaces: Iterable[Interface], modes: Collection[Mode]) -> tuple[Route, ...]:
-    """Return a route for each of these interfaces and modes.
-
-    Args:
-        modes: the modes to use; an interface that does not support one gets no route for it.
-    """
+    """Return a route for each of these interfaces and each of these modes that it supports."""
     return tuple(
         Route(mode, interface, destination)
         for interface in interfaces

@@ -4,7 +4,7 @@ Every received datagram goes to `BeaconService._receive`, which distinguishes tw
 
 ::
 
-    an announcement of a covey node ──► Announcer.receive ──► once the node is proven: its listener (`FoundNodes.met`)
+    an announcement of a covey node ──► Announcer.receive ──► once the node is proven: its listener (`Membership.met`)
     a beacon ──► core: a sighting ──┬── of a covey node ──► Announcer.beacon_heard, which asks for an announcement
                                     └── of a plain ZRE node, or a goodbye ──► the sink (`Runtime.sighted`)
 
@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Sequence
+from itertools import product
 from math import floor, inf
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
@@ -25,7 +26,7 @@ from msgspec.structs import replace
 from covey.errors import InterfaceError, ResourceError
 from covey.system.interface import Flag, Interface
 from covey.system.interfaces import list_interfaces
-from covey.timers import due_at
+from covey.timers import EarliestTimer
 from covey.unexpected import contained
 
 from ..announce.wire import PREFIX
@@ -41,7 +42,7 @@ from ..medium import Announcement, SightingSink
 from ..sighting import Place
 from .codec import PORT, BeaconCodec, OpenBeacons
 from .core import BeaconCore, BeaconStatistics
-from .pace import BeaconSettings, phase_of
+from .pace import DEFAULTS, BeaconSettings, phase_of
 from .routes import Mode, Route, plan_routes
 from .sockets import BeaconSockets
 from .udp import Datagram
@@ -66,8 +67,8 @@ send several datagrams.
 """
 _MIN_BATCHED_RATE = 10.0
 """Announcements per second below which delaying reads would cause more wake-ups than it saves."""
-_BRIDGE_QUERIES, _BRIDGE_QUERY_INTERVAL = 2, 0.1
-"""How often a new node announces itself on container bridges, and the seconds in between. Then it only listens."""
+_BRIDGE_QUERY_INTERVAL = 0.1
+"""Seconds between the two announcements of a new node on container bridges. Then it only listens."""
 _CHANGE_DEBOUNCE = 0.01
 """Debounce time in seconds for changes to the advertisement."""
 
@@ -103,7 +104,7 @@ class BeaconService:
         interfaces: Sequence[str] = (),
         port: int = PORT,
         modes: Collection[Mode] | None = None,
-        settings: BeaconSettings = BeaconSettings(),  # noqa: B008 - a frozen value
+        settings: BeaconSettings = DEFAULTS,
     ) -> None:
         self.replayed: Callable[[str], None] | None = None
         """Called with the source of a replayed beacon."""
@@ -131,16 +132,17 @@ class BeaconService:
         self._calm_after = settings.calm_after
         self._node_count = 0
         self._changed_at = -inf
-        self._change: asyncio.TimerHandle | None = None
+        self._change = EarliestTimer(self.announce)
         self._watch: InterfaceWatch | None = None
-        self._watch_later: asyncio.TimerHandle | None = None
-        self._bridge_timer: asyncio.TimerHandle | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._watch_later = EarliestTimer(self._watch_host)
+        self._bridge_timer = EarliestTimer(self._query_bridges)
+        self._timer = EarliestTimer(self._on_timer)
         self._sleep: SleepDetector | None = None
         self._has_no_network = False
 
     async def __aenter__(self) -> Self:
         """Start announcing and listening."""
+        self._core.on_replay = self.replayed or self._core.on_replay
         try:
             self._routes = self._plan_or_wait(may_raise=True)
             self._add_listen_routes()
@@ -150,20 +152,18 @@ class BeaconService:
         except BaseException:
             self._sockets.close()
             raise
-        self._watch_later = asyncio.get_running_loop().call_later(_WATCH_DELAY, self._watch_host)
+        self._watch_later.set(_now() + _WATCH_DELAY)
         if self._announcer is not None:
-            self._announcer.attach(self._transmit, self._changed)
-            self._query_bridges(_BRIDGE_QUERIES)
+            self._announcer.attach(self._transmit, lambda: self._change.set(_now() + _CHANGE_DEBOUNCE))
+            self._query_bridges()
+            self._bridge_timer.set(_now() + _BRIDGE_QUERY_INTERVAL)
         return self
 
-    def _query_bridges(self, count: int) -> None:
+    def _query_bridges(self) -> None:
         """Announce this node to its machine's containers, whose next announcement may be a minute away."""
         assert self._announcer is not None, "only announcements are answered at once"
-        loop, bridges = asyncio.get_running_loop(), self._bridge_routes()
-        for route in bridges:
-            self._sockets.send(self._announcer.announcement(loop.time()), route)
-        if bridges and count > 1:
-            self._bridge_timer = loop.call_later(_BRIDGE_QUERY_INTERVAL, self._query_bridges, count - 1)
+        for route in self._bridge_routes():
+            self._sockets.send(self._announcer.announcement(_now()), route)
 
     def _bridge_routes(self) -> list[Route]:
         routes = (route for route in self._listen_routes if route.mode is Mode.BROADCAST)
@@ -179,25 +179,18 @@ class BeaconService:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Send a goodbye and stop."""
-        for timer in (self._watch_later, self._bridge_timer):
-            if timer is not None:
-                timer.cancel()
         if self._watch is not None:
             self._watch.stop()
         if self._announcer is not None:
             self._announcer.detach()
-            self._send_remote_goodbyes(self._announcer.off_link_places())
-        if self._change is not None:
-            self._change.cancel()
+            places = self._announcer.off_link_places()
+            for datagram, place in product(self._core.goodbyes() if places else (), places):
+                self._sockets.answer(datagram, place)
         self._core.leave()
         self._transmit()
+        for timer in (self._timer, self._change, self._watch_later, self._bridge_timer):
+            timer.cancel()
         self._sockets.close()
-
-    def _send_remote_goodbyes(self, places: list[Place]) -> None:
-        """Send goodbyes to nodes beyond the link."""
-        for datagram in self._core.goodbyes() if places else ():
-            for place in places:
-                self._sockets.answer(datagram, place)
 
     @property
     def interfaces(self) -> tuple[Interface, ...]:
@@ -215,7 +208,7 @@ class BeaconService:
 
     def announce(self) -> None:
         """Send a beacon now, followed by the same burst as at startup."""
-        self._changed_at = now = asyncio.get_running_loop().time()
+        self._changed_at = now = _now()
         self._core.start(self._routes, now)
         self._transmit()
 
@@ -257,10 +250,9 @@ class BeaconService:
             self._interfaces_changed()
         except (OSError, MemoryError) as error:
             _logger.info("beacon: cannot list the interfaces: %s", error)
-            self._watch_later = asyncio.get_running_loop().call_later(_WATCH_DELAY, self._watch_host)
+            self._watch_later.set(_now() + _WATCH_DELAY)
 
     def _interfaces_changed(self) -> None:
-        """Adapt to changed interfaces."""
         self._add_listen_routes()
         routes = self._plan_or_wait()
         if routes != self._routes:
@@ -269,7 +261,7 @@ class BeaconService:
             has_lost_address = not _addresses(self._routes) <= _addresses(routes)
             self._use_routes(routes)
             if has_lost_address and self._announcer is not None:
-                self._announcer.relocated()
+                self._announcer.listener.relocated()
 
     def _add_listen_routes(self) -> None:
         """Also listen for IPv6-only nodes and for nodes in this host's containers, unless interfaces are pinned."""
@@ -279,9 +271,8 @@ class BeaconService:
         found = [candidate.interface for candidate in candidates if candidate.is_used]
         names = {interface.name for interface in found if interface.family == 4}
         container_bridges = [candidate.interface for candidate in candidates if candidate.reason == INNER]
-        listen_routes = plan_routes(
-            [interface for interface in found if interface.name in names], [Mode.MULTICAST_V6]
-        )
+        dual_stack = [interface for interface in found if interface.name in names]
+        listen_routes = plan_routes(dual_stack, [Mode.MULTICAST_V6])
         listen_routes += plan_routes(container_bridges, [Mode.BROADCAST])
         if listen_routes == self._listen_routes:
             return
@@ -316,32 +307,15 @@ class BeaconService:
         self._has_no_network = bool(reason)
         return routes
 
-    def _changed(self) -> None:
-        """Announce a change several times, as any datagram may be lost."""
-        if self._change is None:
-            self._change = asyncio.get_running_loop().call_later(_CHANGE_DEBOUNCE, self._announce_change)
-
-    def _announce_change(self) -> None:
-        self._change = None
-        self.announce()
-
     def _receive(self, datagram: Datagram, place: Place) -> None:
         if self.overheard is not None:
             self.overheard(datagram, place)
-        now, announcer = asyncio.get_running_loop().time(), self._announcer
+        now, announcer = _now(), self._announcer
         if datagram.data.startswith(PREFIX):
             if announcer is not None:
                 announcer.receive(datagram.data, place, now)
             return
-        if announcer is not None and announcer.is_redundant_beacon(datagram.data):
-            self._core.count_skipped()
-            return
-        stale = self._core.stale
-        sighting = self._core.receive_datagram(
-            datagram.data, place.host, place.interface, now, datagram.mode, place.index
-        )
-        if self._core.stale != stale and self.replayed is not None:
-            self.replayed(place.host)
+        sighting = self._core.receive_datagram(datagram.data, place, now, datagram.mode)
         if sighting is None:
             return
         if (
@@ -353,7 +327,7 @@ class BeaconService:
 
     def _read_delay(self) -> float:
         """Return how many seconds reads may be delayed: less during churn, and 0 in small meshes."""
-        core, now = self._core, asyncio.get_running_loop().time()
+        core, now = self._core, _now()
         if core.node_count != self._node_count:
             self._node_count, self._changed_at = core.node_count, now
         if core.is_stretched and now >= self._changed_at + self._calm_after:
@@ -363,8 +337,7 @@ class BeaconService:
         return _LARGE_MESH_READ_DELAY if core.node_count >= _LARGE_MESH else 0.0
 
     def _on_timer(self) -> None:
-        self._timer = None
-        now = asyncio.get_running_loop().time()
+        now = _now()
         with contained("the beacon timer"):
             if self._sleep is not None and self._sleep.slept():
                 self._use_routes(self._plan_or_wait())
@@ -373,12 +346,12 @@ class BeaconService:
                 if self._announcer is not None:
                     self._announcer.handle_timeout(now)
                 self._transmit()
-        if self._timer is None:
+        if self._timer.handle is None:
             self._wake_at(now + _ERROR_RETRY_DELAY)
 
     def _transmit(self) -> None:
         """Send the queued datagrams and set the timer."""
-        self._core.broadcast_reports(asyncio.get_running_loop().time())
+        self._core.broadcast_reports(_now())
         for route, datagram in self._core.datagrams_to_send():
             if not self._sockets.send(datagram, route):
                 self._core.send_failed()
@@ -390,19 +363,13 @@ class BeaconService:
         self._wake_at(deadline)
 
     def _wake_at(self, deadline: float) -> None:
-        """Set the timer, unless it is already set to expire earlier."""
-        loop = asyncio.get_running_loop()
-        now = loop.time()
-        if self._timer is not None:
-            # Never postpone a timer that is due: a busy node gets here again before the timer can run.
-            if due_at(self._timer) <= max(deadline, now) < inf:
-                return
-            self._timer.cancel()
-            self._timer = None
-        if deadline < inf:
-            # The failure detector wakes the process at this phase of each second anyway.
-            check_at = floor(now - self._phase + _SUSPEND_CHECK_INTERVAL) + self._phase
-            self._timer = loop.call_at(min(max(deadline, now), check_at), self._on_timer)
+        # The failure detector wakes the process at this phase of each second anyway.
+        check_at = floor(_now() - self._phase + _SUSPEND_CHECK_INTERVAL) + self._phase
+        self._timer.set(min(deadline, check_at))
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()
 
 
 def _addresses(routes: tuple[Route, ...]) -> set[str]:

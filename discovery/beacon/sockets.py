@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from math import inf
 from typing import TYPE_CHECKING
 
 from covey.bounded import BoundedTable
 from covey.rate_limits import TokenBucket
 from covey.system.interface import Interface
 from covey.system.readers import socket_watcher
+from covey.timers import EarliestTimer
 from covey.unexpected import note
 
 from ..sighting import Place
@@ -76,7 +78,7 @@ class BeaconSockets:
         self._pauses: dict[UdpSocket, asyncio.TimerHandle] = {}
         """Timers of the sockets that the event loop is currently not watching."""
         self._flood_filters: dict[UdpSocket, FloodFilter] = {}
-        self._expiry_timers: dict[UdpSocket, asyncio.TimerHandle] = {}
+        self._unblock_timer = EarliestTimer(self._block_flooders)
         self._full_wakeups = TokenBucket(*full_wakeups)
         self._flood_pause = flood_pause
         self._unanswered: BoundedTable[str, int] = BoundedTable(_MAX_HOSTS)
@@ -95,15 +97,7 @@ class BeaconSockets:
         return sum(udp.overrun for udp in (*self._shared.values(), *self._own.values()))
 
     def use(self, routes: tuple[Route, ...], heard: tuple[Route, ...] = ()) -> None:
-        """Use these routes from now on; must be called in a running event loop.
-
-        Args:
-            routes: routes for sending and receiving.
-            heard: further routes, only for receiving and answering.
-
-        Raises:
-            ResourceError: a port cannot be shared.
-        """
+        """Use these routes from now on, `heard` only to receive and answer. Raises ResourceError if a port is taken."""
         families = dict.fromkeys(_family(route) for route in (*routes, *heard))
         for family in families:
             if family not in self._shared:
@@ -128,10 +122,10 @@ class BeaconSockets:
         watcher = socket_watcher(asyncio.get_running_loop())
         for udp in (*self._shared.values(), *self._own.values()):
             watcher.remove_reader(udp.fileno())
-            for timers in (self._pauses, self._expiry_timers):
-                if udp in timers:
-                    timers.pop(udp).cancel()
+            if udp in self._pauses:
+                self._pauses.pop(udp).cancel()
             udp.close()
+        self._unblock_timer.cancel()
         self._flood_filters.clear()
         self._shared.clear()
         self._own.clear()
@@ -139,21 +133,15 @@ class BeaconSockets:
     def send(self, datagram: bytes, route: Route) -> bool:
         """Send, and return whether the kernel accepted it; repeated refusals are logged once."""
         key = (route.interface.name, route.mode)
-        family = _family(route)
         try:
-            (self._own or self._shared)[family].send(datagram, route)
+            (self._own or self._shared)[_family(route)].send(datagram, route)
         except OSError as error:
-            is_new = key not in self.refusals
-            self.refusals[key] = error.strerror or str(error)
-            if is_new:
+            reason = error.strerror or str(error)
+            if key not in self.refusals:
                 # The kernel refuses a link-local address until duplicate address detection has finished.
-                _logger.log(
-                    logging.INFO if route.mode is Mode.MULTICAST_V6 else logging.WARNING,
-                    "beacon (%s) on %s: %s; trying again",
-                    route.mode.value,
-                    route.interface.name,
-                    self.refusals[key],
-                )
+                level = logging.INFO if route.mode is Mode.MULTICAST_V6 else logging.WARNING
+                _logger.log(level, "beacon (%s) on %s: %s; trying again", route.mode.value, key[0], reason)
+            self.refusals[key] = reason
             return False
         self.refusals.pop(key, None)
         return True
@@ -186,14 +174,7 @@ class BeaconSockets:
         if ":" in place.host:
             return place.index  # it matters only for link-local addresses
         if (index := self._send_indexes.get(key := (place.host, place.index))) is None:
-            networks = (
-                interface
-                for interface in self._interfaces
-                if interface.index == place.index and interface.family == 4
-            )
-            index = self._send_indexes[key] = (
-                place.index if any(network.reaches(place.host) for network in networks) else 0
-            )
+            index = self._send_indexes[key] = place.index if place.index in self._links_of(place.host) else 0
         return index
 
     def _read(self, udp: UdpSocket) -> UdpSocket:
@@ -243,7 +224,8 @@ class BeaconSockets:
 
     def _place(self, datagram: Datagram) -> Place | None:
         """Return the source of a datagram, or None if it arrived on an interface that is not in use."""
-        source, index = datagram.source, datagram.index or self._index_of(datagram.source)
+        source = datagram.source
+        index = datagram.index or next(self._links_of(source), 0)  # Some systems do not report the interface.
         name = self._names.get(index)
         if name is not None:
             return Place(source, datagram.port, name, index)
@@ -251,12 +233,10 @@ class BeaconSockets:
         local = self._addresses.get(source)
         return None if local is None else Place(source, datagram.port, *local)
 
-    def _index_of(self, source: str) -> int:
-        """Return the interface whose network contains a source, for systems that do not report the interface."""
-        networks = (
-            interface for interface in self._interfaces if interface.family == 4 and ":" not in source
-        )
-        return next((network.index for network in networks if network.reaches(source)), 0)
+    def _links_of(self, host: str) -> Iterator[int]:
+        """Yield the indexes of the interfaces whose IPv4 network contains a host."""
+        networks = (interface for interface in self._interfaces if interface.family == 4 and ":" not in host)
+        return (network.index for network in networks if network.reaches(host))
 
     def _pause_reading(self, udp: UdpSocket, pause: float) -> None:
         """Stop reading for a moment; the kernel drops datagrams that do not fit in its buffer."""
@@ -274,19 +254,14 @@ class BeaconSockets:
             self._flood_filters[udp] = FloodFilter()
         for source in self._flood_filters[udp].count_read(sources, loop.time(), udp.overrun):
             _logger.warning("beacon: %s is flooding the port; dropping most of its datagrams", source)
-            self._block_flooders(udp)
+            self._block_flooders()
 
-    def _block_flooders(self, udp: UdpSocket) -> None:
+    def _block_flooders(self) -> None:
         """Block the flooding addresses until the next check."""
-        flood_filter = self._flood_filters[udp]
-        flood_filter.expire(asyncio.get_running_loop().time())
-        udp.block_sources(list(flood_filter.blocked))
-        if udp in self._expiry_timers:
-            self._expiry_timers.pop(udp).cancel()
-        if flood_filter.blocked:
-            self._expiry_timers[udp] = asyncio.get_running_loop().call_at(
-                flood_filter.expires_at, self._block_flooders, udp
-            )
+        for udp, flood_filter in self._flood_filters.items():
+            flood_filter.expire(asyncio.get_running_loop().time())
+            udp.block_sources(list(flood_filter.blocked))
+            self._unblock_timer.set(min(flood_filter.blocked.values(), default=inf))
 
 
 def _open(family: int, port: int, own: int | None = None) -> UdpSocket:

@@ -6,18 +6,19 @@ import errno
 import socket
 import sys
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
 from covey.errors import ResourceError
 from covey.system.interface import Interface
 from covey.system.sockets import bind_port, open_socket
+from covey.values import Value
 
 from .codec import MAX_DATAGRAM_SIZE
 from .routes import Mode, Route
 
-_REASONS = {
-    errno.EACCES: ("not permitted to this user", "choose a port above 1023"),
-    errno.EPERM: ("not permitted to this user", "choose a port above 1023"),
-}
+_REASONS = dict.fromkeys(
+    (errno.EACCES, errno.EPERM), ("not permitted to this user", "choose a port above 1023")
+)
 """Reason and advice for each error of a failed bind."""
 _RECEIVE_BUFFER = 1 << 20
 """Size of the receive buffer in bytes. It is large because hundreds of nodes that start together send beacons within
@@ -28,24 +29,16 @@ _SEND_BUFFER = 1 << 20
 _SHARING = tuple(getattr(socket, name) for name in ("SO_REUSEADDR", "SO_REUSEPORT") if hasattr(socket, name))
 
 
-class Datagram:
-    """A received datagram.
+class Datagram(Value):
+    """A received datagram, with its sender's numeric address (without zone) and port."""
 
-    Attributes:
-        data: at most `MAX_DATAGRAM_SIZE` bytes.
-        source: numeric address, without zone.
-        port: the sender's port.
-        index: index of the interface on which it arrived; 0 if the system does not report it.
-        mode: how it was addressed; `Mode.BROADCAST` if the system does not report it.
-    """
-
-    __slots__ = ("data", "index", "mode", "port", "source")
-
-    def __init__(self, data: bytes, source: tuple[str, int], index: int, mode: Mode) -> None:
-        self.data = data
-        self.source, self.port = source
-        self.index = index
-        self.mode = mode
+    data: bytes
+    source: str
+    port: int
+    index: int
+    """Index of the interface on which it arrived; 0 if the system does not report it."""
+    mode: Mode
+    """How it was addressed; `Mode.BROADCAST` if the system does not report it."""
 
 
 def bind_shared(
@@ -147,10 +140,8 @@ class UdpSocket:
         refused: OSError | None = None
         for membership in self._joined - wanted:
             self._joined.discard(membership)
-            try:
+            with suppress(OSError):  # the interface is gone, and so is the membership
                 self._socket.setsockopt(level, leave, membership)
-            except OSError:
-                continue  # the interface is gone, and so is the membership
         for membership in wanted - self._joined:
             try:
                 self._socket.setsockopt(level, join, membership)
@@ -185,6 +176,5 @@ class UdpSocket:
         except BlockingIOError:
             return None
         if self._is_ipv6:
-            source = (address[0].partition("%")[0], address[1])
-            return Datagram(data, source, address[3], Mode.MULTICAST_V6)
-        return Datagram(data, address, 0, Mode.BROADCAST)
+            return Datagram(data, address[0].partition("%")[0], address[1], address[3], Mode.MULTICAST_V6)
+        return Datagram(data, address[0], address[1], 0, Mode.BROADCAST)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import cached_property
 from math import inf
 
 
@@ -27,8 +28,11 @@ class EarliestTimer:
         self.handle: asyncio.TimerHandle | None = None
         self._callback = callback
         self._tolerance = tolerance
-        self._loop = asyncio.get_running_loop()
         self._late_at = -inf
+
+    @cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        return asyncio.get_running_loop()  # The timer's owner may be created before the loop runs.
 
     def set(self, due: float) -> None:
         """Schedule the callback at a loop time, unless an earlier one is set. Infinity means never."""

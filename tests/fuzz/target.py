@@ -95,7 +95,7 @@ def decoder(
             value = read(given)
         except allowed:
             return
-        if write is None:
+        if write is None or value is None:
             return
         again = write(value)
         assert read(again) == value, f"{value!r} is written as {again!r}, which is read differently"

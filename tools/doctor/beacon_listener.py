@@ -11,11 +11,11 @@ from collections.abc import Mapping, Sequence
 from typing import Self
 from uuid import UUID, uuid4
 
-from covey.discovery.beacon.codec import PORT, Beacon, BeaconCodec, encode
+from covey.discovery.beacon.codec import PORT, Beacon, BeaconCodec, decode, encode
 from covey.discovery.beacon.routes import Mode, Route, plan_routes
 from covey.discovery.beacon.sockets import BeaconSockets
 from covey.discovery.beacon.udp import Datagram
-from covey.discovery.nearby import NearbyNodes, open_beacon
+from covey.discovery.nearby import NearbyNodes
 from covey.discovery.sighting import Place
 from covey.system.interface import Interface
 
@@ -114,7 +114,7 @@ class BeaconListener:
         )
 
     def _handle_datagram(self, datagram: Datagram, place: Place) -> None:
-        found = open_beacon(datagram.data)
+        found = decode(datagram.data)
         if found is not None and found.uuid in self._tracked:
             self.heard[found.uuid] += 1
         else:

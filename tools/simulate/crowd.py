@@ -7,7 +7,7 @@ from functools import partial
 from math import inf
 
 from covey.discovery.announce.precautions import Quorum
-from covey.discovery.announce.wire import MAGIC, PLAIN_ADVERTISEMENT, Suspicion
+from covey.discovery.announce.wire import KIND_ADVERTISEMENT, MAGIC, Suspicion
 from covey.discovery.beacon.pace import BeaconSettings
 from covey.mesh.peers.actions import SendReport
 
@@ -18,7 +18,7 @@ from .network import Host, Network
 _NEIGHBOURS, _MONITORS, _SECTION = 2, 3, 13
 """Number of hosts on each side of a node: its neighbours, those that start monitors when it fails, and those in a
 monitor's peer table."""
-_ANNOUNCEMENT = MAGIC + PLAIN_ADVERTISEMENT
+_ANNOUNCEMENT = MAGIC + bytes((KIND_ADVERTISEMENT, 0))
 _HEAL_INTERVAL = 0.5
 """Minimum seconds between two passes over all nodes when lost ones return."""
 

@@ -109,8 +109,8 @@ class FullNode(MembershipHost):
         """Handle a datagram."""
         if datagram.startswith(PREFIX):
             self.announcer.receive(datagram, place, now)
-        elif not self.announcer.is_redundant_beacon(datagram):
-            sighting = self.core.receive_datagram(datagram, place.host, place.interface, now, mode)
+        else:
+            sighting = self.core.receive_datagram(datagram, place, now, mode)
             if sighting is not None and sighting.is_departure:
                 self._membership.sighted(sighting)
             elif sighting is not None:

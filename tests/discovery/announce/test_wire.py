@@ -22,7 +22,7 @@ from covey.discovery.announce.wire import (
     encode_advertisement,
     encode_member_status,
     encode_notice,
-    encode_report,
+    encode_reference,
 )
 from covey.errors import ProtocolError
 
@@ -143,7 +143,7 @@ VECTOR = (
 
 @pytest.mark.parametrize("suspicion", Suspicion)
 def test_a_report_survives_a_round_trip(suspicion: Suspicion) -> None:
-    assert decode_report(encode_report(UUID(int=7), suspicion)) == (UUID(int=7), suspicion)
+    assert decode_report(encode_reference(UUID(int=7).bytes, suspicion.value)) == (UUID(int=7), suspicion)
 
 
 @pytest.mark.parametrize("content", [bytes(19), bytes(19) + b"\x02"], ids=["short", "unknown suspicion"])

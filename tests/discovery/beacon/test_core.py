@@ -56,7 +56,7 @@ def started(
 
 
 def hear(core: BeaconCore, datagram: bytes, now: float = 1.0, source: str = "10.0.0.2") -> Sighting | None:
-    return core.receive_datagram(datagram, source, "eth0", now)
+    return core.receive_datagram(datagram, Place(source, 0, "eth0", 0), now)
 
 
 def test_announces_on_every_route_the_moment_it_starts() -> None:
@@ -158,15 +158,15 @@ def test_a_newcomer_is_answered_in_the_mode_that_it_used() -> None:
     core = BeaconCore(Announcement(ME, 4000), OpenBeacons(), QUIET)
     core.start([ETH0, GROUP], 0.0)
     core.datagrams_to_send()
-    core.receive_datagram(encode(Beacon(YOU, 5000)), "10.0.0.2", "eth0", 0.5, Mode.MULTICAST_V4)
-    core.receive_datagram(encode(Beacon(YOU, 5000)), "10.0.0.2", "eth0", 0.5, Mode.BROADCAST)
+    core.receive_datagram(encode(Beacon(YOU, 5000)), Place("10.0.0.2", 0, "eth0", 0), 0.5, Mode.MULTICAST_V4)
+    core.receive_datagram(encode(Beacon(YOU, 5000)), Place("10.0.0.2", 0, "eth0", 0), 0.5, Mode.BROADCAST)
     core.handle_timeout(0.5)
     assert [route for route, _ in core.datagrams_to_send()] == [GROUP]
 
 
 def test_a_link_local_source_is_an_endpoint_with_its_zone() -> None:
     sighting = started().receive_datagram(
-        encode(Beacon(YOU, 5000)), "fe80::2", "eth0", 0.5, Mode.MULTICAST_V6
+        encode(Beacon(YOU, 5000)), Place("fe80::2", 0, "eth0", 0), 0.5, Mode.MULTICAST_V6
     )
     assert sighting is not None
     assert sighting.endpoint == "tcp://[fe80::2%eth0]:5000"
@@ -277,7 +277,7 @@ class Segment:
         for uuid, core in self.cores.items():
             if self.random.random() < self.loss:
                 continue
-            sighting = core.receive_datagram(datagram, f"10.0.0.{sender.int}", "eth0", now)
+            sighting = core.receive_datagram(datagram, Place(f"10.0.0.{sender.int}", 0, "eth0", 0), now)
             if sighting is not None:
                 self.sightings[uuid].add(sighting.uuid)
 
@@ -390,9 +390,12 @@ def test_unknown_nodes_are_rate_limited_per_address_without_affecting_others() -
     heard = 0
     for number in range(3000):
         datagram = encode(Beacon(UUID(int=100 + number), 4000))
-        heard += core.receive_datagram(datagram, "10.0.0.9", "eth0", 100.0 + number / 1000) is not None
+        heard += (
+            core.receive_datagram(datagram, Place("10.0.0.9", 0, "eth0", 0), 100.0 + number / 1000)
+            is not None
+        )
     assert heard == pytest.approx(500 + 300, abs=2)
     assert core.statistics().rationed == 3000 - heard
     for now in (103.0, 103.5):
         datagram = encode(Beacon(UUID(int=2), 4000))
-        assert core.receive_datagram(datagram, "10.0.0.2", "eth0", now) is not None
+        assert core.receive_datagram(datagram, Place("10.0.0.2", 0, "eth0", 0), now) is not None

@@ -29,7 +29,7 @@ def test_only_an_address_that_floods_for_over_a_second_is_detected() -> None:
     [(at, source)] = flood(flood_filter, 100.0, 3.0)
     assert source == "10.0.0.9"
     assert 101.0 < at < 102.0
-    assert flood_filter.expires_at == pytest.approx(at + 5.0)
+    assert flood_filter.blocked == {source: pytest.approx(at + 5.0)}
 
 
 def test_a_slow_reader_detects_a_flood_from_the_kernels_drop_count() -> None:
@@ -55,7 +55,7 @@ def test_many_nodes_starting_together_are_not_a_flood() -> None:
 def test_a_flooding_address_is_measured_again_after_a_while() -> None:
     flood_filter = FloodFilter()
     flood(flood_filter, 100.0, 3.0)
-    flood_filter.expire(flood_filter.expires_at)
+    flood_filter.expire(min(flood_filter.blocked.values()))
     assert flood_filter.blocked == {}
     assert [source for _, source in flood(flood_filter, 110.0, 3.0)] == ["10.0.0.9"]
 

@@ -12,7 +12,7 @@ from covey.discovery.beacon.routes import Mode, Route
 from covey.discovery.beacon.sealed import SealedBeacons
 from covey.discovery.medium import Announcement
 from covey.discovery.record import Discard
-from covey.discovery.sighting import Sighting
+from covey.discovery.sighting import Place, Sighting
 from covey.errors import OptionError
 from covey.security.mesh_seals import BeaconSealer
 from covey.security.secret import Secret
@@ -39,7 +39,7 @@ def member() -> BeaconCore:
 
 
 def hear(core: BeaconCore, datagram: bytes, source: str = "10.0.0.2") -> Sighting | None:
-    return core.receive_datagram(datagram, source, "eth0", 0.5)
+    return core.receive_datagram(datagram, Place(source, 0, "eth0", 0), 0.5)
 
 
 def test_members_read_each_other() -> None:

@@ -11,6 +11,7 @@ from covey.discovery.beacon.core import BeaconCore
 from covey.discovery.beacon.sealed import SignedBeacons
 from covey.discovery.medium import Announcement
 from covey.discovery.record import Discard
+from covey.discovery.sighting import Place
 from covey.errors import OptionError
 from covey.security.curve.keys import CurveKeys
 from covey.security.mesh_seals import SealedBeacon
@@ -82,12 +83,16 @@ def test_a_replayed_goodbye_is_stale() -> None:
     core = BeaconCore(announcement(ALICE), listener_codec(), BeaconSettings(burst=()))
     core.start([ETH0], 0.0)
     bob = SignedBeacons(sealer(BOB), 100)
-    goodbye = bob.encode(announcement(BOB), departing=True)
+    goodbye, stale = bob.encode(announcement(BOB), departing=True), []
+    core.on_replay = stale.append
     for _ in range(20):
-        heard = core.receive_datagram(bob.encode(announcement(BOB), departing=False), "10.0.0.2", "eth0", 0.5)
+        heard = core.receive_datagram(
+            bob.encode(announcement(BOB), departing=False), Place("10.0.0.2", 0, "eth0", 0), 0.5
+        )
         assert heard is not None
-    assert core.receive_datagram(goodbye, "10.0.0.9", "eth0", 0.6) is None
-    assert core.statistics().replayed == core.stale == 1
+    assert core.receive_datagram(goodbye, Place("10.0.0.9", 0, "eth0", 0), 0.6) is None
+    assert core.statistics().replayed == 1
+    assert stale == ["10.0.0.9"]
 
 
 def test_ids_belong_to_keys() -> None:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from covey.discovery.beacon.codec import Beacon, MalformedBeacon, decode, encode
+from covey.discovery.beacon.codec import Beacon, decode, encode
 
 UUID_A = UUID("00112233445566778899aabbccddeeff")
 KEYS = st.integers(1, 2**255 - 20).map(lambda key: key.to_bytes(32, "little"))
@@ -35,12 +35,9 @@ def test_decodes_what_it_encodes(uuid: UUID, port: int, key: bytes | None) -> No
 @pytest.mark.integration
 @given(st.binary(max_size=80) | st.binary(max_size=60).map(lambda rest: b"ZRE" + rest))
 @settings(max_examples=300)
-def test_garbage_raises_only_malformed_beacon(datagram: bytes) -> None:
-    try:
-        beacon = decode(datagram)
-    except MalformedBeacon:
-        return
-    assert encode(beacon) == datagram
+def test_garbage_is_refused_without_an_error(datagram: bytes) -> None:
+    beacon = decode(datagram)
+    assert beacon is None or encode(beacon) == datagram
 
 
 @pytest.mark.parametrize(
@@ -58,5 +55,4 @@ def test_garbage_raises_only_malformed_beacon(datagram: bytes) -> None:
     ],
 )
 def test_refuses_wrong_versions_lengths_and_empty_keys(datagram: bytes) -> None:
-    with pytest.raises(MalformedBeacon):
-        decode(datagram)
+    assert decode(datagram) is None
