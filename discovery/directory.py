@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import enum
 from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -95,8 +95,6 @@ class Directory:
         self._others: OrderedDict[UUID, NodeRecord] = OrderedDict()
         self._by_endpoint: dict[str, UUID] = {}
         """The node that was last seen at each endpoint."""
-        self._by_name: dict[str, set[UUID]] = {}
-        """Connected nodes by name."""
         self.refused = 0
         """The number of unknown nodes that were ignored because of the limit."""
 
@@ -116,13 +114,11 @@ class Directory:
 
     def receive_sighting(self, sighting: Sighting, now: float) -> list[Change]:
         """Handle a sighting; return the changes."""
-        endpoint = sighting.endpoint
+        endpoint, record = sighting.endpoint, self.get(sighting.uuid)
         if endpoint is None:
-            record = self._connected.get(sighting.uuid)  # only the owner removes connected nodes
-            return (
-                self.node_departed(sighting.uuid) if record is None else [Change(ChangeKind.DEPARTED, record)]
-            )
-        record = self.get(sighting.uuid)
+            if record is not None and record.is_connected:  # Only the owner removes connected nodes.
+                return [Change(ChangeKind.DEPARTED, record)]
+            return self.node_departed(sighting.uuid)
         if record is None:
             return self._add(sighting, endpoint, now)
         if record.public_key is not None and sighting.public_key not in (None, record.public_key):
@@ -144,11 +140,12 @@ class Directory:
         if record is None:
             return []
         self._connected[uuid] = record = replace(record, is_connected=True, name=name)
-        if not name:
-            return []
-        uuids = self._by_name.setdefault(name, set())
-        uuids.add(uuid)
-        return [Change(ChangeKind.NAMESAKE, record)] if len(uuids) > 1 else []
+        return [Change(ChangeKind.NAMESAKE, record)] if name and self._namesakes(record) else []
+
+    def _namesakes(self, record: NodeRecord) -> list[NodeRecord]:
+        return [
+            other for other in self._connected.values() if other.name == record.name and other is not record
+        ]
 
     def has_namesake(self, uuid: UUID) -> bool:
         """Whether another connected node has the name of this connected one, but a different key.
@@ -156,18 +153,16 @@ class Directory:
         Several programs of one member have the same name and key.
         """
         record = self._connected.get(uuid)
-        if record is None:
+        if record is None or not record.name:
             return False
-        others = [
-            self._connected[node_id] for node_id in self._by_name.get(record.name, ()) if node_id != uuid
-        ]
-        return any(other.public_key is None or other.public_key != record.public_key for other in others)
+        return any(
+            one.public_key is None or one.public_key != record.public_key for one in self._namesakes(record)
+        )
 
     def node_disconnected(self, uuid: UUID, now: float) -> None:
         """Mark a node as no longer connected; the record stays for `timeout`."""
         record = self._connected.pop(uuid, None)
         if record is not None:
-            self._unindex_name(record)
             is_long = sum(map(len, record.headers.values())) > _MAX_KEPT_HEADERS
             headers = {} if is_long else record.headers
             self._others[uuid] = replace(record, is_connected=False, last_seen=now, headers=headers)
@@ -177,8 +172,7 @@ class Directory:
         record = self._connected.pop(uuid, None) or self._others.pop(uuid, None)
         if record is None:
             return []
-        self._unindex_name(record)
-        self._unindex_endpoints(record)
+        self._unindex(record.uuid, record.endpoints)
         return [Change(ChangeKind.DEPARTED, record)]
 
     def handle_timeout(self, now: float) -> list[Change]:
@@ -194,7 +188,7 @@ class Directory:
 
     def _evict_oldest(self) -> Change:
         _, record = self._others.popitem(last=False)
-        self._unindex_endpoints(record)
+        self._unindex(record.uuid, record.endpoints)
         return Change(ChangeKind.FORGOTTEN, record)
 
     def _add(self, sighting: Sighting, endpoint: str, now: float) -> list[Change]:
@@ -210,11 +204,9 @@ class Directory:
         return [*changes, *self._index_endpoint(sighting.uuid, endpoint), Change(ChangeKind.APPEARED, record)]
 
     def _merged(self, record: NodeRecord, sighting: Sighting, endpoint: str, now: float) -> NodeRecord:
-        """Return the record, updated from a sighting."""
         others = (known for known in record.endpoints if known.endpoint != endpoint)
         endpoints = (*others, EndpointRecord(endpoint, sighting.via, sighting.interface, now))
-        if len(endpoints) > _MAX_ENDPOINTS:
-            self._unindex_endpoint(record.uuid, endpoints[0].endpoint)
+        self._unindex(record.uuid, endpoints[:-_MAX_ENDPOINTS])
         return replace(
             record,
             endpoints=endpoints[-_MAX_ENDPOINTS:],
@@ -238,19 +230,7 @@ class Directory:
         del self._others[previous.uuid]
         return [Change(ChangeKind.SUPERSEDED, previous)]
 
-    def _unindex_name(self, record: NodeRecord) -> None:
-        """Remove a node from the index of connected nodes by name."""
-        uuids = self._by_name.get(record.name)
-        if uuids is not None:
-            uuids.discard(record.uuid)
-            if not uuids:
-                del self._by_name[record.name]
-
-    def _unindex_endpoints(self, record: NodeRecord) -> None:
-        """Remove a node from the index of endpoints."""
-        for entry in record.endpoints:
-            self._unindex_endpoint(record.uuid, entry.endpoint)
-
-    def _unindex_endpoint(self, uuid: UUID, endpoint: str) -> None:
-        if self._by_endpoint.get(endpoint) == uuid:
-            del self._by_endpoint[endpoint]
+    def _unindex(self, uuid: UUID, endpoints: Iterable[EndpointRecord]) -> None:
+        for entry in endpoints:
+            if self._by_endpoint.get(entry.endpoint) == uuid:
+                del self._by_endpoint[entry.endpoint]

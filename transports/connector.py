@@ -20,12 +20,12 @@ class Backoff:
         base: first delay in seconds.
         maximum: largest delay in seconds. If it is not above `base`, all delays are `base` plus jitter, as in
             libzmq without RECONNECT_IVL_MAX.
-        uniform: returns a number in [0, 1).
+        uniform: returns a number in [0, 1); by default, there is no jitter.
     """
 
     __slots__ = ("_attempts", "_base", "_maximum", "_uniform")
 
-    def __init__(self, base: float, maximum: float, uniform: Callable[[], float]) -> None:
+    def __init__(self, base: float, maximum: float, uniform: Callable[[], float] = float) -> None:
         self._base = base
         self._maximum = maximum
         self._uniform = uniform

@@ -29,21 +29,11 @@ from covey.bounded import BoundedTable
 from covey.errors import ProtocolError
 from covey.values import Value
 
+from . import wire
 from .clients import ClientTable
 from .remote import Remote
 from .store import TupleChange, TupleStore
-from .wire import (
-    HUB_ID_SIZE,
-    MAX_HUBS,
-    MAX_WATCHED,
-    ControlMessage,
-    Interest,
-    Message,
-    Publish,
-    decode,
-    encode,
-    key_digest,
-)
+from .wire import ControlMessage, Interest, Publish, encode
 
 _SWEEP_INTERVAL = 5.0
 """Seconds between checks for tuples that have expired or need a refresh."""
@@ -65,15 +55,9 @@ class Outgoing(Value):
 
 
 class GossipCore:
-    """One node of a gossip network.
-
-    Args:
-        tuples: the maximum number of tuples.
-        clients: the maximum number of clients.
+    """One node of a gossip network, with at most this many `tuples` and `clients`.
 
     Attributes:
-        store: the known tuples.
-        clients: the current clients.
         malformed: the number of frames that could not be decoded.
     """
 
@@ -124,7 +108,7 @@ class GossipCore:
 
     def watch(self, keys: Iterable[str]) -> None:
         """Ask the hubs for the refreshes of these keys, in place of the previous ones."""
-        watched = set(map(key_digest, keys))
+        watched = set(map(wire.key_digest, keys))
         if watched != self._watched:
             self._watched = watched
             self._send_interests()
@@ -234,9 +218,9 @@ class GossipCore:
         if not remote.accepts_interest:
             return
         others = [other.hub_id for other in self._connected_remotes().values() if other is not remote]
-        hubs = tuple(hub for hub in others if len(hub) == HUB_ID_SIZE)[:MAX_HUBS]
+        hubs = tuple(hub for hub in others if len(hub) == wire.HUB_ID_SIZE)[: wire.MAX_HUBS]
         # A hub that cannot be named gets no other bridge, so this node forwards everything to it.
-        if self.clients or len(hubs) < len(others) or len(self._watched) > MAX_WATCHED:
+        if self.clients or len(hubs) < len(others) or len(self._watched) > wire.MAX_WATCHED:
             interest = Interest(wants_all=True, hubs=hubs)
         else:
             interest = Interest(hubs=hubs, watched=b"".join(sorted(self._watched)))
@@ -294,9 +278,9 @@ class GossipCore:
 
     # -- tuples
 
-    def _decode(self, frame: bytes) -> Message | None:
+    def _decode(self, frame: bytes) -> wire.Message | None:
         try:
-            return decode(frame)
+            return wire.decode(frame)
         except ProtocolError:
             self.malformed += 1
             return None

@@ -13,6 +13,7 @@ import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from math import inf
 from typing import TYPE_CHECKING, Any
 
@@ -72,9 +73,9 @@ _TARGET_HUBS = 2
 """Hubs to stay connected to, as one may fail."""
 _FIRST_TRIES, _MAX_TRIES = 2, 1024
 """Addresses tried concurrently; the number doubles up to the maximum until enough hubs respond."""
-_FIRST_DELAY, _MAX_DELAY = 1.0, 60.0
-"""Seconds that an address is skipped, doubling up to the maximum. A load balancer may later route it to
-another machine."""
+_RETRY_DELAYS = (1.0, 60.0)
+"""First and longest delay in seconds before a registration is repeated, or a skipped address is tried again. A load
+balancer may later route it to another machine."""
 
 _logger = logging.getLogger(__name__)
 
@@ -95,8 +96,8 @@ class HubChoice:
         self.found: dict[SocketAddress, float] = {}
         """The addresses of the name, and when a name server last returned each."""
         self.connected: set[SocketAddress] = set()
-        self._skipped: dict[SocketAddress, tuple[float, float]] = {}
-        """For each skipped address, when the skip ends and how long it is."""
+        self._skipped: dict[SocketAddress, tuple[float, Backoff]] = {}
+        """For each skipped address, when the skip ends, and the length of the next one."""
         self._tries = _FIRST_TRIES
 
     def answer(self, addresses: Iterable[SocketAddress], now: float) -> None:
@@ -106,9 +107,8 @@ class HubChoice:
 
     def skip(self, address: SocketAddress, now: float) -> None:
         """Skip an address for a while, as it leads to this node itself, or to a hub that is connected already."""
-        _, delay = self._skipped.get(address, (now, _FIRST_DELAY / 2))
-        delay = min(2 * delay, _MAX_DELAY)
-        self._skipped[address] = (now + delay, delay)
+        backoff = self._skipped[address][1] if address in self._skipped else Backoff(*_RETRY_DELAYS)
+        self._skipped[address] = (now + backoff.next_delay(), backoff)
         self.connected.discard(address)
 
     def wanted(self, now: float) -> list[SocketAddress]:
@@ -131,20 +131,8 @@ class HubChoice:
         return address not in self.found, address[0], str(address[1])
 
 
-class _Link:
+class _Client:
     """A connection to one address of a hub."""
-
-    __slots__ = (
-        "address",
-        "dealer",
-        "is_syncing",
-        "is_visit",
-        "number",
-        "process",
-        "relay",
-        "source",
-        "task",
-    )
 
     def __init__(self, number: int, address: SocketAddress, *, is_visit: bool) -> None:
         self.number = number
@@ -197,15 +185,15 @@ class HubConnections:
         self._relays = relays
         self._contained = contained("gossip with a hub")
         self._tasks: asyncio.TaskGroup
-        self._links: dict[int, _Link] = {}
-        self._last_number = 0
+        self._clients: dict[int, _Client] = {}
+        self._numbers = count(1)
         self._changed = asyncio.Event()
         """Set briefly when the network changed, or a hub connected or disconnected."""
 
     @property
     def addresses(self) -> list[SocketAddress]:
         """The addresses of the connected hubs."""
-        return [link.address for link in self._links.values() if link.process is not None]
+        return [client.address for client in self._clients.values() if client.process is not None]
 
     @property
     def upstream(self) -> bytes:
@@ -214,19 +202,19 @@ class HubConnections:
 
     def _lasting_hubs(self) -> list[bytes]:
         """Return the process IDs of the connected hubs, except those that are only being visited."""
-        processes = (link.process for link in self._links.values() if not link.is_visit)
+        processes = (client.process for client in self._clients.values() if not client.is_visit)
         return [process for process in processes if process is not None and len(process) == HUB_ID_SIZE]
 
     def send(self, number: int, frame: bytes) -> None:
         """Send a frame to a hub. Raises CoveyError if it cannot be sent now."""
-        if (link := self._links.get(number)) is not None:
-            link.dealer.send_nowait(frame)
+        if (client := self._clients.get(number)) is not None:
+            client.dealer.send_nowait(frame)
 
     def network_changed(self) -> None:
         """Close connections from addresses that we no longer have, and connect again at once."""
-        for link in self._links.values():
-            if source_towards(link.address) != link.source:
-                link.task.cancel()
+        for client in self._clients.values():
+            if source_towards(client.address) != client.source:
+                client.task.cancel()
         self._wake_waiters()
 
     async def run(self, names: Sequence[TcpAddress]) -> None:
@@ -243,10 +231,10 @@ class HubConnections:
                 self._synced()
 
     async def _stay_connected(self, name: TcpAddress, choice: HubChoice) -> None:
-        """Stay connected to hubs of one name."""
-        links = dict[SocketAddress, _Link]()
+        clients = dict[SocketAddress, _Client]()
         backoff = Backoff(0.5, 10.0, random.random)
-        visit_at, visit_delay = inf, self._timings.first_visit
+        visit_at, visits = inf, Backoff(self._timings.first_visit, _MAX_VISIT_INTERVAL)
+        visit_delay = visits.next_delay()
         was_resolved = True
         while True:
             try:
@@ -259,167 +247,164 @@ class HubConnections:
                 self._attempt_failed(choice)
             now = asyncio.get_running_loop().time()
             wanted = choice.wanted(now)
-            for address in links.keys() - wanted:
-                links.pop(address).task.cancel()
+            for address in clients.keys() - wanted:
+                clients.pop(address).task.cancel()
             for address in wanted:
-                if address not in links or links[address].task.done():
-                    links[address] = self._connect(address, choice)
+                if address not in clients or clients[address].task.done():
+                    clients[address] = self._connect(address, choice)
             if choice.connected:
                 backoff.reset()
             visit_at = min(visit_at, now + visit_delay) if choice.connected else inf
             if now >= visit_at:
                 self._connect(random.choice(tuple(choice.found)), choice, is_visit=True)
-                visit_at, visit_delay = inf, min(2 * visit_delay, _MAX_VISIT_INTERVAL)
+                visit_at, visit_delay = inf, visits.next_delay()
             delay = self._timings.refresh if choice.connected else backoff.next_delay()
             delay = min(delay, max(min(choice.next_timeout(now), visit_at) - now, 0.1))
             with suppress(TimeoutError):
                 async with asyncio.timeout(delay):
                     await self._changed.wait()
 
-    def _connect(self, address: SocketAddress, choice: HubChoice, *, is_visit: bool = False) -> _Link:
-        """Start a connection to one address."""
-        self._last_number += 1
-        link = _Link(self._last_number, address, is_visit=is_visit)
-        link.task = self._tasks.create_task(
-            self._run_client(link, choice), name=f"gossip with {address[1][0]}"
-        )
+    def _connect(self, address: SocketAddress, choice: HubChoice, *, is_visit: bool = False) -> _Client:
+        client = _Client(next(self._numbers), address, is_visit=is_visit)
+        name = f"gossip with {address[1][0]}"
+        client.task = self._tasks.create_task(self._run_client(client, choice), name=name)
         # The address is connected again only after this task is done.
-        link.task.add_done_callback(lambda task: self._wake_waiters() if task.cancelled() else None)
-        return link
+        client.task.add_done_callback(lambda task: self._wake_waiters() if task.cancelled() else None)
+        return client
 
-    async def _run_client(self, link: _Link, choice: HubChoice) -> None:
+    async def _run_client(self, client: _Client, choice: HubChoice) -> None:
         """Be a client of one hub until cancelled, or until the connection proves redundant.
 
         A visit ends after a short time. It merges groups of nodes that have not found each other, for example behind a
         load balancer.
         """
-        host, port, *scope = link.address[1]
+        host, port, *scope = client.address[1]
         zone = f"%{scope[1]}" if scope and scope[1] else ""
         try:
             with self._contained:
                 async with (
-                    Dealer(**_CLIENT_OPTIONS, **CONNECTION_OPTIONS) as link.dealer,
+                    Dealer(**_CLIENT_OPTIONS, **CONNECTION_OPTIONS) as client.dealer,
                     asyncio.TaskGroup() as tasks,
                 ):
-                    self._links[link.number] = link
-                    listener = tasks.create_task(self._listen(link))
-                    watcher = tasks.create_task(self._watch(link, choice, tasks))
-                    await link.dealer.connect(f"tcp://{TcpAddress(f'{host}{zone}', int(str(port)))}")
+                    self._clients[client.number] = client
+                    listener = tasks.create_task(self._listen(client))
+                    watcher = tasks.create_task(self._watch(client, choice, tasks))
+                    await client.dealer.connect(f"tcp://{TcpAddress(f'{host}{zone}', int(str(port)))}")
                     await watcher
                     listener.cancel()
-                    self._forget_relay(link)
+                    self._forget_relay(client)
         finally:
-            self._links.pop(link.number, None)
-            self._forget_relay(link)
-            self._core.remote_removed(link.number)
-            if not link.is_visit:
-                choice.connected.discard(link.address)
+            self._clients.pop(client.number, None)
+            self._forget_relay(client)
+            self._core.remote_removed(client.number)
+            if not client.is_visit:
+                choice.connected.discard(client.address)
 
-    async def _listen(self, link: _Link) -> None:
-        async for frames in link.dealer:
+    async def _listen(self, client: _Client) -> None:
+        async for frames in client.dealer:
             if self._relays is not None and frames[0].startswith(RELAYED):
-                if link.relay is not None:
+                if client.relay is not None:
                     with self._contained:
-                        self._relays.handle_message(link.relay[0], frames[0])
-            elif link.is_syncing and frames == [_PONG]:
-                link.is_syncing = False
+                        self._relays.handle_message(client.relay[0], frames[0])
+            elif client.is_syncing and frames == [_PONG]:
+                client.is_syncing = False
                 self.has_answer = True
-                if not link.is_visit:
+                if not client.is_visit:
                     self._synced()
             elif len(frames) == 1:
                 with self._contained:
-                    self._core.remote_message(link.number, frames[0], asyncio.get_running_loop().time())
+                    self._core.remote_message(client.number, frames[0], asyncio.get_running_loop().time())
                     self._flush()
 
-    async def _watch(self, link: _Link, choice: HubChoice, tasks: asyncio.TaskGroup) -> None:
+    async def _watch(self, client: _Client, choice: HubChoice, tasks: asyncio.TaskGroup) -> None:
         """Watch one connection; return when it is no longer needed."""
-        async for event in link.dealer.events():
+        async for event in client.dealer.events():
             if isinstance(event, HandshakeSucceeded):
-                if self._is_redundant(link, event.peer.metadata):
-                    if not link.is_visit:
-                        choice.skip(link.address, asyncio.get_running_loop().time())
+                if self._is_redundant(client, event.peer.metadata):
+                    if not client.is_visit:
+                        choice.skip(client.address, asyncio.get_running_loop().time())
                         self.has_answer |= event.peer.metadata.get(PROCESS) == self._process
                         self._attempt_failed(choice)
                         self._wake_waiters()
                     return
-                self._start_session(link, event.peer.metadata, tasks)
-                if link.is_visit:
+                self._start_session(client, event.peer.metadata, tasks)
+                if client.is_visit:
                     await asyncio.sleep(_VISIT_TIME)
                     return
-                choice.connected.add(link.address)
+                choice.connected.add(client.address)
                 self._wake_waiters()
             elif isinstance(event, Disconnected):
-                link.process = None
-                self._forget_relay(link)
-                self._core.remote_disconnected(link.number)
+                client.process = None
+                self._forget_relay(client)
+                self._core.remote_disconnected(client.number)
                 self._flush()
-                choice.connected.discard(link.address)
+                choice.connected.discard(client.address)
                 self._wake_waiters()
             elif isinstance(event, Retried):
                 self._attempt_failed(choice)
 
-    def _start_session(self, link: _Link, metadata: Mapping[str, bytes], tasks: asyncio.TaskGroup) -> None:
+    def _start_session(
+        self, client: _Client, metadata: Mapping[str, bytes], tasks: asyncio.TaskGroup
+    ) -> None:
         """Register at the hub's relay, and exchange all tuples."""
-        link.process = metadata.get(PROCESS, b"")
+        client.process = metadata.get(PROCESS, b"")
         if self._relays is not None and RELAY in metadata:
             # This comes first, so that the node can be called as soon as others learn of it.
-            self._use_relay(link, self._relays, metadata, tasks)
+            self._use_relay(client, self._relays, metadata, tasks)
         self._hub_connected()
         now = asyncio.get_running_loop().time()
-        self._core.remote_connected(link.number, now, link.process, accepts_interest=UPSTREAM in metadata)
+        self._core.remote_connected(client.number, now, client.process, accepts_interest=UPSTREAM in metadata)
         self._flush()
-        link.is_syncing = True
-        self._try_send(link, _PING)  # Its answer follows the hub's tuples.
+        client.is_syncing = True
+        self._try_send(client, _PING)  # Its answer follows the hub's tuples.
 
-    def _try_send(self, link: _Link, frame: bytes) -> None:
+    def _try_send(self, client: _Client, frame: bytes) -> None:
         with suppress(CoveyError):  # The connection has just ended, and the next one starts over.
-            link.dealer.send_nowait(frame)
+            client.dealer.send_nowait(frame)
 
     def _use_relay(
-        self, link: _Link, relays: RelayClient, metadata: Mapping[str, bytes], tasks: asyncio.TaskGroup
+        self, client: _Client, relays: RelayClient, metadata: Mapping[str, bytes], tasks: asyncio.TaskGroup
     ) -> None:
         """Register this node at a hub's relay, and again for as long as the hub does not know it as a member."""
 
         def register() -> None:
-            self._try_send(link, relays.registration(hub))
+            self._try_send(client, relays.registration(hub))
             if hub.send is not None:  # Other members may query this node before it has read the reply.
                 relays.datagrams.opt_in(hub.send)
 
         async def repeat() -> None:
-            delay = _FIRST_DELAY
+            backoff = Backoff(*_RETRY_DELAYS)
             while True:
-                await asyncio.sleep(delay)
+                await asyncio.sleep(backoff.next_delay())
                 if hub.sees:
                     return
                 register()
-                delay = min(2 * delay, _MAX_DELAY)
 
-        self._forget_relay(link)
+        self._forget_relay(client)
         nonce = metadata[RELAY] if len(metadata[RELAY]) == NONCE_SIZE else UNKNOWN_NONCE
         # The hub of another open mesh relays connections, but it cannot monitor nodes that are not its peers.
         forwards = metadata.get(FORWARDS) == relays.datagrams.listener.mesh_name
-        hub = relays.add_hub(link.address, nonce, partial(self._try_send, link) if forwards else None)
-        link.relay = hub, tasks.create_task(repeat())
+        hub = relays.add_hub(client.address, nonce, partial(self._try_send, client) if forwards else None)
+        client.relay = hub, tasks.create_task(repeat())
         register()
 
-    def _forget_relay(self, link: _Link) -> None:
-        if link.relay is not None and self._relays is not None:
-            (hub, registering), link.relay = link.relay, None
+    def _forget_relay(self, client: _Client) -> None:
+        if client.relay is not None and self._relays is not None:
+            (hub, registering), client.relay = client.relay, None
             registering.cancel()
             self._relays.remove_hub(hub)
 
-    def _is_redundant(self, link: _Link, metadata: Mapping[str, bytes]) -> bool:
+    def _is_redundant(self, client: _Client, metadata: Mapping[str, bytes]) -> bool:
         """Whether a connection leads to this node itself, or to tuples that it already receives."""
         process = metadata.get(PROCESS, b"")
         if not process:
-            return link.is_visit  # Without a process ID, it may be a hub that is connected already.
+            return client.is_visit  # Without a process ID, it may be a hub that is connected already.
         known = [self._process, *self._lasting_hubs()]
-        if not link.is_visit:
+        if not client.is_visit:
             return process in known
-        is_visited = any(other.process == process for other in self._links.values())
+        is_visited = any(other.process == process for other in self._clients.values())
         return is_visited or any(hub == process or hub in metadata.get(UPSTREAM, b"") for hub in known)
 
     def _wake_waiters(self) -> None:
-        """Wake all tasks that wait for a change."""
         self._changed.set()
         self._changed.clear()

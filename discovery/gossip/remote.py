@@ -28,17 +28,6 @@ class Remote:
         interest: the last INTEREST that was sent since HELLO.
     """
 
-    __slots__ = (
-        "_ceiling",
-        "_hello_at",
-        "accepts_interest",
-        "hub_id",
-        "interest",
-        "interval",
-        "is_connected",
-        "ping_at",
-    )
-
     def __init__(self) -> None:
         self.hub_id = b""
         self.accepts_interest = False

@@ -26,18 +26,9 @@ from ..interfaces import routable_addresses
 from ..medium import Announcement, SightingSink
 from ..reach import check_host, own_address
 from ..relay.wire import MAGIC as RELAYED
+from . import hubs
 from .core import GossipCore
-from .hubs import (
-    CONNECTION_OPTIONS,
-    ECHO,
-    FORWARDS,
-    MAX_ECHO,
-    PROCESS,
-    RELAY,
-    UPSTREAM,
-    HubConnections,
-    HubTimings,
-)
+from .hubs import HubConnections, HubTimings
 from .reporter import SightingReporter
 from .wire import HUB_ID_SIZE, GossipCodec, OpenTuples
 
@@ -56,7 +47,7 @@ _MAX_SHARED = 4096
 """Maximum number of other nodes that this one publishes."""
 _BIND_RETRY_INTERVAL = 10.0
 """Seconds between attempts to bind the hub's port while another program uses it."""
-_MAX_CLIENT_ADDRESSES = 64
+_MAX_ADDRESSES = 64
 """Maximum number of client addresses stored; they determine which of our addresses to announce."""
 _NOTIFY_DISCONNECT = 2
 """The `router_notify` value that reports each disconnect as an empty message."""
@@ -76,14 +67,6 @@ class GossipNetwork(Value):
     """The address at which others reach this node; empty to determine it."""
     interfaces: tuple[str, ...] = ()
     """Names or addresses of the interfaces from which the announced address is chosen; empty for all."""
-
-
-class _Shared(Value):
-    """Another node that this one publishes."""
-
-    key: str
-    endpoint: str
-    public_key: bytes | None
 
 
 class GossipSource:
@@ -121,8 +104,7 @@ class GossipSource:
         self.reporter = SightingReporter(
             announcement.uuid, self._codec, sink, via=via, limit=_MAX_TUPLES, watch_time=_TTL
         )
-        self.counts = self.reporter.counts
-        """Numbers of tuples that were found, foreign, malformed or replayed."""
+        self._now = asyncio.get_running_loop().time
         self.synced: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Done once a hub has sent its tuples, or none is about to."""
         if not network.connect:
@@ -133,13 +115,7 @@ class GossipSource:
         self._relay: RelayHub | None = None
         """Relays between members, if this node is a hub."""
         self._hubs = HubConnections(
-            self._core,
-            self._process,
-            self._handle_hub_connected,
-            self._flush,
-            relays,
-            timings,
-            self._handle_synced,
+            self._core, self._process, self._hub_connected, self._flush, relays, timings, self._synced
         )
         self._client_addresses: dict[str, SocketAddress] = {}
         self._echoed: BoundedTable[bytes, None] = BoundedTable(_MAX_TUPLES)
@@ -148,7 +124,8 @@ class GossipSource:
         self._timer = EarliestTimer(self._handle_timeout)
         self._contained = contained("gossip")
         self._is_full = False
-        self._shared: dict[UUID, _Shared] = {}
+        self._shared: dict[UUID, tuple[Announcement, str]] = {}
+        """The other nodes that this one publishes, each with its host."""
         self._guarded: dict[UUID, float] = {}
         """The peers whose tuples another node may stop refreshing, and since when they are watched."""
         self._announced = ""
@@ -163,8 +140,8 @@ class GossipSource:
             if self._network.bind:
                 await self._bind()
             self._announce()
-            self._task = asyncio.get_running_loop().create_task(
-                keep_running("gossip", lambda: self._run(addresses)), name="gossip"
+            self._task = asyncio.create_task(
+                keep_running("gossip", partial(self._run, addresses)), name="gossip"
             )
         except BaseException:
             await self.__aexit__(None, None, None)
@@ -197,17 +174,15 @@ class GossipSource:
         Raises:
             EndpointError: the endpoint is invalid.
         """
-        shared = self._shared.get(uuid)
-        if shared.endpoint == endpoint if shared is not None else len(self._shared) >= _MAX_SHARED:
-            return
-        self._publish_other(uuid, endpoint, public_key)
-        self._transmit()
-
-    def _publish_other(self, uuid: UUID, endpoint: str, public_key: bytes | None) -> None:
         address = parse_tcp(endpoint, for_bind=False)
-        key, value = self._codec.encode(Announcement(uuid, address.port, public_key), address.host)
-        self._shared[uuid] = _Shared(key, endpoint, public_key)
-        self._core.publish(key, value, self._now(), _TTL)
+        node = Announcement(uuid, address.port, public_key), address.host
+        if self._shared.get(uuid) != node and (uuid in self._shared or len(self._shared) < _MAX_SHARED):
+            self._shared[uuid] = node
+            self._publish(*node)
+            self._transmit()
+
+    def _publish(self, node: Announcement, host: str) -> None:
+        self._core.publish(*self._codec.encode(node, host), self._now(), _TTL)
 
     def keep_published(
         self, uuid: UUID, endpoint: str, public_key: bytes | None, *, may_register: bool
@@ -235,37 +210,33 @@ class GossipSource:
     def rekey(self) -> None:
         """Seal all tuples of this node again, because newcomers may lack the secret that sealed them."""
         if self._announced:
-            self._core.publish(*self._codec.encode(self._announcement, self._announced), self._now(), _TTL)
-        for uuid, shared in list(self._shared.items()):
-            self._publish_other(uuid, shared.endpoint, shared.public_key)
+            self._publish(self._announcement, self._announced)
+        for node in self._shared.values():
+            self._publish(*node)
         self._transmit()
 
     def unshare(self, uuid: UUID) -> None:
-        """Stop publishing a node that has exited, and watch for its return."""
+        """Stop publishing a node that has exited, and watch for its return.
+
+        Its tuple is also withheld from newcomers, so that they do not try to reach it. If the node is alive after all,
+        its next refresh undoes this.
+        """
         self.reporter.watch(uuid, self._now())
         self._stop_sharing(uuid)
-
-    def _stop_sharing(self, uuid: UUID) -> None:
-        self._guarded.pop(uuid, None)
-        if (shared := self._shared.pop(uuid, None)) is not None:
-            self._core.withdraw(shared.key)
-            self._codec.forget(uuid)
-
-    def withhold(self, uuid: UUID) -> None:
-        """Stop passing on the tuple of a node that has exited, so that newcomers do not try to reach it.
-
-        If the node is alive after all, its next refresh undoes this.
-        """
         if (key := self.reporter.key_of(uuid)) is not None:
             self._core.store.withhold(key)
 
+    def _stop_sharing(self, uuid: UUID) -> None:
+        self._guarded.pop(uuid, None)
+        if self._shared.pop(uuid, None) is not None:
+            self._core.withdraw(self._codec.release_key(uuid))
+
     def release(self, uuid: UUID) -> None:
-        """Undo `withhold` for a node that has returned."""
+        """Pass on the tuple of a node that has returned."""
         if (key := self.reporter.key_of(uuid)) is not None and self._core.release(key, self._now()):
             self._transmit()
 
     async def _run(self, addresses: list[TcpAddress]) -> None:
-        """Run until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             if self._network.bind:
                 tasks.create_task(self._serve(), name="gossip hub")
@@ -276,23 +247,21 @@ class GossipSource:
 
     def _announce(self) -> None:
         """Publish this node if its address has changed."""
-        network = self._network
-        host = network.host or own_address(
-            network.interfaces, (*self._hubs.addresses, *self._client_addresses.values())
-        )
+        towards = (*self._hubs.addresses, *self._client_addresses.values())
+        host = self._network.host or own_address(self._network.interfaces, towards)
         has_no_network = host.startswith("127.")  # The address is kept until there is a network again.
         if host != self._announced and not (self._announced and has_no_network):
-            self._core.publish(*self._codec.encode(self._announcement, host), self._now(), _TTL)
+            self._publish(self._announcement, host)
             self._announced = host
 
-    def _handle_hub_connected(self) -> None:
+    def _hub_connected(self) -> None:
         self._announce()
         self._advertise_upstream()
 
     def _advertise_upstream(self) -> None:
         """Name our current hubs in the handshake with future clients."""
         if self._router is not None:
-            self._router.metadata = self._router.metadata | {UPSTREAM: self._hubs.upstream}
+            self._router.metadata = self._router.metadata | {hubs.UPSTREAM: self._hubs.upstream}
 
     async def _follow_interfaces(self) -> None:
         """Watch for changes to our addresses; connections from a lost address are dead."""
@@ -314,11 +283,10 @@ class GossipSource:
             backlog=_BACKLOG,
             router_mandatory=True,
             router_notify=_NOTIFY_DISCONNECT,
-            metadata={PROCESS: self._process, UPSTREAM: self._hubs.upstream},
-            **CONNECTION_OPTIONS,
+            metadata={hubs.PROCESS: self._process, hubs.UPSTREAM: self._hubs.upstream},
+            **hubs.CONNECTION_OPTIONS,
         )
-        relays = self._relays
-        relay = None if relays is None else _attach_relay(router, relays)
+        relay = None if self._relays is None else _attach_relay(router, self._relays)
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(router)
             try:
@@ -357,7 +325,7 @@ class GossipSource:
                 elif self._relay is not None and frames[0].startswith(RELAYED):
                     with self._contained:
                         self._handle_request(client, frames[0])
-                elif frames[0].startswith(ECHO):
+                elif frames[0].startswith(hubs.ECHO):
                     self._echo(client, frames[0])
                 elif len(frames) == 1:
                     with self._contained:
@@ -365,7 +333,7 @@ class GossipSource:
                         self._flush()
 
     def _echo(self, client: bytes, frame: bytes) -> None:
-        if client not in self._echoed and len(frame) <= MAX_ECHO:
+        if client not in self._echoed and len(frame) <= hubs.MAX_ECHO:
             self._echoed[client] = None
             self._send(client, frame)
 
@@ -385,9 +353,7 @@ class GossipSource:
                 if self._relay is not None:
                     with self._contained:
                         self._relay.handle_disconnect(event.peer_address)
-            elif (
-                isinstance(event, HandshakeSucceeded) and len(self._client_addresses) < _MAX_CLIENT_ADDRESSES
-            ):
+            elif isinstance(event, HandshakeSucceeded) and len(self._client_addresses) < _MAX_ADDRESSES:
                 with self._contained:
                     address = parse_tcp(f"tcp://{event.peer.address}", for_bind=False)
                     self._client_addresses[event.peer.address] = (await lookup(address.host, address.port))[0]
@@ -405,7 +371,7 @@ class GossipSource:
             self.reporter.handle_refresh(key, now)
         self._transmit()
 
-    def _handle_synced(self) -> None:
+    def _synced(self) -> None:
         """Handle a new connection to a hub: the network may work again for the nodes that were lost."""
         if self.synced.done():
             self.reporter.report_missing(self._core.store, self._now())
@@ -438,13 +404,9 @@ class GossipSource:
         if self._core.store.displaced and not self._is_full:
             self._is_full = True
             _logger.warning(
-                "gossip: more than %d tuples or 8 MiB; some nodes are not discovered",
-                _MAX_TUPLES,
+                "gossip: more than %d tuples or 8 MiB; some nodes are not discovered", _MAX_TUPLES
             )
         self._flush()
-
-    def _now(self) -> float:
-        return asyncio.get_running_loop().time()
 
 
 def _local_address(endpoint: str) -> SocketAddress:
@@ -469,13 +431,10 @@ async def _bind_ipv6(router: Router, endpoint: str) -> None:
 
 def _attach_relay(router: Router, relays: RelayClient) -> RelayHub:
     """Create a relay on a hub's socket, and offer it in the handshake."""
-
-    def send(client: bytes, data: bytes) -> None:
-        router.send_multipart_nowait([client, data])
-
-    relay = relays.new_hub(send, partial(unanswered_for, router), partial(queue_length, router))
+    silence, backlog = partial(unanswered_for, router), partial(queue_length, router)
+    relay = relays.new_hub(lambda *frames: router.send_multipart_nowait(list(frames)), silence, backlog)
     node = relays.datagrams.listener
-    forwarding = {FORWARDS: node.mesh_name} if node.accepts_datagrams else {}
-    router.metadata = {**router.metadata, RELAY: relay.nonce, **forwarding}
+    forwarding = {hubs.FORWARDS: node.mesh_name} if node.accepts_datagrams else {}
+    router.metadata = {**router.metadata, hubs.RELAY: relay.nonce, **forwarding}
     router.shares_port = RELAYED, relay.accept
     return relay

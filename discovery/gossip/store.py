@@ -44,8 +44,6 @@ class _Tuple:
 class TupleStore:
     """Stores at most `limit` tuples and 8 MiB, evicting the least recently accepted first."""
 
-    __slots__ = ("_bytes", "_entries", "_limit", "displaced")
-
     def __init__(self, limit: int) -> None:
         self._limit = limit
         self._entries: OrderedDict[str, _Tuple] = OrderedDict()

@@ -17,6 +17,7 @@ import enum
 import re
 import struct
 import zlib
+from itertools import count
 from uuid import UUID
 
 from covey.endpoint import TcpAddress
@@ -48,8 +49,6 @@ MAX_WATCHED = 1024
 
 _DIGEST_SIZE = 4
 _HEADER = struct.Struct("!HBB")
-_LENGTH = struct.Struct("!I")
-_TTL = struct.Struct("!I")
 
 
 class ControlMessage(enum.IntEnum):
@@ -69,9 +68,7 @@ class Publish(Value):
     """A tuple."""
 
     key: str
-    """At most 255 bytes."""
     value: str
-    """At most `MAX_VALUE` bytes."""
     ttl: int = 0
     """Remaining time to live in milliseconds; 0 means forever."""
 
@@ -100,16 +97,13 @@ def encode(message: Message) -> bytes:
     if isinstance(message, ControlMessage):
         return _HEADER.pack(SIGNATURE, message, VERSION)
     if isinstance(message, Interest):
-        header = _HEADER.pack(SIGNATURE, INTEREST, VERSION)
-        return b"".join(
-            (header, bytes((message.wants_all, len(message.hubs))), *message.hubs, message.watched)
-        )
+        header = _HEADER.pack(SIGNATURE, INTEREST, VERSION) + bytes((message.wants_all, len(message.hubs)))
+        return b"".join((header, *message.hubs, message.watched))
     key, value = message.key.encode(), message.value.encode()
     if len(key) > MAX_KEY or len(value) > MAX_VALUE:
         raise ValueError(f"a tuple of {len(key)} and {len(value)} bytes is too long")
-    ttl = _TTL.pack(min(max(message.ttl, 0), MAX_TTL))
-    header = _HEADER.pack(SIGNATURE, PUBLISH, VERSION)
-    return b"".join((header, bytes((len(key),)), key, _LENGTH.pack(len(value)), value, ttl))
+    header, ttl = _HEADER.pack(SIGNATURE, PUBLISH, VERSION), min(max(message.ttl, 0), MAX_TTL)
+    return b"".join((header, len(key).to_bytes(1), key, len(value).to_bytes(4), value, ttl.to_bytes(4)))
 
 
 def decode(frame: bytes) -> Message:
@@ -163,15 +157,14 @@ class OpenTuples:
         """Return the node that a tuple describes, or why it is ignored."""
         if not _UUID.fullmatch(key):
             return Discard.FOREIGN
-        uuid = UUID(key)
-        endpoint, separator, text = value.partition("|")
+        endpoint, _, text = value.partition("|")
         if not is_reachable(endpoint):
             return Discard.MALFORMED
-        public_key = _key(text) if separator and text else None
-        return Record(uuid, endpoint, public_key)
+        return Record(UUID(key), endpoint, _key(text) if text else None)
 
-    def forget(self, uuid: UUID) -> None:
-        """Do nothing, because keys are derived from UUIDs."""
+    def release_key(self, uuid: UUID) -> str:
+        """Return the key of a node that is no longer published."""
+        return uuid.hex.upper()
 
     def is_self_published(self, key: str) -> bool:
         """Return False, because a key does not show who publishes it."""
@@ -192,7 +185,7 @@ class SealedTuples:
         self._beacons = beacons
         self._tag = tag
         self._keys: dict[UUID, str] = {}
-        self._made = 0
+        self._numbers = count()
 
     def encode(self, announcement: Announcement, host: str) -> tuple[str, str]:
         """Return key and value."""
@@ -216,9 +209,9 @@ class SealedTuples:
             return Discard.MALFORMED
         return Record(beacon.uuid, endpoint, beacon.public_key, beacon.sequence)
 
-    def forget(self, uuid: UUID) -> None:
-        """Forget the key of a node that is gone."""
-        self._keys.pop(uuid, None)
+    def release_key(self, uuid: UUID) -> str:
+        """Return and forget the key of a node that is no longer published."""
+        return self._keys.pop(uuid)
 
     def is_self_published(self, key: str) -> bool:
         """Whether a key belongs to the tuple that a node publishes about itself, which is always its first."""
@@ -227,8 +220,7 @@ class SealedTuples:
     def _key_of(self, uuid: UUID) -> str:
         """Return the key of a node, which does not reveal its uuid."""
         if uuid not in self._keys:
-            self._keys[uuid] = f"{_PREFIX}{self._tag}-{self._made}"
-            self._made += 1
+            self._keys[uuid] = f"{_PREFIX}{self._tag}-{next(self._numbers)}"
         return self._keys[uuid]
 
 

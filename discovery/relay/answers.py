@@ -14,12 +14,12 @@ from .sockets import Reception
 from .wire import TICKET_SIZE, CallAnswer, Unsealed, decode
 
 
-class Answers:
+class Answers(Reception):
     """Matches the ANSWER at the start of a connection to the mailbox with the call that waits for it."""
 
     def __init__(self) -> None:
         self._calls: dict[bytes, tuple[asyncio.Future[socket.socket], bool]] = {}
-        self._reception = Reception(self._handle_answer)
+        super().__init__(self._handle_answer)
 
     @contextmanager
     def expect(self, *, confirm: bool) -> Iterator[tuple[bytes, asyncio.Future[socket.socket]]]:
@@ -40,21 +40,11 @@ class Answers:
         finally:
             del self._calls[ticket]
 
-    def accept(self, sock: socket.socket) -> None:
-        """Take a connection to the mailbox that begins like a relay message."""
-        self._reception.accept(sock)
-
     async def _handle_answer(self, sock: socket.socket, message: bytes) -> None:
         ticket = decode(message, Unsealed())
-        answered, confirm = (
-            self._calls.get(ticket, (None, False)) if isinstance(ticket, bytes) else (None, False)
-        )
-        if answered is None or answered.done():
+        if not isinstance(ticket, bytes) or ticket not in self._calls or self._calls[ticket][0].done():
             raise ProtocolError("an answer that no call waits for")
+        answered, confirm = self._calls[ticket]
         if confirm:
             sock.send(bytes((CallAnswer.JOINED,)))  # The send buffer is empty, so this does not block.
         answered.set_result(sock)
-
-    def close(self) -> None:
-        """Close the connections whose answer has not arrived."""
-        self._reception.close()

@@ -8,30 +8,20 @@ import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from math import inf
 from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.transports.lookup import SocketAddress, lookup
 
+from . import wire
 from .answers import Answers
 from .datagrams import DatagramClient
 from .hub import Adopt, RelayHub
 from .sequences import ReplayWindow, SequenceNumbers
 from .sockets import abandon, connect, first_connected, read_exactly, send_request
 from .switchboard import ANSWER_TIMEOUT
-from .wire import (
-    UNKNOWN_NONCE,
-    CallAnswer,
-    CallMember,
-    Forward,
-    HubSealing,
-    Notification,
-    Seen,
-    Target,
-    Wait,
-    decode,
-    encode,
-)
+from .wire import UNKNOWN_NONCE, CallAnswer, Notification, Seen, Target
 
 _log = logging.getLogger(__name__)
 _DIAL_BACK_TIMEOUT = 0.3
@@ -75,8 +65,6 @@ class RelayClient:
     """Calls other members through hubs, and answers their calls.
 
     Args:
-        uuid: this node's UUID.
-        sealing: seals requests.
         port: returns the port of this node's mailbox.
         adopt: takes ownership of the connections to callers.
         answers: matches the connections of callees that dial back.
@@ -90,7 +78,7 @@ class RelayClient:
     def __init__(
         self,
         uuid: UUID,
-        sealing: HubSealing,
+        sealing: wire.HubSealing,
         port: Callable[[], int],
         adopt: Adopt,
         answers: Answers,
@@ -139,24 +127,23 @@ class RelayClient:
 
     def registration(self, hub: Hub) -> bytes:
         """Return the message that registers this node with a hub, so that it can be called there."""
-        return encode(Wait(self._uuid, self._sequence(), hub.nonce), self._sealing)
+        return wire.encode(wire.Wait(self._uuid, self._sequence(), hub.nonce), self._sealing)
 
     def handle_message(self, hub: Hub, data: bytes) -> None:
         """Handle a message from a hub. Raises ProtocolError if it is malformed, or no member sent it."""
-        message = decode(data, self._sealing)
-        if isinstance(message, Forward) and hub.uuid is not None:
+        message = wire.decode(data, self._sealing)
+        if isinstance(message, wire.Forward) and hub.uuid is not None:
             self.datagrams.handle_forward(hub.uuid, message)
         if not isinstance(message, Seen | Notification) or not self._replay.accept(
             message.uuid, message.sequence
         ):
             return
+        is_busy = len(self._answering) >= _MAX_ANSWERS
         if isinstance(message, Seen):
             hub.uuid, hub.sees = message.uuid, message.place
             if hub.send is not None:
                 self.datagrams.add_hub(hub.uuid, hub.send)
-        elif (key := (hub.address, message.ticket)) not in self._answering and len(
-            self._answering
-        ) < _MAX_ANSWERS:
+        elif (key := (hub.address, message.ticket)) not in self._answering and not is_busy:
             task = asyncio.create_task(self._answer(hub, message), name="answer to a relayed call")
             self._answering[key] = task
             task.add_done_callback(lambda _: self._answering.pop(key))
@@ -204,17 +191,11 @@ class RelayClient:
         for task in self._answering.values():
             task.cancel()
 
-    # -- dialing back
-
-    def _not_reached(self, member: UUID) -> None:
-        self._failed_at[member] = asyncio.get_running_loop().time()
+    # -- answering
 
     def is_out_of_reach(self, member: UUID) -> bool:
         """Whether dialing back to a member has just failed, so that its call is answered through the hub at once."""
-        failed_at = self._failed_at.get(member)
-        return failed_at is not None and asyncio.get_running_loop().time() < failed_at + _OUT_OF_REACH
-
-    # -- answering
+        return asyncio.get_running_loop().time() < self._failed_at.get(member, -inf) + _OUT_OF_REACH
 
     async def _answer(self, hub: Hub, notification: Notification) -> None:
         """Connect to a caller, directly if possible and otherwise through the hub."""
@@ -235,7 +216,7 @@ class RelayClient:
                     (await lookup(hub.host if is_on_hub else notification.address, notification.port))[0]
                 )
         except OSError:
-            self._not_reached(notification.caller)
+            self._failed_at[notification.caller] = asyncio.get_running_loop().time()
             return False
         # The caller's machine has accepted, so its program gets more time: it may be busy.
         with suppress(OSError, EOFError):
@@ -246,7 +227,7 @@ class RelayClient:
 
     async def _present_ticket(self, sock: socket.socket, notification: Notification) -> None:
         try:
-            await asyncio.get_running_loop().sock_sendall(sock, encode(notification.ticket))
+            await asyncio.get_running_loop().sock_sendall(sock, wire.encode(notification.ticket))
             if await read_exactly(sock, 1) != bytes((CallAnswer.JOINED,)):
                 raise ConnectionRefusedError("the call has ended")
             self._adopt(sock, notification.target, notification.address)
@@ -279,8 +260,8 @@ class RelayClient:
             hubs = [hub for hub in hubs if hub.uuid != self._uuid]  # That answer needs no connection.
 
         def request(nonce: bytes) -> bytes:
-            call = CallMember(self._uuid, self._sequence(), callee, target, ticket, self._port(), nonce)
-            return encode(call, self._sealing)
+            call = wire.CallMember(self._uuid, self._sequence(), callee, target, ticket, self._port(), nonce)
+            return wire.encode(call, self._sealing)
 
         with self._answers.expect(confirm=True) as (ticket, dialed_back):
             relayed = asyncio.create_task(_call_through(hubs, callee, request, notified))
@@ -291,7 +272,7 @@ class RelayClient:
                 raise
             if not dialed_back.done():
                 connection = relayed.result()
-                self._not_reached(callee)  # Its own call usually follows.
+                self._failed_at[callee] = asyncio.get_running_loop().time()  # Its own call usually follows.
                 return connection
             abandon(relayed)
             return dialed_back.result(), None

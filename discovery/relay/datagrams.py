@@ -212,9 +212,7 @@ class DatagramClient:
     def send(self, member: UUID, datagram: bytes, preferred: UUID | None = None) -> None:
         """Send a datagram through the first hub that knows its recipient."""
         # A client that was last heard through another hub may have lost its connection to this node.
-        is_elsewhere = (
-            preferred is not None and self.is_hub(preferred) and self.listener.is_responsive(preferred)
-        )
+        is_elsewhere = preferred and self.is_hub(preferred) and self.listener.is_responsive(preferred)
         if is_elsewhere or not self.send_to_client(member, datagram):
             self._recipients[digest := member_digest(member)] = member, preferred
             self._try_hub(Forward(digest, 0, datagram))
@@ -240,10 +238,8 @@ class DatagramClient:
     def _try_hub(self, message: Forward) -> None:
         member, preferred = self._recipients[message.recipient]
         senders, is_responsive = {hub: send for send, hub in self.hubs.items()}, self.listener.is_responsive
-        order = sorted(senders, key=lambda hub: (not is_responsive(hub), hub != preferred, hub))[
-            :_MAX_ATTEMPTS
-        ]
-        if message.attempt < len(order):
+        order = sorted(senders, key=lambda hub: (not is_responsive(hub), hub != preferred, hub))
+        if message.attempt < min(len(order), _MAX_ATTEMPTS):
             senders[order[message.attempt]](encode(message))
         elif not self.send_to_client(member, message.datagram):
             self.listener.undeliverable(member)

@@ -18,28 +18,13 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 from covey.errors import CoveyError, ProtocolError
 
+from . import wire
 from .datagrams import DatagramClient, DatagramSwitch
 from .invitations import Invitations
 from .passing import Splice, WorkShare
 from .sockets import Reception, send_answer, wait_closed
 from .switchboard import ANSWER_TIMEOUT, MAX_PAIRS, MAX_PENDING_CALLS, Switchboard
-from .wire import (
-    HEAD_SIZE,
-    NONCE_SIZE,
-    CallAnswer,
-    CallMember,
-    Forward,
-    HubSealing,
-    Invite,
-    JoinByCode,
-    Notification,
-    Request,
-    Seen,
-    Target,
-    Wait,
-    decode,
-    encode,
-)
+from .wire import HEAD_SIZE, CallAnswer, CallMember, HubSealing, Invite, Target, Wait, decode, encode
 
 _INVITATION_TIMEOUT = 600.0
 """Seconds for which a member can wait for a new machine."""
@@ -62,7 +47,6 @@ class RelayHub:
 
     Args:
         own: the uuid of this node, which can be called at the hub's port, too.
-        sealing: seals and opens messages.
         sequence: returns the sequence of the next message.
         send: sends a message to a gossip client.
         adopt: takes calls for this node.
@@ -91,7 +75,7 @@ class RelayHub:
         node: DatagramClient | None = None,
     ) -> None:
         self.datagrams = DatagramSwitch(own, self._send_datagram, node or DatagramClient())
-        self.nonce = os.urandom(NONCE_SIZE)
+        self.nonce = os.urandom(wire.NONCE_SIZE)
         self._own = own
         self._sealing = sealing
         self._sequence = sequence
@@ -151,14 +135,14 @@ class RelayHub:
             ProtocolError: it is malformed, or not from the member that it names.
         """
         request = decode(message, self._sealing)
-        if isinstance(request, Forward):
+        if isinstance(request, wire.Forward):
             self.datagrams.handle_forward(place, request, self._loop.time())
         elif isinstance(request, Wait) and self._admits(request):
             self._board.register(request.uuid, client, place)
             if request.nonce is not None:  # Anyone can replay a request without one.
                 is_member = partial(self._may_forward, request.uuid, message[HEAD_SIZE:])
                 self.datagrams.register(request.uuid, client, place, is_member)
-            self._send(client, encode(Seen(self._own, self._sequence(), place), self._sealing))
+            self._send(client, encode(wire.Seen(self._own, self._sequence(), place), self._sealing))
             self._notify_again(request.uuid)
 
     def handle_disconnect(self, place: str) -> None:
@@ -183,7 +167,7 @@ class RelayHub:
             return False
         return True
 
-    def _admits(self, request: Request) -> bool:
+    def _admits(self, request: wire.Request) -> bool:
         started_at = time.time() - (self._loop.time() - self._started)
         return self._board.admit(request, started_at, is_peer=self._is_peer(request.uuid))
 
@@ -196,7 +180,7 @@ class RelayHub:
     def _notify(self, call: CallMember, address: str, partner: _Partner) -> None:
         is_notified = False
         for client in self._board.clients_of(call.callee):
-            notification = Notification(
+            notification = wire.Notification(
                 self._own, self._sequence(), call.ticket, call.target, call.uuid, call.port, address
             )
             is_notified |= self._try_send(client, encode(notification, self._sealing))
@@ -219,7 +203,7 @@ class RelayHub:
             await self._handle_request(sock, request, data[HEAD_SIZE:])
         else:
             partner = None
-            if isinstance(request, JoinByCode):
+            if isinstance(request, wire.JoinByCode):
                 partner = self._invitations.take(request.number, self._loop.time())
             elif isinstance(request, bytes) and request in self._pending:
                 partner = self._pending[request][2]
@@ -256,9 +240,7 @@ class RelayHub:
         try:
             self._notify(*pending)
             if call.nonce is not None:  # Older members would take WAITING for a refusal.
-                confirming = asyncio.create_task(
-                    self._confirm_notice(sock, call.callee), name="notice to a callee"
-                )
+                confirming = asyncio.create_task(self._confirm(sock, call.callee), name="notice to a callee")
             other = await _wait_for_partner(sock, partner, self._answer_timeout)
         finally:
             if confirming is not None:
@@ -269,7 +251,7 @@ class RelayHub:
         else:
             await self._join((sock, other), call.uuid, proof)
 
-    async def _confirm_notice(self, sock: socket.socket, callee: UUID) -> None:
+    async def _confirm(self, sock: socket.socket, callee: UUID) -> None:
         """Reply WAITING once the callee's kernel has acknowledged the NOTIFY, as it does for a stopped process."""
         await self._wait_for_ack(callee, inf)
         with suppress(OSError):

@@ -53,7 +53,8 @@ class Reception:
         self._unread[sock] = task
         try:
             async with asyncio.timeout(_READ_TIMEOUT):
-                return await read_message(sock)
+                head = await read_exactly(sock, HEAD_SIZE)
+                return head + await read_exactly(sock, content_size(head))
         finally:
             self._unread.pop(sock, None)
 
@@ -108,17 +109,6 @@ async def send_request(
 async def send_answer(sock: socket.socket, answer: CallAnswer) -> None:
     """Send the reply to a request. Raises OSError if the connection broke."""
     await asyncio.get_running_loop().sock_sendall(sock, bytes((answer,)))
-
-
-async def read_message(sock: socket.socket) -> bytes:
-    """Return the next relay message.
-
-    Raises:
-        ProtocolError: something else arrived.
-        EOFError, OSError: the connection ended.
-    """
-    head = await read_exactly(sock, HEAD_SIZE)
-    return head + await read_exactly(sock, content_size(head))
 
 
 async def read_exactly(sock: socket.socket, size: int) -> bytes:

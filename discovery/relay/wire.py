@@ -172,11 +172,9 @@ class HubSealing(Protocol):
 
     def seal(self, content: bytes) -> bytes:
         """Return the sealed content."""
-        ...
 
     def open(self, data: bytes) -> bytes | None:
         """Return the content, or None unless the member with this uuid sealed it, and is a member now."""
-        ...
 
 
 class Unsealed:

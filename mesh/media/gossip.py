@@ -78,9 +78,8 @@ class PeerExchange:
         self._announcement = replace(announcement, announcer=None)
         self._sighted = sighted
         self._asks_hubs = asks_hubs
-        self._sources: list[GossipSource] = []
-        self._on_link_sources: set[GossipSource] = set()
-        """The sources whose hub finds its neighbours itself, so that none is published to it."""
+        self._sources: dict[GossipSource, bool] = {}
+        """Each source, and whether its hub is on the link. Such a hub finds its neighbours itself."""
         self._peers: dict[UUID, tuple[Peer, float]] = {}
         """Each peer as it entered, and the loop time until which it may register itself."""
         self._timer = EarliestTimer(self._reconcile)
@@ -92,9 +91,9 @@ class PeerExchange:
         self._queries: dict[UUID, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def use(self, source: GossipSource) -> None:
+    def use(self, source: GossipSource, *, is_on_link: bool = False) -> None:
         """Publish peers through a source from now on, and let it report the other nodes again."""
-        self._sources.append(source)
+        self._sources[source] = is_on_link
         source.reporter.is_missing = lambda uuid: uuid not in self._peers
         self._timer.set(asyncio.get_running_loop().time() + _REGISTRATION_GRACE)
 
@@ -123,7 +122,6 @@ class PeerExchange:
         self._peers.pop(uuid, None)
         for source in self._sources:
             source.unshare(uuid)
-            source.withhold(uuid)
             if said_goodbye:
                 source.reporter.handle_goodbye(uuid)
         self._on_link_hubs.pop(uuid, None)
@@ -150,7 +148,7 @@ class PeerExchange:
     def _reconcile(self) -> None:
         """Publish each peer that has no live tuple, at its current address."""
         now = asyncio.get_running_loop().time()
-        sources = [source for source in self._sources if source not in self._on_link_sources]
+        sources = [source for source, is_on_link in self._sources.items() if not is_on_link]
         if not sources:
             return
         next_at = now + _RECONCILE_INTERVAL
@@ -185,18 +183,15 @@ class PeerExchange:
             task.add_done_callback(self._tasks.discard)
 
     async def _query(self, address: str, *, is_on_link: bool) -> None:
-        """Query a hub until cancelled. An on-link hub finds its neighbours itself, so we publish none to it."""
+        """Query a hub until cancelled."""
         try:
             async with single_seed(self._context, address)(self._announcement, self._sighted) as source:
                 assert isinstance(source, GossipSource)
-                if is_on_link:
-                    self._on_link_sources.add(source)
-                self.use(source)
+                self.use(source, is_on_link=is_on_link)
                 try:
                     await asyncio.Event().wait()
                 finally:
-                    self._on_link_sources.discard(source)
-                    self._sources = [other for other in self._sources if other is not source]
+                    self._sources.pop(source, None)
         except CoveyError as error:
             _log.info("cannot query the hub at %s: %s", address, error)
 

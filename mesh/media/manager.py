@@ -57,12 +57,8 @@ class Sources:
 
     async def choose(self) -> tuple[Medium, ...]:
         """Return the backends to use."""
-        config = self._config
-        return (
-            config.media
-            if config.media is not None
-            else await configured_media(config.discover, self._context)
-        )
+        media = self._config.media
+        return media if media is not None else await configured_media(self._config.discover, self._context)
 
     async def announce(
         self, stack: AsyncExitStack, announcement: Announcement, media: Sequence[Medium]
@@ -180,16 +176,13 @@ class Sources:
     @property
     def links(self) -> set[str]:
         """The interfaces on which neighbours may answer a beacon."""
-        return {
-            name for source in self._running if isinstance(source, BeaconService) for name in source.links
-        }
+        return {name for one in self._running if isinstance(one, BeaconService) for name in one.links}
 
     @property
     def mdns(self) -> DelayedMdns | None:
         """The mDNS backend, unless beacons are all that this node needs, because it has only the loopback."""
-        for source in self._running:
-            if isinstance(source, BeaconService) and source.is_loopback_only:
-                return None
+        if any(isinstance(source, BeaconService) and source.is_loopback_only for source in self._running):
+            return None
         return next((source for source in self._running if isinstance(source, DelayedMdns)), None)
 
     @property

@@ -177,7 +177,7 @@ def test_two_nodes_with_one_name_are_both_kept_and_reported() -> None:
     directory.node_departed(B)
     assert directory.receive_sighting(seen(A, "tcp://10.0.0.0:1"), 2.0) == []
     assert directory.node_connected(A, "robot") == []
-    assert directory._by_name == {"robot": {A}}
+    assert not directory.has_namesake(A)
 
 
 def test_programs_of_one_member_are_not_namesakes() -> None:

@@ -204,12 +204,12 @@ async def test_a_busy_node_does_not_postpone_due_timers(loopback: str) -> None:
     async with beacon(SightingLog(), loopback) as service:
         overdue = loop.time() - 1.0
         service._wake_at(overdue)
-        timer = service._timer
+        timer = service._timer.handle
         assert timer is not None
         while loop.time() <= timer.when():
             """The event loop never gets to run."""
         service._wake_at(overdue)
-        assert service._timer is timer
+        assert service._timer.handle is timer
         assert not timer.cancelled()
 
 
@@ -221,7 +221,7 @@ async def test_beacons_continue_after_an_error_in_their_timer(
         monkeypatch.setattr(service, "_transmit", Mock(side_effect=MemoryError))
         service._on_timer()
         monkeypatch.undo()
-        timer = service._timer
+        timer = service._timer.handle
         assert timer is not None
         assert timer.when() < asyncio.get_running_loop().time() + 1.0
 
@@ -234,7 +234,7 @@ async def test_interfaces_are_watched_once_there_are_descriptors(
             monkeypatch.setattr(f"covey.system.interface_watch.{name}", Mock(side_effect=OSError(24, "")))
         service._watch_host()
         assert service._watch is None
-        later = service._watch_later
+        later = service._watch_later.handle
         monkeypatch.undo()
         assert later is not None
         later._run()
