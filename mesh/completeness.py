@@ -23,13 +23,13 @@ from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
+from .connections.addresses import is_local_address
 from .events import Entered, Event, Exited
-from .links.addresses import is_local_address
 
 if TYPE_CHECKING:
     from covey.discovery.sighting import Place
 
-    from .links.links import Links
+    from .connections.manager import Connections
     from .media.manager import Sources
 
 ESTABLISHED_AFTER = 2.0
@@ -71,8 +71,8 @@ class Completeness:
         settle: seconds for which neighbours are waited for if none sends a census.
     """
 
-    def __init__(self, links: Links, sources: Sources, settle: float) -> None:
-        self._links = links
+    def __init__(self, connections: Connections, sources: Sources, settle: float) -> None:
+        self._connections = connections
         self._sources = sources
         self._settle = settle
         self._quiet_period = max(0.0, settle - _QUIET_REDUCTION)
@@ -84,7 +84,7 @@ class Completeness:
         self._is_confirmed = self._is_closed = False
         self._silent_servers = 0
         self._changed = asyncio.Event()
-        self._census = census = links.announcer.census
+        self._census = census = connections.announcer.census
         census.members, census.on_census = self._members_for, self._wake
 
     # -- for callers
@@ -119,7 +119,7 @@ class Completeness:
                     # A peer that has just started is probably about to publish or serve.
                     if (left := self._entered_at + self._quiet_period - self._loop.time()) > 0:
                         await asyncio.sleep(left)
-                    await self._links.arrivals.wait()
+                    await self._connections.arrivals.wait()
 
     async def wait_complete(self, timeout: float | None = None) -> None:
         """Wait until `is_complete`, or `timeout` seconds have passed. An unreachable server delays this for ever."""
@@ -147,7 +147,7 @@ class Completeness:
 
     def expect_servers(self) -> None:
         """Expect the first round of each backend that has just been started."""
-        self._links.arrivals.expect_seeds(self._sources.unanswered_seeds())
+        self._connections.arrivals.expect_seeds(self._sources.unanswered_seeds())
         self._silent_servers = len(self._sources.unanswered())
 
     def handle_event(self, event: Event) -> None:
@@ -156,7 +156,7 @@ class Completeness:
             uuid, now = event.peer.uuid, self._loop.time()
             if uuid not in self._census.senders:
                 self._entered_at = now
-            if self._links.is_connected(uuid):
+            if self._connections.is_connected(uuid):
                 self._connected_at = now
         if isinstance(event, Entered | Exited):
             self._wake()
@@ -174,7 +174,7 @@ class Completeness:
 
     def _check(self, now: float) -> list[_Gap]:
         """Return the current gaps, and ask again where that may close one."""
-        expects_list, silent = self._links.arrivals.expects_seeds, self._sources.unanswered()
+        expects_list, silent = self._connections.arrivals.expects_seeds, self._sources.unanswered()
         if expects_list or len(silent) < self._silent_servers:
             self._has_found_all, self._listed_at = False, now
         self._silent_servers, limit = len(silent), now + _MAX_WAIT if expects_list else -inf
@@ -193,12 +193,12 @@ class Completeness:
 
     def _neighbour_gaps(self, now: float) -> Iterator[_Gap]:
         census, start, limit = self._census, self._started_at, self._started_at + _MAX_WAIT
-        peers = [record.uuid for record in self._links.table.ready()]
+        peers = [record.uuid for record in self._connections.table.ready()]
         absent = census.count_missing(peers) if now < limit + _MAX_WAIT else 0
         if absent:
             yield _Gap(f"{_count(absent, 'member')} not answered", limit, limit, is_certain=True)
             self._refresh_census(now)
-        elif now < limit and (queried := len(self._links.announcer.being_verified())):
+        elif now < limit and (queried := len(self._connections.announcer.being_verified())):
             yield _Gap(f"{_count(queried, 'new node')} not answered", limit, limit)
         quiet_at = min(max(start, self._entered_at) + self._quiet_period, limit)
         if not census.senders:
@@ -217,7 +217,7 @@ class Completeness:
                 yield _Gap("mDNS is still searching", end, end)
 
     def _arrival_gaps(self, now: float) -> Iterator[_Gap]:
-        arrivals, limit = self._links.arrivals, self._listed_at + _MAX_ARRIVAL_TIME
+        arrivals, limit = self._connections.arrivals, self._listed_at + _MAX_ARRIVAL_TIME
         if arrivals and not arrivals.expects_seeds and now < limit:
             yield _Gap(f"{_count(len(arrivals.expected()), 'announced node')} not been reached", limit, limit)
         if now < (end := min(self._connected_at + _SERVICES_DELAY, self._listed_at + _MAX_WAIT)):
@@ -225,7 +225,7 @@ class Completeness:
 
     def _refresh_census(self, now: float) -> None:
         if self._refreshed_at + _REFRESH_INTERVAL <= now < self._census.wanted_until:
-            self._refreshed_at, announcer = now, self._links.announcer
+            self._refreshed_at, announcer = now, self._connections.announcer
             for uuid in list(islice(filter(announcer.is_present, self._census.senders), _REFRESH_FANOUT)):
                 announcer.ping(uuid, now)
             announcer.transmit()
@@ -234,15 +234,15 @@ class Completeness:
 
     def _members_for(self, place: Place, uses_several_links: bool) -> Sequence[UUID] | None:  # noqa: FBT001 - a callback
         """Return the nodes that a new node at a place should find; None if this node cannot tell yet."""
-        links, now = self._links, self._loop.time()
+        connections, now = self._connections, self._loop.time()
         if not self._is_confirmed and now < self._started_at + ESTABLISHED_AFTER:
             return None
-        nodes = [record.uuid for record in links.table.ready()]
-        nodes += [uuid for uuid in links.announcer.being_verified() if uuid not in links.table]
+        nodes = [record.uuid for record in connections.table.ready()]
+        nodes += [uuid for uuid in connections.announcer.being_verified() if uuid not in connections.table]
         if uses_several_links and place.relay is None and is_local_address(place.host):
             return nodes
         # Our neighbours on other links, such as this machine's containers, may be out of its reach.
-        return [uuid for uuid in nodes if links.announcer.link_of(uuid) in ("", place.interface)]
+        return [uuid for uuid in nodes if connections.announcer.link_of(uuid) in ("", place.interface)]
 
 
 def _count(number: int, noun: str) -> str:

@@ -259,7 +259,7 @@ def encode_text(what: str, text: str) -> bytes:
     return text.encode()
 
 
-def fits(what: str, text: str) -> bool:
+def is_short_string(what: str, text: str) -> bool:
     """Whether a name is short enough for ZRE and announcements. Raises TypeError if it is not a str."""
     try:
         return len(encode_text(what, text)) <= MAX_STRING
@@ -271,7 +271,7 @@ def checked_name(name: str | None) -> str:
     """Return a node's name, by default from host name and process id. Raises OptionError if it is too long."""
     if not name:
         return f"{socket.gethostname()}-{os.getpid()}"
-    if not fits("name", name):
+    if not is_short_string("name", name):
         raise OptionError("name", f"must have at most 255 bytes of UTF-8; got {name[:40]!r}...")
     return name
 
@@ -294,7 +294,7 @@ def checked_headers(headers: Mapping[str, str] | None) -> dict[str, str]:
     size = 0
     for name, value in checked.items():
         size += len(encode_text(f"headers, {name!r}", value))
-        if not fits("headers", name):
+        if not is_short_string("headers", name):
             raise OptionError(
                 "headers", f"must have names of at most 255 bytes of UTF-8; got {name[:40]!r}..."
             )
@@ -308,7 +308,7 @@ def checked_headers(headers: Mapping[str, str] | None) -> dict[str, str]:
 
 def checked_group(group: str) -> str:
     """Return a group's name. Raises OptionError if it is empty or too long."""
-    if not fits("group", group) or not group:
+    if not is_short_string("group", group) or not group:
         raise OptionError("group", f"must have 1 to 255 bytes of UTF-8; got {group[:40]!r}")
     return group
 
@@ -322,7 +322,7 @@ def checked_sealed_group(group: str, trust: Trust | None) -> str:
 
 def checked_service(name: str) -> str:
     """Return a service's name. Raises OptionError if it is empty or too long."""
-    if not fits("service", name) or not name:
+    if not is_short_string("service", name) or not name:
         raise OptionError("name", f"a service name must have 1 to 255 bytes of UTF-8; got {name[:40]!r}")
     return name
 
@@ -383,6 +383,6 @@ def content(data: Payload) -> bytes:
 
 def announced_mesh_name(mesh: str) -> str:
     """Return a mesh's name for announcements: the name itself, or a checksum if it is too long."""
-    if fits("mesh", mesh):
+    if is_short_string("mesh", mesh):
         return mesh
     return f"covey mesh #{crc32(mesh.encode('utf-8', 'backslashreplace')):08x}"

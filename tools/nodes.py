@@ -105,7 +105,7 @@ async def wait_until_complete(node: Node, wait: float) -> None:
 
 async def wait_for_announced(node: Node) -> None:
     """Wait until the nodes that were announced have entered, or have turned out to be unreachable."""
-    await node._running.links.arrivals.wait()
+    await node._running.connections.arrivals.wait()
 
 
 def incomplete_text(node: Node) -> str:

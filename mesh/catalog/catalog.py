@@ -17,9 +17,9 @@ from covey.unexpected import contained, keep_running
 
 from ..completeness import Completeness
 from ..config import NodeConfig
+from ..connections.manager import Connections
 from ..events import AnyEvent, Exited, Shout, Whisper
 from ..headers import HEADER_HOST, MAX_STRING
-from ..links.links import Links
 from ..names import dns_label
 from ..peer import ExpulsionReason, Peer
 from ..services.dispatcher import ServiceDispatcher
@@ -64,7 +64,7 @@ class Catalog:
     def __init__(
         self,
         config: NodeConfig,
-        links: Links,
+        connections: Connections,
         services: ServiceDispatcher,
         machine: OwnMachine,
         bus: EventBus,
@@ -72,7 +72,7 @@ class Catalog:
         self.index = InstanceIndex()
         self.version = 0
         self._config = config
-        self._links = links
+        self._connections = connections
         self._services = services
         self._machine = machine
         self._bus = bus
@@ -104,7 +104,7 @@ class Catalog:
         self._discovery = discovery
         self._paths = Paths(tasks, self._path_changed)
         self._bus.add_interceptor(self._on_event)
-        self._links.table.on_details = self._refresh
+        self._connections.table.on_details = self._refresh
         self._services.observers.add(self.refresh_own)
         self._machine.observers.add(self._networks_changed)
         self.refresh_all()
@@ -236,7 +236,7 @@ class Catalog:
 
     def refresh_all(self, _public_key: bytes | None = None) -> None:
         """Schedule an update of all nodes, because a certificate has changed."""
-        for uuid in (self._config.uuid, *self._links.table.records):
+        for uuid in (self._config.uuid, *self._connections.table.records):
             self._refresh(uuid)
 
     def _on_event(self, event: AnyEvent) -> bool:
@@ -258,7 +258,7 @@ class Catalog:
     def _update(self) -> None:
         while self._stale and not self._is_closed:
             uuid = self._stale.pop()
-            if uuid in self._links.table.records:
+            if uuid in self._connections.table.records:
                 # A node withdraws a failed port just before it leaves, and either may be heard first.
                 self.index.remember_lost(uuid, self._loop.time(), has_vanished=False)
             with contained("the offers of a node"):
@@ -280,11 +280,11 @@ class Catalog:
             self._paths.repeat(at_once=True)
 
     def _follow_routes(self) -> None:
-        records = self._links.table.records
+        records = self._connections.table.records
         self.index.expire(self._loop.time())
         self._paths.repeat()
         for uuid, entries in self._entries.items():
-            if uuid in records and route_to(self._links, records[uuid], self.networks) != entries.route:
+            if uuid in records and route_to(self._connections, records[uuid], self.networks) != entries.route:
                 self._refresh(uuid)
         self.warn_of_shared_names()
 
@@ -300,10 +300,10 @@ class Catalog:
     # -- from nodes to instances
 
     def _instances_of(self, uuid: UUID) -> list[Instance]:
-        config, links = self._config, self._links
-        peer: Peer | None = links.peer(uuid)
+        config, connections = self._config, self._connections
+        peer: Peer | None = connections.table.peer(uuid)
         if is_own := uuid == config.uuid:
-            groups, services = frozenset(links.membership.groups), self._services.provider.names
+            groups, services = frozenset(connections.groups), self._services.provider.names
             peer = Peer(uuid, config.name, "", config.headers, groups, services=services)
         if peer is None or not (
             HEADER_HOST in peer.headers or any(service.startswith(wire.PREFIX) for service in peer.services)
@@ -316,7 +316,7 @@ class Catalog:
         if is_own:
             entries.route, entries.details = _OWN_ROUTE, self._machine.details
         else:
-            entries.route = route_to(links, record := links.table.records[uuid], self.networks)
+            entries.route = route_to(connections, record := connections.table.records[uuid], self.networks)
             entries.read_details(record.details)
         details = entries.details
         machine, permissions, key = self._identify(peer, details)

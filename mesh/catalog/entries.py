@@ -10,9 +10,9 @@ from covey.errors import EndpointError
 from covey.security.trust.permissions import Action, Permissions
 from covey.system.sockets import CONNECTS_UNNOTICED
 
+from ..connections.addresses import is_local_address
+from ..connections.manager import Connections
 from ..headers import HEADER_ADDRESS, HEADER_HOST
-from ..links.addresses import is_local_address
-from ..links.links import Links
 from ..peer import Liveness, Peer
 from ..peers.record import PeerRecord
 from . import wire
@@ -28,16 +28,16 @@ _NO_DETAILS = wire.PortDetails()
 _decode = lru_cache(maxsize=4096)(wire.decode)
 
 
-def route_to(links: Links, record: PeerRecord, networks: Networks) -> Route:
+def route_to(connections: Connections, record: PeerRecord, networks: Networks) -> Route:
     """Return how the mesh reaches a peer."""
     (host, seen, port), is_on_link = _parse(record.endpoint), record.via == "beacon"
-    if links.relays is None or links.open().routes.is_direct(record.uuid):
+    if connections.relays is None or connections.open().routes.is_direct(record.uuid):
         is_local = (
             wire.is_loopback(seen) or networks.has(seen) if seen else bool(host) and is_local_address(host)
         )
         return Route(seen, port, is_heard=True, is_on_link=is_on_link, is_local=is_local)
     # Datagrams pass a firewall that blocks connections. Behind NAT, they come from the router's address.
-    place = links.announcer.direct_place(record.uuid)
+    place = connections.announcer.direct_place(record.uuid)
     return Route(seen, 0, is_heard=place is not None and place.host == host, is_on_link=is_on_link)
 
 

@@ -21,8 +21,8 @@ from covey.unexpected import contained, keep_running
 from covey.values import Value
 
 from ..config import NodeConfig
+from ..connections.manager import Connections
 from ..headers import HEADER_HOST
-from ..links.links import Links
 from ..services.dispatcher import ServiceDispatcher
 from . import wire
 
@@ -112,11 +112,11 @@ class OwnMachine:
 
     _task: asyncio.Task[None]
 
-    def __init__(self, config: NodeConfig, links: Links, services: ServiceDispatcher) -> None:
+    def __init__(self, config: NodeConfig, connections: Connections, services: ServiceDispatcher) -> None:
         self.observers: set[Callable[[], None]] = set()
         self.version = 0
         self._config = config
-        self._links = links
+        self._connections = connections
         self._services = services
         self._id = ""
         self._name = config.headers.get(HEADER_HOST) or first_host_name()
@@ -213,7 +213,7 @@ class OwnMachine:
 
     def _poll(self) -> None:
         name = _host_name() if self._follows_name else self._name
-        seen = [place.rpartition(":")[0].strip("[]") for place in self._links.seen_at]
+        seen = [place.rpartition(":")[0].strip("[]") for place in self._connections.seen_at]
         seen = [host for host in seen if not wire.is_loopback(host)]
         is_direct = all(host in self.hosts for host in seen) if seen else self._is_direct
         if (name, is_direct) != (self._name, self._is_direct):

@@ -19,7 +19,7 @@ from covey.system.descriptors import OUT_OF_RESOURCES
 from covey.system.sockets import CONNECTS_UNNOTICED, connect_unnoticed, open_socket
 from covey.unexpected import contained
 
-from ..links.port_owner import has_other_owner
+from ..connections.port_owner import has_other_owner
 
 _TIMEOUT = 1.2
 """Seconds per connection, which allows for one retransmission."""

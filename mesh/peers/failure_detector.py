@@ -29,8 +29,9 @@ from typing import Protocol
 from uuid import UUID
 
 from covey.bounded import BoundedTable
-from covey.discovery.announce.precautions import RttEstimator, TokenBucket
 from covey.discovery.announce.wire import Advertisement, Suspicion
+from covey.rate_limits import TokenBucket
+from covey.rtt import RttEstimator
 from covey.unexpected import note
 
 from ..peer import ExitReason, Timings

@@ -24,9 +24,10 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.discovery.announce.announcer import Announcer
-from covey.discovery.announce.precautions import TokenBucket
+from covey.discovery.announce.retry_schedule import RetrySchedule
 from covey.discovery.beacon.pace import phase_of
 from covey.discovery.sighting import Place, Sighting, announces
+from covey.rate_limits import TokenBucket
 from covey.unexpected import contained
 
 from ..headers import HEADER_TOPICS
@@ -34,7 +35,6 @@ from .actions import Evidence
 from .host import MembershipHost
 from .path import Cause, Path
 from .record import PeerRecord
-from .retry_schedule import Attempt, RetrySchedule
 from .table import PeerTable
 
 if TYPE_CHECKING:
@@ -90,6 +90,12 @@ class Finder:
         """The nodes whose port is being checked although no datagram has come from there."""
         self._hub_retries, self._udp_retries = TokenBucket(*_HUB_RETRIES), TokenBucket(*_UDP_RETRIES)
         self._reset_lookup_limits()
+        self._attempts = {
+            self.retries.find: self._retry_find,
+            self.retries.meet: self._query_through_hub,
+            self.retries.check_port: self._retry_port,
+            self.retries.query_udp: self._retry_udp,
+        }
 
     def _reset_lookup_limits(self) -> None:
         self._hub_lookups, self._peer_lookups = TokenBucket(*_HUB_LOOKUPS), TokenBucket(*_PEER_LOOKUPS)
@@ -107,7 +113,7 @@ class Finder:
             path.sighted(sighting)
             path.reported(now)
             self._reported_at = now
-            self.retries.hasten(Attempt.FIND, sighting.uuid, now + _URGENT_RETRY)
+            self.retries.find.hasten(sighting.uuid, now + _URGENT_RETRY)
         self._seek(sighting, now, is_retry=False)
 
     def _seek(self, sighting: Sighting, now: float, *, is_retry: bool) -> None:
@@ -228,8 +234,8 @@ class Finder:
         """Query a node whose port is unreachable through a hub; return False if it needs a connection."""
         if self.forwarding is None or not self.forwarding.can_forward_to(uuid):
             return False
-        if not self.retries.has(Attempt.MEET, uuid):
-            self.retries.add(Attempt.MEET, uuid, now, Attempt.MEET.first + self._announcer.rtt.delay(now))
+        if uuid not in self.retries.meet:
+            self.retries.meet.add(uuid, now, self.retries.meet.first + self._announcer.rtt.delay(now))
             self._query_through_hub(uuid, 0, now)
         return True
 
@@ -261,13 +267,13 @@ class Finder:
 
     def _block(self, record: PeerRecord, now: float) -> None:
         record.path.change(Cause.PORT_BLOCKED)
-        self.retries.add(Attempt.CHECK_PORT, record.uuid, now)
+        self.retries.check_port.add(record.uuid, now)
         if not record.is_ready and not record.is_connected:
             self._table.enter(record, now)
 
     def not_met(self, uuid: UUID) -> None:
         """Handle a node that no hub forwards to, or that does not answer there."""
-        if self.retries.cancel(Attempt.MEET, uuid):
+        if self.retries.meet.cancel(uuid):
             self._fall_back(uuid)
 
     def _fall_back(self, uuid: UUID) -> None:
@@ -299,9 +305,9 @@ class Finder:
 
     def hub_connected(self, hub: UUID, others: set[UUID], now: float) -> None:
         """Repeat the queries that may have been lost, and move peers that fell back to UDP to a hub again."""
-        self.retries.add(Attempt.QUERY_UDP, hub, now)
-        for uuid in () if others else self.retries.nodes(Attempt.MEET):
-            self.retries.cancel(Attempt.MEET, uuid)
+        self.retries.query_udp.add(hub, now)
+        for uuid in () if others else self.retries.meet:
+            self.retries.meet.cancel(uuid)
             self.meet(uuid, now)
         for record in list(self._table.ready()):
             if (
@@ -321,13 +327,13 @@ class Finder:
             if path.is_indirect and self._has_hub:
                 self._recheck(record)
             return
-        if self.retries.cancel(Attempt.MEET, uuid):
+        if self.retries.meet.cancel(uuid):
             self._block(record, now)
         elif was_direct and record.is_ready and not path.is_indirect:
             self._recheck(
                 record
             )  # One of the two nodes has lost the direct path, perhaps for connections too.
-        self.retries.add(Attempt.QUERY_UDP, uuid, now)
+        self.retries.query_udp.add(uuid, now)
 
     def _recheck(self, record: PeerRecord) -> None:
         path, place = record.path, _place_of(record.endpoint)
@@ -357,7 +363,7 @@ class Finder:
         if path.is_indirect != was_indirect:
             self._host.reroute(record)
         if was_indirect and failure is None:
-            self.retries.retry_all(Attempt.CHECK_PORT, now)
+            self.retries.check_port.retry_all(now)
 
     def _query_udp(self, record: PeerRecord, now: float) -> None:
         """Try UDP if this node is the one to do so. With UDP, a hub detects this node's failure sooner."""
@@ -369,9 +375,9 @@ class Finder:
             and (is_hub or (path.prefers_udp and not path.is_indirect))
         ):
             self._announcer.query(uuid, place, now)
-            self.retries.add(Attempt.QUERY_UDP, uuid, now)
+            self.retries.query_udp.add(uuid, now)
         else:
-            self.retries.cancel(Attempt.QUERY_UDP, uuid)
+            self.retries.query_udp.cancel(uuid)
 
     # -- lost nodes
 
@@ -379,9 +385,9 @@ class Finder:
         """Handle a new peer. If it was lost, the network may have recovered for the others too."""
         record.path.sighted(Sighting(record.uuid, record.via, record.endpoint, record.public_key))
         if not record.path.is_indirect or record.is_connected:
-            self.retries.cancel(Attempt.MEET, record.uuid)
-        if self.retries.cancel(Attempt.FIND, record.uuid):
-            self.retries.retry_all(Attempt.FIND, now)
+            self.retries.meet.cancel(record.uuid)
+        if self.retries.find.cancel(record.uuid):
+            self.retries.find.retry_all(now)
 
     def lost(self, record: PeerRecord, on_link: Place | None, now: float) -> str:
         """Plan to find a peer again that has exited without a goodbye; return when, for the log."""
@@ -393,18 +399,17 @@ class Finder:
             path.reported(now)
         elif sources & _REPEATING and sources <= _REPEATING | _REDUNDANT:
             if on_link is not None and not is_dead:
-                self.retries.add(Attempt.FIND, record.uuid, now, inf)
+                self.retries.find.add(record.uuid, now, inf)
             else:
                 self.forget(record.uuid)
             return "when it announces itself, or another lost node returns"
         path.set_failure(ConnectionRefusedError() if is_dead else None)
-        self.retries.add(Attempt.FIND, record.uuid, now)
-        return f"in {Attempt.FIND.first:.0f} s"
+        self.retries.find.add(record.uuid, now)
+        return f"in {self.retries.find.first:.0f} s"
 
     def forget(self, uuid: UUID) -> None:
         """Stop looking for a node that has left."""
-        for kind in Attempt:
-            self.retries.cancel(kind, uuid)
+        self.retries.forget(uuid)
         self._table.paths.pop(uuid, None)
 
     def _find(self, path: Path, number: int, now: float) -> None:
@@ -422,11 +427,11 @@ class Finder:
             return
         if now > expires_at and (is_dead or not elsewhere or self._has_hub or self._reported_at > expires_at):
             _log.debug("%s: given up until it is reported again", uuid)
-            self.retries.cancel(Attempt.FIND, uuid)
+            self.retries.find.cancel(uuid)
             return
         # A node that returns to a hub is reported from there, so only other cases need frequent attempts.
         if not is_dead and (is_suggested or not self._has_hub):
-            self.retries.hasten(Attempt.FIND, uuid, now + _URGENT_RETRY)
+            self.retries.find.hasten(uuid, now + _URGENT_RETRY)
         _log.debug("%s: attempt %d to find it again", uuid, number)
         if path.is_indirect and uuid not in self._table.records:
             path.set_failure(None)  # Only a new failure of the direct path justifies a lookup.
@@ -437,13 +442,14 @@ class Finder:
 
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`; infinite for never."""
-        return min(self.retries.wake_at, self._referrals_due)
+        return min(self._referrals_due, *(retries.wake_at for retries in self._attempts))
 
     def handle_timeout(self, now: float) -> None:
         """Make the attempts that are due. An error in one does not stop the others."""
-        for kind, uuid, number in self.retries.pop_due(now) if now >= self.retries.wake_at else ():
-            with contained("an attempt to reach a node"):
-                self._retry(kind, uuid, number, now)
+        for retries, attempt in self._attempts.items():
+            for uuid, number in retries.pop_due(now):
+                with contained("an attempt to reach a node"):
+                    attempt(uuid, number, now)
         if self._referrals is None or now < self._referrals_due:
             return
         silent: list[Sighting] = []
@@ -456,18 +462,23 @@ class Finder:
             with contained("a referred node"):
                 self._host.greet(sighting)
 
-    def _retry(self, kind: Attempt, uuid: UUID, number: int, now: float) -> None:
-        record = self._table.records.get(uuid)
-        if kind is Attempt.MEET:
-            self._query_through_hub(uuid, number, now)
-        elif kind is Attempt.FIND and (path := self._table.paths.get(uuid)) is not None and path.sightings:
+    def _retry_find(self, uuid: UUID, number: int, now: float) -> None:
+        if (path := self._table.paths.get(uuid)) is not None and path.sightings:
             self._find(path, number, now)
-        elif kind is Attempt.QUERY_UDP and record is not None:
+        else:
+            self.retries.find.cancel(uuid)
+
+    def _retry_udp(self, uuid: UUID, _number: int, now: float) -> None:
+        if (record := self._table.records.get(uuid)) is not None:
             self._query_udp(record, now)
-        elif kind is Attempt.CHECK_PORT and record and (record.path.is_indirect or record.path.relays):
+        else:
+            self.retries.query_udp.cancel(uuid)
+
+    def _retry_port(self, uuid: UUID, _number: int, _now: float) -> None:
+        if (record := self._table.records.get(uuid)) and (record.path.is_indirect or record.path.relays):
             self._recheck(record)
         else:
-            self.retries.cancel(kind, uuid)
+            self.retries.check_port.cancel(uuid)
 
 
 def _place_of(endpoint: str | None) -> Place | None:

@@ -12,19 +12,18 @@ from msgspec.structs import replace
 
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.listener import AnnouncementListener
-from covey.discovery.announce.precautions import TokenBucket
 from covey.discovery.announce.wire import Advertisement, MemberStatus, Suspicion
 from covey.discovery.sighting import Place, Sighting
+from covey.rate_limits import TokenBucket
 from covey.unexpected import contained
 
-from ..peer import ExitReason, ExpulsionReason, Timings
+from ..peer import ExitReason, ExpulsionReason, Peer, Timings
 from .actions import Action, SendIndirectProbe, SendPing, SendReport
 from .finder import Finder
 from .host import MembershipHost
 from .path import MAILBOX, Cause, Datagrams, Relay
 from .ping_schedule import SLOW_RTT, OwnIntervals
 from .record import OwnGroups, PeerRecord, PeerState
-from .retry_schedule import Attempt
 from .table import PeerTable
 
 if TYPE_CHECKING:
@@ -87,11 +86,6 @@ class Membership(AnnouncementListener):
         return OwnIntervals() if own is None else OwnIntervals(own.interval, own.probe_interval)
 
     @property
-    def groups(self) -> set[str]:
-        """The groups of this node."""
-        return self.own_groups.groups
-
-    @property
     def forwarding(self) -> Forwarding | None:
         """Exchanges datagrams with peers through hubs; None until `use_hubs`."""
         return self.finder.forwarding
@@ -104,6 +98,35 @@ class Membership(AnnouncementListener):
             self._own, self.table, self.announcer, self.finder, self._host, self._clock
         )
         return self.finder.forwarding
+
+    # -- for applications
+
+    def peers(self) -> tuple[Peer, ...]:
+        """Return all peers, in the order in which they entered."""
+        peers = [self.table.value(record) for record in self.table.ready()]
+        if self.forwarding is None:
+            return tuple(peers)
+        return tuple(
+            replace(peer, relay=name) if (name := self.relay_name(peer.uuid)) else peer for peer in peers
+        )
+
+    def relay_name(self, uuid: UUID) -> str:
+        """Return the name of the node that relays a peer's connections, or is expected to; empty for none."""
+        record, forwarding = self.table.records.get(uuid), self.forwarding
+        if record is None or forwarding is None:
+            return ""
+        for relay in record.path.relays.values():
+            if relay.uuid != self._own:
+                return self._name_of(relay.uuid) or relay.host
+        return (
+            self._name_of(record.path.hub)
+            if not record.is_connected and forwarding.needs_relay(record)
+            else ""
+        )
+
+    def _name_of(self, uuid: UUID | None) -> str:
+        record = None if uuid is None else self.table.records.get(uuid)
+        return "" if record is None else record.name
 
     # -- for the driver
 
@@ -156,8 +179,8 @@ class Membership(AnnouncementListener):
         place = announcer.direct_place(uuid)
         announcer.forget(uuid, now + (self._timings.departed if reason == "goodbye" else 0.0))
         self._host.stop_expecting(uuid)
-        self.finder.retries.cancel(Attempt.CHECK_PORT, uuid)
-        self.finder.retries.cancel(Attempt.QUERY_UDP, uuid)
+        self.finder.retries.check_port.cancel(uuid)
+        self.finder.retries.query_udp.cancel(uuid)
         if is_final(reason) or not record.path.sightings:
             self.finder.forget(uuid)
         elif reason not in (None, "restarted"):
@@ -213,7 +236,7 @@ class Membership(AnnouncementListener):
         elif not is_direct:
             # Only a running process answers a call. Without this, it could exit during the handshake.
             self._detector.handle_indirect_ack(uuid, self._clock())
-            self.finder.retries.add(Attempt.CHECK_PORT, uuid, self._clock())
+            self.finder.retries.check_port.add(uuid, self._clock())
             if target == MAILBOX and self._host.is_hub_of(uuid):
                 self._detector.monitor(record, self._clock())
         self._host.flush()
@@ -345,7 +368,7 @@ class Membership(AnnouncementListener):
         now = self._clock()
         for record in islice(self.table.ready(), _MAX_NOTIFIED):
             self.announcer.ping(record.uuid, now)
-        self.finder.retries.retry_all(Attempt.CHECK_PORT, now)
+        self.finder.retries.check_port.retry_all(now)
         self._host.relocated()
         self._host.flush()
 

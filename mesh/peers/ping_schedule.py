@@ -17,8 +17,8 @@ from math import ceil, floor
 from typing import NamedTuple
 from uuid import UUID
 
-from covey.discovery.announce.precautions import RttEstimator
 from covey.discovery.beacon.pace import phase_of
+from covey.rtt import RttEstimator
 
 from ..peer import Timings
 from .record import PeerRecord

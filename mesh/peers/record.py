@@ -21,8 +21,8 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from covey.discovery.announce.precautions import TokenBucket
 from covey.discovery.announce.wire import Suspicion
+from covey.rate_limits import TokenBucket
 
 from ..headers import HEADER_MESH, MAX_GROUPS
 from .actions import Evidence

@@ -56,7 +56,7 @@ class PeerSession:
         self._sent = FIRST_SEQUENCE - 1
         self._count = self._confirmed = self._last_content = 0
         self._pings = self._replies = 0
-        self._asked = (0, 0, 0)
+        self._awaited = (0, 0, 0)
         self._app_sent = self._app_acked = 0
         """Application messages sent, and how many of them the peer has acknowledged."""
 
@@ -134,11 +134,11 @@ class PeerSession:
 
     # -- acknowledgements
 
-    def asked(self) -> int:
+    def pinged(self) -> int:
         """Count a sent PING and return its number. Its reply acknowledges all earlier messages."""
         self._pings += 1
-        if self._asked[0] <= self._replies:
-            self._asked = (self._pings, self._count, self._app_sent)
+        if self._awaited[0] <= self._replies:
+            self._awaited = (self._pings, self._count, self._app_sent)
         return self._pings
 
     def answered(self) -> int:
@@ -146,7 +146,7 @@ class PeerSession:
         self._replies += 1
         if self._replies == self.retained_until:
             self.retained = None
-        ping, count, app_sent = self._asked
+        ping, count, app_sent = self._awaited
         if self._replies == ping:
             self._app_acked, self._confirmed = app_sent, count
             if count >= self._last_content:

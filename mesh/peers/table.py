@@ -1,7 +1,7 @@
 """The peer table: one record for each peer and each node that covey is trying to reach, connected or not.
 
 A peer that announces itself is only connected when there is something to send; its record stays the same. `enter`
-makes a record a peer and queues `Entered`; `exit` removes it and queues `Exited`. `Links` reports these events.
+makes a record a peer and queues `Entered`; `exit` removes it and queues `Exited`. The driver reports these events.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.bounded import BoundedTable
-from covey.discovery.announce.precautions import RttEstimator
 from covey.discovery.announce.wire import Advertisement
 from covey.discovery.sighting import Place
+from covey.rtt import RttEstimator
 
 from ..events import AnyEvent, Entered, Evasive, Exited, Joined, Left, Offered, Recovered, Withdrew
 from ..headers import HEADER_DETAILS, HEADER_KEY, HEADER_MESH, HEADER_TOPICS, key_text

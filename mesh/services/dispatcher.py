@@ -8,9 +8,9 @@ from uuid import UUID
 
 from covey.errors import ProtocolError
 
+from ..connections.manager import Connections
 from ..events import Evasive, Event, Exited, Offered, Whisper, Withdrew
 from ..headers import HEADER_DETAILS, HEADER_MESH
-from ..links.links import Links
 from ..peer import Peer
 from . import DEFAULT_DRAIN
 from .client import Caller
@@ -34,20 +34,20 @@ class ServiceDispatcher:
 
     def __init__(
         self,
-        links: Links,
+        connections: Connections,
         tasks: asyncio.TaskGroup,
         permits: Callable[[Peer, type, str], bool] = lambda _peer, _request, _service: True,
         may_offer: Callable[[Peer, str], bool] = lambda _peer, _service: True,
         authorize: Callable[[str], object] = lambda _service: None,
     ) -> None:
         self.observers: set[Callable[[], None]] = set()
-        self._links = links
+        self._connections = connections
         self._announced_details = ""
         self._is_closed = False
-        self._sender = sender = Sender(links, tasks)
+        self._sender = sender = Sender(connections, tasks)
         self._permits = permits
         self.may_offer = may_offer
-        self.caller = Caller(sender, links.peer, self.may_offer)
+        self.caller = Caller(sender, connections.table.peer, self.may_offer)
         self.provider = Provider(
             sender,
             lambda peer, service: permits(peer, Request, service),
@@ -55,8 +55,8 @@ class ServiceDispatcher:
             self._changed,
             self._send_offers,
         )
-        links.table.detector.has_calls = self._has_calls
-        for peer in links.peers():
+        connections.table.detector.has_calls = self._has_calls
+        for peer in connections.membership.peers():
             for service in peer.services:
                 self.caller.providers.offered(peer.uuid, service)
 
@@ -131,20 +131,20 @@ class ServiceDispatcher:
 
     def _changed(self) -> None:
         """Send this node's current services to connected peers, and announce them to the others."""
-        offers, own = self.provider.offers, self._links.announcer.advertisement
+        offers, own = self.provider.offers, self._connections.announcer.advertisement
         changes = (
             {"headers": {**own.headers, HEADER_DETAILS: offers.details}} if own and offers.details else {}
         )
         self._announced_details = offers.details
-        self._links.announce(services=offers.services, **changes)
+        self._connections.announce(services=offers.services, **changes)
         self._send_offers()
         for callback in self.observers:
             callback()
 
     def _send_offers(self) -> None:
-        if self._links.is_open:
+        if self._connections.is_open:
             offers = self.provider.offers
-            for peer in self._links.core.peers():
+            for peer in self._connections.core.peers():
                 if HEADER_MESH in peer.headers:
                     self._sender.send(peer.uuid, offers)
 
@@ -157,7 +157,7 @@ class ServiceDispatcher:
             else:
                 messages = [decode(event.frames)]
         except ProtocolError:
-            self._links.core.malformed += 1
+            self._connections.core.malformed += 1
             return
         sender.will_flush = True
         try:
@@ -181,10 +181,10 @@ class ServiceDispatcher:
             self.caller.handle_started(peer, message.number)
 
     def _handle_offers(self, peer: Peer, offers: Offers) -> None:
-        if (record := self._links.table.records.get(peer.uuid)) is not None:
-            self._links.table.set_details(record, offers.details)
+        if (record := self._connections.table.records.get(peer.uuid)) is not None:
+            self._connections.table.set_details(record, offers.details)
         permitted = [service for service in offers.services if self._permits(peer, Offers, service)]
-        self._links.core.offered(peer.uuid, permitted)
+        self._connections.core.offered(peer.uuid, permitted)
         if offers.accepts_bundles:
             self._sender.use_bundles(peer.uuid)
         self.caller.handle_offers(peer, offers)

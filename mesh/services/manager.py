@@ -12,8 +12,8 @@ from covey.errors import CallRefused, NoRoute, NoService, OptionError
 from covey.unexpected import run_until_one_ends
 
 from ..config import as_tags, checked_group, checked_timeout
+from ..connections.manager import Connections
 from ..headers import HEADER_MESH
-from ..links.links import Links
 from ..peer import Peer
 from ..streams import EventBus
 from ..topics.values import EncodingName
@@ -41,14 +41,14 @@ class Services:
     def __init__(
         self,
         dispatcher: ServiceDispatcher,
-        links: Links,
+        connections: Connections,
         bus: EventBus,
         discovery: Completeness,
         authority: Trust | None,
     ) -> None:
         self._authority = authority
         self._dispatcher = dispatcher
-        self._links = links
+        self._connections = connections
         self._bus = bus
         self._discovery = discovery
         self._caller = dispatcher.caller
@@ -103,12 +103,14 @@ class Services:
         """
 
         def details_of(known: Peer) -> str:
-            return self._links.table.records[known.uuid].details
+            return self._connections.table.records[known.uuid].details
 
         def search() -> list[Peer]:
             if isinstance(peer, str):
-                return matching(self._links.peers(), peer, service, self._authority, details_of, suffix)
-            known = self._links.peer(peer.uuid if isinstance(peer, Peer) else peer)
+                return matching(
+                    self._connections.membership.peers(), peer, service, self._authority, details_of, suffix
+                )
+            known = self._connections.table.peer(peer.uuid if isinstance(peer, Peer) else peer)
             return [] if known is None else [known]
 
         found = search()
@@ -117,7 +119,11 @@ class Services:
             found = search()
         if len(found) == 1:
             return found[0]
-        reasons = [why_not_found(self._links.peers(), peer, found)] if isinstance(peer, str) else []
+        reasons = (
+            [why_not_found(self._connections.membership.peers(), peer, found)]
+            if isinstance(peer, str)
+            else []
+        )
         raise NoRoute(peer, "; ".join(reasons + ([] if found else self._discovery.missing(is_certain=True))))
 
     async def _wait_for(
@@ -129,7 +135,7 @@ class Services:
             await asyncio.sleep(patience)
             await self._discovery.wait()
             clock = asyncio.get_running_loop().time
-            while (left := self._links.settled_at - clock()) > 0:  # noqa: ASYNC110 - new peers extend the time
+            while (left := self._connections.settled_at - clock()) > 0:  # noqa: ASYNC110 - new peers extend the time
                 await asyncio.sleep(left)
 
         with suppress(TimeoutError):
@@ -189,7 +195,7 @@ class Services:
 
         async def choose() -> list[Peer]:
             await self._discovery.wait()
-            peers, providers = self._links.peers(), set(self._dispatcher.providers(service))
+            peers, providers = self._connections.membership.peers(), set(self._dispatcher.providers(service))
             offering = [peer for peer in peers if peer in providers]
             if not (chosen := recipients(peers, offering, groups, self._authority)):
                 raise NoService(service)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection
 from math import inf
 from uuid import UUID
 
-from ..links.links import Links
+from ..connections.manager import Connections
 from ..peers.record import LinkState
 from .messages import MAX_BUNDLED, Failure, Offers, ServiceMessage, encode, encode_bundle
 
@@ -62,10 +62,10 @@ class Sender:
         will_flush: set by whoever calls `flush` before the event loop continues, which saves an iteration.
     """
 
-    def __init__(self, links: Links, tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, connections: Connections, tasks: asyncio.TaskGroup) -> None:
         self.on_room: Callable[[], None] = lambda: None
         self.will_flush = False
-        self._links = links
+        self._connections = connections
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
         self._outboxes: dict[int, _Outbox] = {}
@@ -75,11 +75,11 @@ class Sender:
 
     def connect(self, uuid: UUID) -> None:
         """Connect to a peer if necessary."""
-        self._links.reach(uuid)
+        self._connections.reach(uuid)
 
     def is_up(self, uuid: UUID) -> bool:
         """Whether a peer is alive, and the connection to it is established."""
-        table = self._links.table
+        table = self._connections.table
         return table.is_alive(uuid) and table.records[uuid].link is LinkState.UP
 
     def connected(self, within: float = inf) -> list[UUID]:
@@ -140,17 +140,19 @@ class Sender:
     async def wait_read(self, peers: Collection[UUID]) -> None:
         """Wait until some peers have read all messages so far, except for silent ones."""
         self.flush()
-        tests = [self._links.core.ping(uuid) for uuid in peers if self._links.table.is_alive(uuid)]
-        self._links.process_actions()
+        tests = [
+            self._connections.core.ping(uuid) for uuid in peers if self._connections.table.is_alive(uuid)
+        ]
+        self._connections.process_actions()
         while not all(has_read() for has_read in tests):  # noqa: ASYNC110 - no event reports this
             await asyncio.sleep(_POLL_INTERVAL)
 
     async def wait_sent(self, peers: Collection[UUID]) -> None:
         """Wait until the kernel has accepted all messages for some peers, except for silent ones."""
         self.flush()
-        links = self._links
+        table, outgoing = self._connections.table, self._connections.outgoing
         for uuid in peers:
-            while links.table.is_alive(uuid) and (self.backlog(uuid) or links.outgoing.has_unsent(uuid)):  # noqa: ASYNC110 - no event reports this
+            while table.is_alive(uuid) and (self.backlog(uuid) or outgoing.has_unsent(uuid)):  # noqa: ASYNC110 - no event
                 await asyncio.sleep(_POLL_INTERVAL)
 
     def exited(self, uuid: UUID) -> None:
@@ -170,7 +172,7 @@ class Sender:
     def _outbox(self, uuid: UUID) -> _Outbox:
         if (outbox := self._outboxes.get(uuid.int)) is None:
             outbox = _Outbox(uuid, self._loop.time())
-            if uuid in self._links.table and not self._is_closed:
+            if uuid in self._connections.table and not self._is_closed:
                 self._outboxes[uuid.int] = outbox
         return outbox
 
@@ -194,19 +196,19 @@ class Sender:
         self._write(outbox, frames)
 
     def _write(self, outbox: _Outbox, frames: list[bytes]) -> None:
-        links, uuid = self._links, outbox.uuid
-        if self._is_closed or not links.send(uuid, frames, at_once=True):
+        connections, uuid = self._connections, outbox.uuid
+        if self._is_closed or not connections.send(uuid, frames, at_once=True):
             return
         if (
             outbox.waiter is None
-            and not links.outgoing.has_room(uuid)
+            and not connections.outgoing.has_room(uuid)
             and self._outboxes.get(uuid.int) is outbox
         ):
             outbox.waiter = self._tasks.create_task(self._resume(outbox), name="service messages")
 
     async def _resume(self, outbox: _Outbox) -> None:
         try:
-            await self._links.wait_for_room(outbox.uuid)
+            await self._connections.wait_for_room(outbox.uuid)
         finally:
             outbox.waiter = None
         while outbox.backlog and outbox.waiter is None:

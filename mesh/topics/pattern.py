@@ -87,7 +87,7 @@ class TopicPattern:
             else:
                 self._levels.append(_level(level))
 
-    def fits(self, topic: bytes) -> bool:
+    def matches(self, topic: bytes) -> bool:
         """Whether a topic matches."""
         if not topic.startswith(self.prefix):
             return False
@@ -128,7 +128,7 @@ class _Buckets(Generic[P]):
         keys = {text[:length]: None for text in texts for length in self.lengths if length <= len(text)}
         for key in keys:
             for owner, pattern in self.by_key.get(key, {}).items():
-                if pattern.is_prefix or pattern.fits(topic):
+                if pattern.is_prefix or pattern.matches(topic):
                     yield owner
 
 
@@ -259,7 +259,7 @@ def _level(pattern: bytes) -> _Level:
     first, *parts, last = pattern.split(b"*")
     shortest = len(first) + len(last)
 
-    def fits(level: bytes) -> bool:
+    def matches(level: bytes) -> bool:
         if len(level) < shortest or not (level.startswith(first) and level.endswith(last)):
             return False
         at, end = len(first), len(level) - len(last)
@@ -270,4 +270,4 @@ def _level(pattern: bytes) -> _Level:
             at += len(part)
         return True
 
-    return fits
+    return matches

@@ -86,7 +86,7 @@ class Subscription(Generic[T]):
         since: int = 0,
     ) -> None:
         self.pattern = pattern
-        self.asked = TopicPattern(pattern, exact=exact)
+        self.matcher = TopicPattern(pattern, exact=exact)
         self.prefix_warnings = PrefixWarnings()
         """The subscriptions of a node share this, so that each pattern is reported once."""
         self.own = own
@@ -122,7 +122,7 @@ class Subscription(Generic[T]):
         self._waiting = self._bytes = 0
         """Number of queued messages, and the size of their data."""
         self.drain_callbacks: list[Callable[[], None]] = []
-        """Functions to call once when `is_crowded` becomes false."""
+        """Functions to call once when `is_backlogged` becomes false."""
         self._taken: list[TopicMessage[T]] = []
         """The messages to return next, in reverse order."""
         self._is_expected = False
@@ -140,7 +140,7 @@ class Subscription(Generic[T]):
 
     def note_topic(self, topic: bytes) -> None:
         """Record that messages of a matching topic are about to be delivered."""
-        self.prefix_warnings.check(self.asked, topic)
+        self.prefix_warnings.check(self.matcher, topic)
 
     def put(self, message: TopicMessage[Any]) -> None:
         """Queue a message."""
@@ -190,13 +190,15 @@ class Subscription(Generic[T]):
 
     def _wake_later(self, error: Exception) -> None:
         """Schedule another attempt to wake waiting tasks."""
-        asyncio.get_running_loop().call_later(_WAKE_RETRY_DELAY, self.stir)
+        asyncio.get_running_loop().call_later(_WAKE_RETRY_DELAY, self.wake_readers)
         note("a subscription", error)
 
-    def stir(self) -> None:
+    def wake_readers(self) -> None:
         """Wake waiting tasks if there are messages, in case an error prevented that earlier."""
         if self._waiting or self._taken:
             self._readers.wake_all()
+
+    stir = wake_readers  # Earlier releases have this name.
 
     def _make_room(self) -> None:
         """Drop or reserve the oldest messages until the queue is within its limits."""
@@ -450,9 +452,11 @@ class Subscription(Generic[T]):
         self._notify_drained()
 
     @property
-    def is_crowded(self) -> bool:
+    def is_backlogged(self) -> bool:
         """Whether the queue is above its high-water mark, so that publishers with `wait=True` should pause."""
         return self._waiting > _HIGH_WATER_MARK or self._bytes > self.max_bytes // 4
+
+    is_crowded = is_backlogged  # Earlier releases have this name.
 
     @property
     def is_full(self) -> bool:
@@ -476,7 +480,7 @@ class Subscription(Generic[T]):
         return self._batches_read, len(self._taken)
 
     def _notify_drained(self) -> None:
-        while self.drain_callbacks and not self.is_crowded:
+        while self.drain_callbacks and not self.is_backlogged:
             callback = self.drain_callbacks.pop()
             try:
                 callback()

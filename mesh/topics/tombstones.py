@@ -1,6 +1,6 @@
 """Tombstones record which topics nodes have forgotten, for keepers that were away at the time.
 
-A node that forgets a topic sends a tombstone (the frame FORGOT). Some subscribers hold it and forward it unchanged to
+A node that forgets a topic sends a tombstone. Some subscribers hold it and forward it unchanged to
 keepers that connect later. Where nodes have their own keys, it is signed, so it can only delete what its author
 published.
 """
@@ -76,7 +76,7 @@ class TombstoneLog:
 
     def create(self, topic: bytes, until: int) -> bytes:
         """Add a tombstone of this node, and return its frame."""
-        head = _HEAD.pack(Kind.FORGOT, until, self.uuid.bytes)
+        head = _HEAD.pack(Kind.TOMBSTONE, until, self.uuid.bytes)
         if self._signatures is not None:
             proof = self._signatures.sign(_PURPOSE, head + topic)
             head += _LENGTH.pack(len(proof)) + proof
@@ -86,7 +86,7 @@ class TombstoneLog:
     def accept(
         self, frame: bytes, sender: Peer, may_receive: Callable[[Peer, bytes], bool]
     ) -> Tombstone | None:
-        """Add and return the tombstone in a FORGOT frame, unless it is known, unverified or not permitted.
+        """Add and return the tombstone in a TOMBSTONE frame, unless it is known, unverified or not permitted.
 
         Args:
             frame: the received frame.

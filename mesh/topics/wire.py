@@ -27,7 +27,7 @@ Kinds from 48 on belong to multicast (`multicast/wire.py`).
     NODE      14  subscription(4) time(8) MessagePack           counters of the node, once a second
     FORGET     8  topic                                         its kept values and last words are deleted
     FORGOTTEN 26  until(8) topic                                the same, up to a timestamp
-    FORGOT    27  until(8) uuid(16) [length(2) proof] topic     a tombstone of any node (`tombstones.py`)
+    TOMBSTONE 27  until(8) uuid(16) [length(2) proof] topic     a tombstone of any node (`tombstones.py`)
     MEMORY    20  descriptor(4)                                 offers shared memory for large frames
     WAITING   15                                                the subscriber should stop reading rather than drop
     RELIABLE* 32  enabled(1) topic                              the topic's next messages have `wait=True`, or not
@@ -129,7 +129,7 @@ class Kind(enum.IntEnum):
     MARK = 24
     SINCE = 25
     FORGOTTEN = 26
-    FORGOT = 27
+    TOMBSTONE = 27
     SYNC = 28
     ACK = 29
     PAUSE = 30

@@ -40,8 +40,8 @@ from .renewals import Renewals
 from .revocations import RevocationExchange
 
 if TYPE_CHECKING:
-    from ..links.links import Links
-    from ..links.listener import PeerListener
+    from ..connections.listener import PeerListener
+    from ..connections.manager import Connections
     from ..services.dispatcher import ServiceDispatcher
     from ..statistics import NodeStatistics
     from ..trust_mode import Trust
@@ -99,31 +99,31 @@ class Authorization:
     def start(
         self,
         tasks: asyncio.TaskGroup,
-        links: Links,
+        connections: Connections,
         dispatcher: Callable[[], ServiceDispatcher | None],
     ) -> None:
         """Start watching members, certificates and revocations for a running node."""
         trust = self.trust
-        self._groups = lambda: links.membership.groups
+        self._groups = lambda: connections.groups
 
         def set_header(header: str, text: str) -> None:
             """Add a header to HELLO and announcements, alongside the application's headers."""
             self._headers[header] = text
-            links.set_header(header, text)
+            connections.set_header(header, text)
 
         def whisper(uuid: UUID, frames: list[bytes]) -> None:
-            links.send(uuid, frames)
+            connections.send(uuid, frames)
 
-        links.outgoing.on_event = self._on_outgoing_event
+        connections.outgoing.on_event = self._on_outgoing_event
         if trust.enforces_permissions:
-            self._renewals = Renewals(self.permissions, links, dispatcher, set_header)
+            self._renewals = Renewals(self.permissions, connections, dispatcher, set_header)
         if trust.shares_list:
             self._exchange = RevocationExchange(
-                trust, links.peers, whisper, set_header, self._report_invalid_list
+                trust, connections.membership.peers, whisper, set_header, self._report_invalid_list
             )
             trust.list_changed = self._exchange.changed
 
-        recheck = partial(self._recheck, links)
+        recheck = partial(self._recheck, connections)
         # Deferred, because a certificate may arrive during a handshake or while the core is handling a message.
         trust.changed = partial(self._loop.call_soon, recheck)
         self._workers = [
@@ -134,7 +134,7 @@ class Authorization:
         ]
         if trust.machine:
             set_header(HEADER_MACHINE, trust.machine)
-            checking = _check_keys_periodically(trust, links.peers, self._timings.key_check)
+            checking = _check_keys_periodically(trust, connections.membership.peers, self._timings.key_check)
             self._workers.append(tasks.create_task(checking, name="duplicate key check"))
         for stream in self._streams:
             self._workers.append(tasks.create_task(self._watch(stream), name="refused handshakes"))
@@ -147,7 +147,9 @@ class Authorization:
             stream.close()
         self.on_stop()
 
-    def _recheck(self, links: Links, public_key: bytes | None, expulsion: ExitReason | None = None) -> None:
+    def _recheck(
+        self, connections: Connections, public_key: bytes | None, expulsion: ExitReason | None = None
+    ) -> None:
         """Apply a change of trust to everything that is open. Every such change comes through here.
 
         Args:
@@ -155,12 +157,12 @@ class Authorization:
             expulsion: why its key is no longer accepted; None if it has a new certificate.
         """
         if public_key is not None and expulsion is not None:
-            for peer in links.peers():
+            for peer in connections.membership.peers():
                 if peer.public_key == public_key:
-                    links.topics.peer_expelled(peer.uuid)
-            links.expel(public_key, expulsion)
+                    connections.topics.peer_expelled(peer.uuid)
+            connections.expel(public_key, expulsion)
         elif self._renewals is not None:
-            links.topics.permissions_changed()
+            connections.topics.permissions_changed()
             self._renewals.apply(public_key)
         for watcher in tuple(self.permissions.watchers):
             with contained("a change of trust"):

@@ -76,7 +76,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.GAP: Action.PUBLISH,
     Kind.TOTALS: Action.PUBLISH,
     Kind.COUNTERS: Action.PUBLISH,
-    Kind.FORGOT: None,  # every member may pass it on; the node that signed it must be permitted to publish
+    Kind.TOMBSTONE: None,  # every member may pass it on; the node that signed it must be permitted to publish
     Kind.NODE: None,
     Kind.CURRENT: None,
     Kind.COMPLETE: None,

@@ -14,7 +14,7 @@ from covey.security.trust.permissions import Action
 from ..peer import Peer
 
 if TYPE_CHECKING:
-    from ..links.links import Links
+    from ..connections.manager import Connections
     from ..services.dispatcher import ServiceDispatcher
     from .permissions import PermissionChecks
 
@@ -41,13 +41,13 @@ class Renewals:
     def __init__(
         self,
         permissions: PermissionChecks,
-        links: Links,
+        connections: Connections,
         dispatcher: Callable[[], ServiceDispatcher | None],
         set_header: Callable[[str, str], None],
     ) -> None:
         self._trust = permissions.trust
         self._permissions = permissions
-        self._links = links
+        self._connections = connections
         self._dispatcher = dispatcher
         self._set_header = set_header
 
@@ -71,10 +71,10 @@ class Renewals:
 
     def _apply_own(self) -> None:
         """Enforce our new certificate, send it to all peers, and advertise groups and services again."""
-        links, dispatcher = self._links, self._dispatcher()
-        for group in sorted(links.membership.groups):
+        connections, dispatcher = self._connections, self._dispatcher()
+        for group in sorted(connections.groups):
             if not self._is_permitted(Action.GROUP, group):
-                links.leave(group)
+                connections.leave(group)
         if dispatcher is not None:
             dispatcher.restrict_to(
                 partial(self._is_permitted, Action.OFFER), partial(self._is_permitted, Action.CALL)
@@ -82,13 +82,13 @@ class Renewals:
         certificate = self._trust.encoded_certificate()
         self._set_header(HEADER_CERTIFICATE, f"{crc32(certificate):08x}")
         # A certificate that is too large for announcements is sent to all peers.
-        peers = links.core.peers() if self._trust.announces else links.peers()
+        peers = connections.core.peers() if self._trust.announces else connections.membership.peers()
         for peer in peers:
-            links.send(peer.uuid, [CERTIFICATE_PREFIX, certificate])
-        links.core.repeat_joins()
+            connections.send(peer.uuid, [CERTIFICATE_PREFIX, certificate])
+        connections.core.repeat_joins()
         if dispatcher is not None:
             dispatcher.repeat_offers()
-        links.process_actions()
+        connections.process_actions()
 
     def _is_permitted(self, action: Action, subject: str) -> bool:
         try:
@@ -102,14 +102,14 @@ class Renewals:
 
     def _apply_peer(self, public_key: bytes) -> None:
         """Withdraw the groups, services and calls that a peer's new certificate no longer permits."""
-        links = self._links
+        connections = self._connections
         permissions = self._trust.permissions_of(public_key)
         dispatcher = self._dispatcher()
-        for peer in [peer for peer in links.peers() if peer.public_key == public_key]:
+        for peer in [peer for peer in connections.membership.peers() if peer.public_key == public_key]:
             groups = frozenset(group for group in peer.groups if permissions.allow(Action.GROUP, group))
             services = frozenset(
                 service for service in peer.services if permissions.allow(Action.OFFER, service)
             )
-            links.restate(peer.uuid, groups, services)
+            connections.restate(peer.uuid, groups, services)
             if dispatcher is not None:
                 dispatcher.recheck_permissions(peer)

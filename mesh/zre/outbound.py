@@ -146,7 +146,7 @@ class Outbound:
         """Send PING to a peer; return its number."""
         record.is_pinged = True
         self.send(record, Ping(has_no_subscriptions))
-        return record.session.asked()
+        return record.session.pinged()
 
     def set_subscribing(self, *, subscribes: bool) -> None:
         """State whether this node subscribes to any topic, in future HELLOs and to connected covey nodes."""

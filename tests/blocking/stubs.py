@@ -41,8 +41,8 @@ _INTERNAL = {
     "Keeper": "deliver_to find forget",
     "Offer": "reconfigure stop_checks",
     "Serving": "capacity end is_full limit run start tasks",
-    "Subscription": "end has_ended has_spare_room is_crowded is_full lose narrow_gap note_topic put put_many "
-    "put_replayed put_stored read_position recover stir take_all",
+    "Subscription": "end has_ended has_spare_room is_backlogged is_crowded is_full lose narrow_gap note_topic "
+    "put put_many put_replayed put_stored read_position recover stir take_all wake_readers",
     "TrafficWatch": "forget_publisher handle_report",
 }
 """Members that only covey itself uses."""

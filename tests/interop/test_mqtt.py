@@ -116,8 +116,8 @@ def test_patterns_mean_the_same() -> None:
         topic = "/".join(rng.choice(["a", "b", ""]) for _ in range(rng.randint(1, 5)))
         theirs = "/".join(pattern).replace("**", "#").replace("*", "+")
         if topic:  # MQTT has no empty topic
-            fits = TopicPattern("/".join(pattern)).fits(topic.encode())
-            assert fits == topic_matches_sub(theirs, topic), (pattern, topic)
+            matches = TopicPattern("/".join(pattern)).matches(topic.encode())
+            assert matches == topic_matches_sub(theirs, topic), (pattern, topic)
 
 
 @pytest.mark.interop

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from covey.mesh.links.addresses import OwnAddresses
+from covey.mesh.connections.addresses import OwnAddresses
 from covey.security.secret import Secret
 from tests.conftest import LanFactory
 from tests.mesh.conftest import RemoteFactory, remote

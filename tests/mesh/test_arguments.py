@@ -10,7 +10,7 @@ import pytest
 import covey
 from covey.discovery.etcd import EtcdStore
 from covey.errors import OptionError
-from covey.mesh.config import encode_text, etcd_store, fits
+from covey.mesh.config import encode_text, etcd_store, is_short_string
 
 WRONG = cast("Any", b"bytes")
 
@@ -21,7 +21,7 @@ WRONG = cast("Any", b"bytes")
         lambda: covey.Node(WRONG),
         lambda: covey.Node(headers={WRONG: "kitchen"}),
         lambda: encode_text("topic", WRONG),
-        lambda: fits("group", WRONG),
+        lambda: is_short_string("group", WRONG),
     ],
 )
 def test_bytes_in_place_of_a_string_raise_type_error(mistake: Callable[[], object]) -> None:

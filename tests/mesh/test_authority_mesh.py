@@ -112,7 +112,7 @@ async def test_programs_of_one_member_know_each_other_without_a_connection(
     member = ca.member("a")
     nodes = [await enter(member), await enter(Authority(member.directory))]
     await meet(*nodes)
-    assert [node._runtime.links.open().core.peers() for node in nodes] == [(), ()]
+    assert [node._runtime.connections.open().core.peers() for node in nodes] == [(), ()]
 
 
 async def test_members_of_another_authority_do_not_even_see_each_other(
@@ -542,11 +542,11 @@ async def test_members_know_each_other_without_a_connection(ca: CertificateAutho
     async with b.serve("oven", bytes_of):
         assert (await event_of(events, Offered)).peer.name == "b"
         for node in (a, b, c):
-            assert node._runtime.links.open().core.peers() == ()
+            assert node._runtime.connections.open().core.peers() == ()
             assert {peer.via for peer in node.peers()} == {"beacon"}
-            assert node._runtime.links.open().listener.router.statistics().connections == ()
+            assert node._runtime.connections.open().listener.router.statistics().connections == ()
         assert await a.call("oven", b"1") == b"1"
-    assert [peer.name for peer in a._runtime.links.open().core.peers()] == ["b"]
+    assert [peer.name for peer in a._runtime.connections.open().core.peers()] == ["b"]
     assert {peer.name for peer in a.peers()} == {"b", "c"}
     assert await a.shout("sensors", b"hello") == 1
 
@@ -579,7 +579,7 @@ async def test_a_member_with_an_oversized_certificate_is_discovered_by_connectin
     a, large = await enter(ca.member("a")), await enter(ca.member("large", much))
     await meet(a, large)
     assert large.uuid.version == 4
-    assert [peer.name for peer in a._runtime.links.open().core.peers()] == ["large"]
+    assert [peer.name for peer in a._runtime.connections.open().core.peers()] == ["large"]
     await a.whisper("large", b"hello")
     assert (await event_of(large.events(), Whisper)).data == b"hello"
 

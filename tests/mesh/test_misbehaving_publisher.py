@@ -23,7 +23,7 @@ async def test_its_loss_reports_and_replies_count_only_for_permitted_topics(ca, 
         assert (await anext(others)).data == b"1"
         (subscriber,) = unruly._runtime.topics.start_publishing().subscribers.values()
         number = next(
-            number for number, asked in subscriber.patterns.items() if asked.fits(b"robot/pose")
+            number for number, asked in subscriber.patterns.items() if asked.matches(b"robot/pose")
         ).to_bytes(4)
         subscriber.send_control(struct.pack("!BQ", Kind.MISSED, 10**15) + b"robot/pose")
         for _ in range(9):

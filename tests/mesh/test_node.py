@@ -498,7 +498,7 @@ async def test_leaving_does_not_wait_for_departed_peers(enter: Factory, count: i
     events = b.events()
     await a.__aexit__(None, None, None)
     await event_of(events, Exited)
-    assert not (b._runtime.links.is_open and b._runtime.topics.lacks_subscribers())
+    assert not (b._runtime.connections.is_open and b._runtime.topics.lacks_subscribers())
     b._runtime._shutdown._last_peer_at -= 1
     await b.publish("t", "to nobody")
     turns = 0
@@ -519,7 +519,7 @@ async def test_leaving_does_not_wait_for_departed_peers(enter: Factory, count: i
 async def test_statistics_remain_available_after_leaving(enter: Factory) -> None:
     a, b = await enter("a", relay=False), await enter("b")
     await b.wait_for_peers(1, timeout=60)
-    b._running.links.table.records[a.uuid].state = PeerState.EVASIVE
+    b._running.connections.table.records[a.uuid].state = PeerState.EVASIVE
     a._running.ports.stop_accepting()
     a._running.ports.close()
     await b.publish("t", 1)

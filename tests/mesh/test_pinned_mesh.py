@@ -66,7 +66,7 @@ async def test_pinned_members_know_each_other_without_a_connection(pins: Pins, e
     await b.join("g")
     assert (await event_of(events, Joined)).peer.name == "b"
     for node in nodes:
-        assert node._runtime.links.open().core.peers() == ()
+        assert node._runtime.connections.open().core.peers() == ()
     assert await a.shout("g", b"hello") == 1
     assert (await event_of(b.events(), Shout)).data == b"hello"
 

@@ -7,7 +7,7 @@ import pytest
 import covey
 from covey.errors import OptionError, ResourceError
 from covey.mesh import port_range
-from covey.mesh.links.ports import Ports
+from covey.mesh.connections.ports import Ports
 from covey.mesh.port_range import ANY_PORT, DEFAULT_PORTS, PortRange, read_ports
 
 LOOPBACK = ["127.0.0.1"]

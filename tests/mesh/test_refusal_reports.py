@@ -31,7 +31,7 @@ async def test_a_replayed_announcement_is_reported(loopback: str) -> None:
     node = Node("a", secret=Secret.generate(), interface=loopback)
     async with with_timings(node, late=60.0):  # this machine may be busy
         events = node.events()
-        replayed = node._running.links.announcer.replayed
+        replayed = node._running.connections.announcer.replayed
         assert replayed is not None
         replayed(Place("10.0.0.66", 666, "eth0", 2))
         refused = await event_of(events, Refused, offence=Offence.REPLAY)
@@ -42,11 +42,11 @@ async def test_a_replayed_announcement_is_reported(loopback: str) -> None:
 async def test_an_announcement_read_late_is_not_reported_as_a_replay(loopback: str) -> None:
     node = Node("a", secret=Secret.generate(), interface=loopback)
     async with with_timings(node, late=-60.0):  # so that a timer counts as overdue
-        links = node._running.links
-        links.driver.timer.set(asyncio.get_running_loop().time() + 30)
-        assert links.is_late()
-        assert links.announcer.replayed is not None
-        links.announcer.replayed(Place("10.0.0.66", 666, "eth0", 2))
+        connections = node._running.connections
+        connections.driver.timer.set(asyncio.get_running_loop().time() + 30)
+        assert connections.is_late()
+        assert connections.announcer.replayed is not None
+        connections.announcer.replayed(Place("10.0.0.66", 666, "eth0", 2))
         assert not any(node.statistics().offences.values())
 
 

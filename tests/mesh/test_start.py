@@ -69,7 +69,7 @@ async def test_discovery_works_before_connection_modules_are_imported(
 
 
 def test_publishing_loads_nothing_that_only_keepers_need() -> None:
-    code = "import covey.mesh.node, covey.mesh.links.links, sys; print('sqlite3' in sys.modules)"
+    code = "import covey.mesh.node, covey.mesh.connections.manager, sys; print('sqlite3' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], env=environment(), capture_output=True, check=True)
     assert done.stdout.strip() == b"False"
 

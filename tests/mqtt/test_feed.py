@@ -10,7 +10,7 @@ import pytest
 
 import covey
 from covey.mqtt import feed
-from covey.mqtt.filters import fits
+from covey.mqtt.filters import matches
 from covey.mqtt.packets import field, packet
 from tests.waiting import until
 
@@ -82,7 +82,7 @@ async def test_each_message_arrives_once_whatever_the_filters_are(serve, connect
         while (topic := (await client.message())[0]) != "end":
             got.append(topic)
         assert got == [
-            topic for topic in topics if any(fits(topic_filter, topic) for topic_filter in filters)
+            topic for topic in topics if any(matches(topic_filter, topic) for topic_filter in filters)
         ], filters
         name = "/".join([*rng.choices([*levels, "+"], k=rng.randint(1, 2)), *rng.choice([[], ["b"], ["#"]])])
         if name and name not in filters:

@@ -11,9 +11,9 @@ from covey.mqtt.filters import (
     LevelTree,
     check_filter,
     check_topic,
-    fits,
     generalize,
     includes,
+    matches,
     pattern_of,
     split_share,
 )
@@ -41,7 +41,7 @@ from covey.mqtt.packets import PacketRefused
     ],
 )
 def test_filters_match_as_the_specification_says(name, topic, expected):
-    assert fits(name, topic) is expected
+    assert matches(name, topic) is expected
 
 
 def names(rng, parts):
@@ -61,14 +61,14 @@ def test_trees_find_what_a_plain_comparison_finds():
         by_topic.add(topic, topic)
     for topic in topics:
         assert sorted(by_filter.matching(topic)) == [
-            topic_filter for topic_filter in filters if fits(topic_filter, topic)
+            topic_filter for topic_filter in filters if matches(topic_filter, topic)
         ], topic
     for name in filters:
-        assert sorted(by_topic.within(name)) == [topic for topic in topics if fits(name, topic)], name
+        assert sorted(by_topic.within(name)) == [topic for topic in topics if matches(name, topic)], name
     for topic_filter in filters[::2]:
         by_filter.remove(topic_filter)
     assert sorted(by_filter.matching("a/b")) == [
-        topic_filter for topic_filter in filters[1::2] if fits(topic_filter, "a/b")
+        topic_filter for topic_filter in filters[1::2] if matches(topic_filter, "a/b")
     ]
 
 
@@ -77,8 +77,8 @@ def test_coveys_pattern_matches_every_topic_of_a_filter():
     for _ in range(3000):
         name = names(rng, ["a", "b", "+", "x*", ""]) + rng.choice(["", "/#"])
         topic = names(rng, ["a", "b", "c", "x*", ""])
-        if name and topic and fits(name, topic):
-            assert TopicPattern(pattern_of(name)).fits(topic.encode()), (name, topic)
+        if name and topic and matches(name, topic):
+            assert TopicPattern(pattern_of(name)).matches(topic.encode()), (name, topic)
 
 
 def test_a_generalized_filter_matches_all_that_its_two_filters_match():
@@ -88,10 +88,10 @@ def test_a_generalized_filter_matches_all_that_its_two_filters_match():
         levels = [tuple(topic_filter.split("/")) for topic_filter in pair]
         wide, topic = generalize(*levels), names(rng, ["a", "b"])
         assert all(includes(wide, narrow) for narrow in levels), pair
-        if any(fits(topic_filter, topic) for topic_filter in pair):
-            assert fits("/".join(wide), topic), (pair, topic)
-        if includes(*levels) and fits(pair[1], topic):
-            assert fits(pair[0], topic), (pair, topic)
+        if any(matches(topic_filter, topic) for topic_filter in pair):
+            assert matches("/".join(wide), topic), (pair, topic)
+        if includes(*levels) and matches(pair[1], topic):
+            assert matches(pair[0], topic), (pair, topic)
 
 
 @pytest.mark.parametrize("name", ["", "a/#/b", "a#", "a/b+", "+a", "a/" * 1000])

@@ -366,7 +366,7 @@ async def test_departed_publishers_leave_nothing_behind(world, layout):
     mesh = await Mesh(world, layout).start(1)
     (observer,) = mesh.members
     await observer.enter(observer.call(observer.node.subscribe, "tick"))
-    host, membership = world.host("visitor", mesh.new_link()), observer.node._running.links.membership
+    host, membership = world.host("visitor", mesh.new_link()), observer.node._running.connections.membership
 
     async def visit(count):
         for number in range(count):
@@ -375,7 +375,11 @@ async def test_departed_publishers_leave_nothing_behind(world, layout):
             await visitor.run(visitor.node.publish("tick", 1))
             await visitor.exit() if number % 2 else visitor.kill()
         await asyncio.sleep(400)
-        return len(observer.sockets), len(membership.finder.retries), len(membership.table.records)
+        return (
+            len(observer.sockets),
+            sum(len(list(kind)) for kind in vars(membership.finder.retries).values()),
+            len(membership.table.records),
+        )
 
     assert await visit(2) == await visit(6)
     assert not [task for task in world.loop.tasks if "relayed" in task.get_name()]

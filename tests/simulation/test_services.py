@@ -236,8 +236,8 @@ async def test_jobs_with_a_timeout_fail_if_no_worker_ever_starts_them(world):
 
 @simulated
 async def test_jobs_wait_for_room_on_the_way_to_a_worker_with_a_high_limit(world, monkeypatch):
-    monkeypatch.setattr("covey.mesh.links.outgoing.QUEUE_LIMIT", 10)
-    monkeypatch.setattr("covey.mesh.links.outgoing._HARD_LIMIT", 20)
+    monkeypatch.setattr("covey.mesh.connections.outgoing.QUEUE_LIMIT", 10)
+    monkeypatch.setattr("covey.mesh.connections.outgoing._HARD_LIMIT", 20)
     lan, runs = world.link(bandwidth=2e6), Counter()
     await start_worker(world.host("worker", lan), runs, limit=10_000)
     boss = await world.host("boss", lan).start_node()

@@ -36,7 +36,7 @@ class Timeline:
 
     def covers(self, topic: bytes) -> bool:
         """Return whether a keeper has subscribed to a topic."""
-        return any(pattern.fits(topic) for pattern in self._patterns.values())
+        return any(pattern.matches(topic) for pattern in self._patterns.values())
 
     def add(self, topic: Topic, times: Collection[int]) -> None:
         """Record messages of a topic."""

@@ -98,7 +98,7 @@ class TopicIndex:
         found = {
             topic
             for topic in self._candidates(pattern)
-            if pattern.fits(topic.encoded) and self._topics.get(topic.name) is topic
+            if pattern.matches(topic.encoded) and self._topics.get(topic.name) is topic
         }
         return sorted(found, key=_by_name)
 

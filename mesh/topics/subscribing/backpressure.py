@@ -36,7 +36,7 @@ class Backpressure:
 
     def apply(self, subscription: Subscription[Any]) -> None:
         """Check a subscription that has just received messages which must not be dropped."""
-        if not subscription.is_crowded:
+        if not subscription.is_backlogged:
             return
         if subscription not in self._crowded:
             self._schedule_idle_check(subscription)

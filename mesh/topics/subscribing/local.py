@@ -38,8 +38,8 @@ class LocalDelivery:
         if subscription.began < inf:
             if not self._subscriptions:
                 self._table.set_local_sink(self._deliver)
-            self._subscriptions.add(subscription, subscription.asked)
-        for kept in self._table.kept(subscription.asked):
+            self._subscriptions.add(subscription, subscription.matcher)
+        for kept in self._table.kept(subscription.matcher):
             _put(subscription, replace(self._message(*kept), kept=True))
 
     def remove(self, subscription: Subscription[Any]) -> None:

@@ -73,7 +73,7 @@ def split_share(name: str) -> tuple[str, str]:
     return group, inner
 
 
-def fits(name: str, topic: str) -> bool:
+def matches(name: str, topic: str) -> bool:
     """Whether a topic matches a filter."""
     if name.startswith(("+", "#")) and topic.startswith("$"):  # 4.7.2
         return False

@@ -7,7 +7,7 @@ import time
 from importlib.metadata import version
 
 from .exchange import Exchange
-from .filters import STATUS, fits
+from .filters import STATUS, matches
 from .messages import Batch
 from .session import Route, Subscription
 from .sessions import Sessions
@@ -53,7 +53,7 @@ class StatusTopics:
     def replay(self, subscription: Subscription) -> None:
         """Send the current values of the matching topics to a new subscription."""
         for batch in self._batches():
-            if fits(subscription.filter, batch.topic):
+            if matches(subscription.filter, batch.topic):
                 subscription.session.deliver(batch, Route.of([subscription]), is_replay=True)
 
     async def run(self) -> None:

@@ -201,7 +201,7 @@ class Recording:
             InvalidValue: a value is invalid, or nothing can be read.
         """
         pattern = TopicPattern(topic, exact=True)
-        messages = self._readable(lambda name: pattern.fits(name.encode()))
+        messages = self._readable(lambda name: pattern.matches(name.encode()))
         return table_of(messages, with_topics=not pattern.is_exact)
 
     def _readable(self, is_wanted: Callable[[str], bool]) -> Iterator[TopicMessage[Any]]:

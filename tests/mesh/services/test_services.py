@@ -84,7 +84,7 @@ async def test_offers_and_withdrawals_are_seen_with_or_without_a_connection(ente
     async with b.serve("early", echo):
         offered = await event_of(events, Offered)
         assert (offered.service, offered.peer.services) == ("early", {"early"})
-        assert not a._runtime.links.is_open  # known without a connection
+        assert not a._runtime.connections.is_open  # known without a connection
         await a.whisper("b", b"hello")
         await event_of(b.events(), Whisper)
         async with b.serve("late", echo):

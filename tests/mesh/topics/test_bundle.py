@@ -99,7 +99,7 @@ async def test_every_subscription_gets_its_messages_once_and_in_order(path, seed
             expected = [
                 (topic, data, encoding, bool(keep), properties, 0)
                 for topic, data, encoding, keep, properties, _ in sent
-                if subscription.asked.fits(topic.encode())
+                if subscription.matcher.matches(topic.encode())
             ]
             found = [await anext(subscription) for _ in expected]
             assert [(m.topic, m.data, m.encoding, m.keep, m.properties, m.missed) for m in found] == expected

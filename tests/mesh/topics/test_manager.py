@@ -30,7 +30,7 @@ def secret():
 async def test_flush_waits_for_a_subscriber_that_is_still_connecting(pair):
     publisher, reader = await pair()
     async with reader.subscribe("t") as heard:
-        await until(publisher._runtime.links.table.subscribers)
+        await until(publisher._runtime.connections.table.subscribers)
         await publisher.publish_many("t", range(1000))
         await publisher.flush(timeout=60)
         assert [message.value for message in heard.take_all()] == [*range(1000)]
@@ -40,7 +40,7 @@ async def test_flush_waits_for_a_subscriber_that_is_still_connecting(pair):
 async def test_the_first_messages_with_wait_may_exceed_the_replay_buffer(pair):
     publisher, reader = await pair()
     async with reader.subscribe("t") as heard:
-        await until(publisher._runtime.links.table.subscribers)
+        await until(publisher._runtime.connections.table.subscribers)
         await publisher.publish_many("t", [bytes(1 << 20)] * 40, wait=True)
         await publisher.flush(timeout=60)
         assert len(heard.take_all()) == 40

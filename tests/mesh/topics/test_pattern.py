@@ -26,18 +26,18 @@ from tests.mesh.topics.generated import random_pattern, random_topic
 )
 def test_levels_and_prefixes(pattern: str, fitting: list[str], others: list[str]) -> None:
     asked = TopicPattern(pattern)
-    assert [topic for topic in (*fitting, *others) if asked.fits(topic.encode())] == fitting
+    assert [topic for topic in (*fitting, *others) if asked.matches(topic.encode())] == fitting
     assert all(topic.encode().startswith(asked.prefix) for topic in fitting)
 
 
 def test_matching_agrees_with_the_definition() -> None:
-    def fits(pattern: list[str], topic: list[str]) -> bool:
+    def matches(pattern: list[str], topic: list[str]) -> bool:
         if not pattern or not topic:
             return pattern == topic or (not topic and all(level == "**" for level in pattern))
         if pattern[0] == "**":
-            return fits(pattern[1:], topic) or fits(pattern, topic[1:])
+            return matches(pattern[1:], topic) or matches(pattern, topic[1:])
         level = ".*".join(map(re.escape, pattern[0].split("*")))
-        return re.fullmatch(level, topic[0]) is not None and fits(pattern[1:], topic[1:])
+        return re.fullmatch(level, topic[0]) is not None and matches(pattern[1:], topic[1:])
 
     rng = random.Random(7)
     for _ in range(5000):
@@ -46,7 +46,7 @@ def test_matching_agrees_with_the_definition() -> None:
         ] + ["*"]
         topic = [rng.choice(["a", "b", "ab", "aab", ""]) for _ in range(rng.randint(1, 6))]
         asked = TopicPattern("/".join(pattern))
-        assert asked.fits("/".join(topic).encode()) == fits(pattern, topic), (pattern, topic)
+        assert asked.matches("/".join(topic).encode()) == matches(pattern, topic), (pattern, topic)
 
 
 @pytest.mark.parametrize("pattern", ["a**/b", "**a", "*" * 3, "*/" + "x" * 5000, "x" * 70_000])
@@ -79,7 +79,7 @@ def test_patterns_of_mqtt_are_recognised(pattern: str, meant: str) -> None:
 def test_exact_removes_only_the_implicit_prefix(pattern, fitting):
     asked = TopicPattern(pattern, exact=True)
     assert [
-        topic for topic in ("", "motor/1", "motor/10", "motor/1/x") if asked.fits(topic.encode())
+        topic for topic in ("", "motor/1", "motor/10", "motor/1/x") if asked.matches(topic.encode())
     ] == fitting
 
 
@@ -95,22 +95,26 @@ def test_the_index_agrees_with_comparing_every_pattern(seed):
             patterns[owner] = random_pattern(rng)
             index.add(owner, patterns[owner])
         topic = random_topic(rng).encode()
-        assert sorted(index.find(topic)) == sorted(key for key in patterns if patterns[key].fits(topic))
+        assert sorted(index.find(topic)) == sorted(key for key in patterns if patterns[key].matches(topic))
 
 
 @pytest.mark.parametrize("form", ["robot/*/signal{}", "robot/*/*l{}", "**/sig*al{}"])
 def test_patterns_with_a_common_prefix_are_not_all_compared(form, monkeypatch):
     index = PatternIndex.of(TopicPattern(form.format(number)) for number in range(1000))
-    compared, fits = [], TopicPattern.fits
-    monkeypatch.setattr(TopicPattern, "fits", lambda self, topic: compared.append(self) or fits(self, topic))
+    compared, matches = [], TopicPattern.matches
+    monkeypatch.setattr(
+        TopicPattern, "matches", lambda self, topic: compared.append(self) or matches(self, topic)
+    )
     assert [*index.find(b"robot/7/signal70")] == [70]
     assert len(compared) <= 3
 
 
 def test_patterns_that_share_each_single_level_are_not_all_compared(monkeypatch):
     index = PatternIndex.of(TopicPattern(f"site/*/line{n // 32}/sensor{n % 32}") for n in range(1000))
-    compared, fits = [], TopicPattern.fits
-    monkeypatch.setattr(TopicPattern, "fits", lambda self, topic: compared.append(self) or fits(self, topic))
+    compared, matches = [], TopicPattern.matches
+    monkeypatch.setattr(
+        TopicPattern, "matches", lambda self, topic: compared.append(self) or matches(self, topic)
+    )
     assert [*index.find(b"site/7/line2/sensor6")] == [70]
     assert len(compared) <= 3
 

@@ -16,12 +16,12 @@ async def test_subscribers_do_not_connect_to_silent_nodes(enter: Callable[..., A
         await node.wait_for_peers(2, timeout=60)
     async with a.subscribe("t") as messages:
         await asyncio.sleep(1.2)  # b has been running for a while, so it is not a newcomer
-        assert [node._runtime.links.is_open for node in (b, c)] == [False, False]
+        assert [node._runtime.connections.is_open for node in (b, c)] == [False, False]
         await b.publish("t", "first")
         await b.publish("t", "second")
         async with asyncio.timeout(60):
             assert [(await anext(messages)).value for _ in range(2)] == ["first", "second"]
-        assert not c._runtime.links.is_open
+        assert not c._runtime.connections.is_open
         d = await enter("d")
         async with d.subscribe("t") as others:
             await b.wait_subscribed("t", 2, timeout=60)

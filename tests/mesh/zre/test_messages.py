@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from covey.errors import ProtocolError
-from covey.mesh.config import fits
+from covey.mesh.config import is_short_string
 from covey.mesh.headers import MAX_GROUPS, MAX_HEADERS
 from covey.mesh.zre.messages import (
     Elect,
@@ -140,8 +140,8 @@ def test_any_hello_survives_a_round_trip(
 
 
 def test_a_string_beyond_255_bytes_is_refused_before_sending() -> None:
-    assert fits("name", "é" * 127)
-    assert not fits("name", "é" * 128)
+    assert is_short_string("name", "é" * 127)
+    assert not is_short_string("name", "é" * 128)
     with pytest.raises(ValueError, match="255"):
         encode(Join("é" * 128, 1), 1)
-    assert not fits("name", "\ud800")
+    assert not is_short_string("name", "\ud800")

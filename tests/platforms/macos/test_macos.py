@@ -43,7 +43,7 @@ COMMANDS = (
         "tests/blocking/test_both.py",
         " ".join(f"tests/tools/commands/test_on_loopback.py::test_{name}" for name in COMMANDS),
         "tests/transports/test_ipc.py tests/transports/test_tcp.py tests/transports/udp "
-        "tests/messaging/test_dgram.py tests/messaging/test_radio_dish.py tests/mesh/links/test_prober.py "
+        "tests/messaging/test_dgram.py tests/messaging/test_radio_dish.py tests/mesh/connections/test_prober.py "
         "tests/discovery/gossip/test_source.py",
         "tests/transports/multicast/test_links.py tests/messaging/test_multicast_sockets.py",
     ],

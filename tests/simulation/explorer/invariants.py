@@ -228,9 +228,9 @@ class Invariants:
                 self._fail("views", f"{run.name} finds {len(found)} offers of {other.name}")
 
     def _check_delivery(self, run, stream, wanted):
-        fits = stream.subscription.asked.fits
+        matches = stream.subscription.matcher.matches
         for (publisher, topic), number in wanted.items():
-            if publisher is run or not fits(topic.encode()):
+            if publisher is run or not matches(topic.encode()):
                 continue
             last, sent_at = stream.last.get((publisher, topic), -1), publisher.published[topic][number][0]
             # An earlier message may have been lost, with no later one on its topic to report that.
@@ -239,7 +239,7 @@ class Invariants:
                 what = f"{topic} of {publisher.name} up to {last}, not {number}"
                 self._fail("delivery", f"{run.name} {stream.subscription.pattern!r} has {what}")
             online = f"k/{publisher.member.name}/online"
-            if fits(online.encode()) and (state := stream.states.get(online)) != "online":
+            if matches(online.encode()) and (state := stream.states.get(online)) != "online":
                 self._fail(
                     "delivery", f"{run.name} {stream.subscription.pattern!r} has {publisher.name} as {state}"
                 )

@@ -24,7 +24,7 @@ from covey.mesh.topics.pattern import TopicPattern, without_mqtt
 from covey.system.interfaces import interface_addresses
 from covey.values import Value
 
-from ..filters import check_filter, fits
+from ..filters import check_filter, matches
 from ..packets import FORBIDDEN_CHARACTERS, PacketRefused
 
 if TYPE_CHECKING:
@@ -107,12 +107,12 @@ class Route:
 
     def is_inward(self, topic: str) -> bool:
         """Whether a topic is forwarded from the broker into the mesh."""
-        return any(fits(name, topic) for name in self.inward)
+        return any(matches(name, topic) for name in self.inward)
 
     def outward_pattern(self, topic: str) -> TopicPattern | None:
         """Return the first outward pattern that matches a mesh topic, or None."""
         encoded = topic.encode()
-        return next((pattern for pattern in self.outward if pattern.fits(encoded)), None)
+        return next((pattern for pattern in self.outward if pattern.matches(encoded)), None)
 
     async def kept_values(self, node: Node, patterns: Iterable[TopicPattern] = ()) -> list[TopicMessage[Any]]:
         """Return what the mesh keeps for some outward patterns, or for all."""

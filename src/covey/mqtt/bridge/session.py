@@ -18,7 +18,7 @@ from covey.errors import CoveyError, OptionError, PermissionDenied
 from covey.mesh.topics.json_values import to_payload
 from covey.unexpected import run_until_one_ends
 
-from ..filters import check_topic, fits
+from ..filters import check_topic, matches
 from ..messages import Batch
 from ..packets import (
     EXPIRY,
@@ -226,7 +226,7 @@ class Session:
         topics = [state.stale.pop() for _ in range(min(len(state.stale), _TOPICS_PER_LOOKUP))]
         if not state.stale:
             state.has_stale.clear()
-        unwatched = [topic for topic in topics if not any(fits(name, topic) for name in self._granted)]
+        unwatched = [topic for topic in topics if not any(matches(name, topic) for name in self._granted)]
         if self.client.can_retain:
             for topic in unwatched:
                 self._retained.pop(topic, None)

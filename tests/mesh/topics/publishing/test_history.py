@@ -92,7 +92,7 @@ async def test_a_slow_subscriber_gets_everything_and_the_keeper_reads_no_faster(
         reader.peer_entered(Peer(UUID(int=2), "b", ""), await publisher.bind("tcp://127.0.0.1:*"))
         async with Subscription("", reader.open, reader.remove) as heard:
             heard.max_bytes = PAGES * PAGE * SIZE // 2
-            await until(lambda: heard.is_crowded)
+            await until(lambda: heard.is_backlogged)
             count = keeper.read
             assert count < PAGES / 2
             found = [int((await anext(heard)).topic[2:]) for _ in range(PAGES * PAGE)]

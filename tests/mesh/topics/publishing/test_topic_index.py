@@ -22,7 +22,7 @@ def test_the_index_agrees_with_comparing_every_topic(seed):
         if rng.random() < 0.4:
             index.remove(topics.pop(rng.choice([*topics])))
         pattern = random_pattern(rng)
-        expected = sorted(topic.encoded for topic in topics.values() if pattern.fits(topic.encoded))
+        expected = sorted(topic.encoded for topic in topics.values() if pattern.matches(topic.encoded))
         assert [topic.encoded for topic in index.matching(pattern)] == expected
 
 
@@ -32,14 +32,18 @@ def test_the_index_agrees_with_comparing_every_topic(seed):
 def test_only_topics_that_share_a_level_are_compared(pattern, monkeypatch):
     names = [f"robot/{number // 100}/signal{number % 100}" for number in range(10_000)]
     index = TopicIndex({name: Topic(name, name.encode()) for name in names})
-    compared, fits = [], TopicPattern.fits
-    monkeypatch.setattr(TopicPattern, "fits", lambda self, topic: compared.append(topic) or fits(self, topic))
+    compared, matches = [], TopicPattern.matches
+    monkeypatch.setattr(
+        TopicPattern, "matches", lambda self, topic: compared.append(topic) or matches(self, topic)
+    )
     assert len(index.matching(TopicPattern(pattern))) == len(compared) == 100
 
 
 def test_only_topics_that_share_all_rare_levels_are_compared(monkeypatch):
     names = [f"site/{n // 400}/line{n % 20}/sensor{n // 20 % 20}" for n in range(2000)]
     index = TopicIndex({name: Topic(name, name.encode()) for name in names})
-    compared, fits = [], TopicPattern.fits
-    monkeypatch.setattr(TopicPattern, "fits", lambda self, topic: compared.append(topic) or fits(self, topic))
+    compared, matches = [], TopicPattern.matches
+    monkeypatch.setattr(
+        TopicPattern, "matches", lambda self, topic: compared.append(topic) or matches(self, topic)
+    )
     assert len(index.matching(TopicPattern("site/*/line2/sensor6"))) == len(compared) == 5

@@ -39,10 +39,10 @@ def message(topic: str, number: int, data: bytes = b"x", **others: Any) -> Store
     return StoredMessage(topic=topic, data=data, **(about | others))
 
 
-def stored(store: MessageStore, since: int = 0, fits: Callable[[str], bool] | None = None) -> list[int]:
+def stored(store: MessageStore, since: int = 0, matches: Callable[[str], bool] | None = None) -> list[int]:
     """Return the numbers of all messages."""
     found: list[StoredMessage] = []
-    while page := store.history(since, fits, found[-1].id if found else 0):
+    while page := store.history(since, matches, found[-1].id if found else 0):
         found += page
     return [message.published for message in found]
 
@@ -248,7 +248,7 @@ def test_topics_are_chosen_by_pattern(tmp_path: Path) -> None:
         assert newest(store, b"a") == {
             topic: number for number, topic in enumerate(topics) if topic[:1] == "a"
         }
-        assert stored(store, fits="é".__eq__) == [6]
+        assert stored(store, matches="é".__eq__) == [6]
 
 
 # -- files
@@ -382,5 +382,5 @@ def test_skipping_topics_by_their_literals_loses_no_match(tmp_path: Path) -> Non
         for pattern in [random_pattern(rng) for _ in range(200)]:
             pages = store.newest(pattern.prefix, lambda _topic, _uuid: True, PUBLISHER, pattern.literals)
             found = {message.topic for page in pages for message in page}
-            assert found >= {topic for topic in topics if pattern.fits(topic.encode())}
+            assert found >= {topic for topic in topics if pattern.matches(topic.encode())}
             assert all(literal in topic.encode() for topic in found for literal in pattern.literals)

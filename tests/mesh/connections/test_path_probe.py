@@ -8,10 +8,10 @@ from uuid import UUID
 
 import pytest
 
+from covey.mesh.connections.arrivals import Arrivals
+from covey.mesh.connections.path_probe import PathProbe
+from covey.mesh.connections.relayed import RelayRoutes
 from covey.mesh.headers import HEADER_MESH
-from covey.mesh.links.arrivals import Arrivals
-from covey.mesh.links.path_probe import PathProbe
-from covey.mesh.links.relayed import RelayRoutes
 from covey.mesh.peer import Timings
 from covey.mesh.peers.actions import Evidence
 from covey.mesh.peers.path import Cause

@@ -6,15 +6,21 @@ because every node reports its counters.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from ..peer import Peer
-from ..peers.table import PeerTable
+from covey.errors import EndpointError
+
+from .headers import HEADER_TOPICS
+from .peer import Peer
+from .peers.table import PeerTable
 
 if TYPE_CHECKING:
-    from ..topics.manager import Topics
+    from .topics.manager import Topics
+
+_log = logging.getLogger(__name__)
 
 
 class Publishers:
@@ -22,12 +28,12 @@ class Publishers:
 
     Args:
         table: the node's peers.
-        open_links: creates the node's connections, and calls `start`.
+        open_connections: creates the node's connections, and calls `start`.
     """
 
-    def __init__(self, table: PeerTable, open_links: Callable[[], object]) -> None:
+    def __init__(self, table: PeerTable, open_connections: Callable[[], object]) -> None:
         self._table = table
-        self._open_links = open_links
+        self._open_connections = open_connections
         self._topics: Topics | None = None
         self._watchers = 0
 
@@ -42,8 +48,6 @@ class Publishers:
         record = self._table.records.get(peer.uuid)
         if self._topics is None or (record is not None and record.is_silent and not self._watchers):
             return
-        from .own_node import topics_endpoint
-
         if (endpoint := topics_endpoint(peer)) is not None:
             self._topics.peer_entered(peer, endpoint)
 
@@ -60,5 +64,25 @@ class Publishers:
         self._watchers += 1 if enabled else -1
         if enabled and self._watchers == 1:
             for record in [record for record in self._table.ready() if record.is_silent]:
-                self._open_links()
+                self._open_connections()
                 self.connect(self._table.value(record))
+
+
+def topics_endpoint(peer: Peer) -> str | None:
+    """Return the endpoint of a peer's topics: the port that it announced, at the address where it is connected."""
+    from covey.endpoint import TcpAddress, parse_tcp  # A node without connections never needs these.
+
+    from .zre.identity import is_valid_endpoint
+
+    announced = peer.headers.get(HEADER_TOPICS)
+    if announced is None:
+        return None
+    if announced.startswith("tipc://") and peer.endpoint.startswith("tipc://"):
+        return announced if is_valid_endpoint(announced) else None
+    try:
+        port = parse_tcp(announced, for_bind=False).port
+        host = parse_tcp(peer.endpoint, for_bind=False).host
+    except EndpointError:
+        _log.info("peer %r announces topics at %r, which is not a valid endpoint", peer.name, announced)
+        return None
+    return f"tcp://{TcpAddress(host, port)}"

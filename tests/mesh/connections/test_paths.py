@@ -12,7 +12,7 @@ from covey.discovery.gossip.hubs import HubConnections
 from covey.discovery.relay import hub as hub_module
 from covey.discovery.relay.passing import Splice
 from covey.mesh import Node, Whisper
-from covey.mesh.links import arrivals
+from covey.mesh.connections import arrivals
 from covey.mesh.peers import connection_checks
 from covey.mesh.zre import messages
 from tests.mesh.paths import firewall, pair, path
@@ -41,7 +41,7 @@ async def test_only_a_relayed_peer_names_its_hub(pair, path):
 @pytest.mark.parametrize("path", ["called back", "relayed"])
 async def test_an_indirect_connection_sets_nodelay_and_keepalive(pair):
     first, second = await pair()
-    sock = first._running.links.outgoing._connections[second.uuid]._dealer.pipe.link._sock
+    sock = first._running.connections.outgoing._connections[second.uuid]._dealer.pipe.link._sock
     assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
     assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
 
@@ -50,8 +50,8 @@ async def test_a_publisher_waits_only_for_peers_that_subscribe(pair):
     first, second = await pair()
     await first.wait_for_listeners(timeout=60)
     async with second.subscribe("t"):
-        await until(lambda: second.uuid in first._running.links.table.subscribers())
-    await until(lambda: second.uuid not in first._running.links.table.subscribers())
+        await until(lambda: second.uuid in first._running.connections.table.subscribers())
+    await until(lambda: second.uuid not in first._running.connections.table.subscribers())
 
 
 @pytest.mark.parametrize("secret", [None])
@@ -64,7 +64,7 @@ async def test_a_peer_that_does_not_say_whether_it_subscribes_is_not_waited_for_
         messages, "_encode_hello", lambda hello: encode(replace(hello, has_no_subscriptions=None))
     )
     first, second = await pair()
-    assert second.uuid in first._running.links.table.subscribers()
+    assert second.uuid in first._running.connections.table.subscribers()
     await first.publish("t", b"")
     await first.wait_for_listeners(timeout=20)
     await first.flush(timeout=20)
@@ -139,8 +139,8 @@ async def test_a_peer_that_dropped_a_node_unilaterally_relearns_its_services(pai
     async with first.serve("echo", lambda call: call.data):
         await second.wait_for_service("echo", timeout=60)
         # The first node only loses its connection, and retransmits a session that the second one knows.
-        second._running.links.core.abandon(first.uuid)
-        first._running.links.outgoing.reconnect_peer(second.uuid)
-        second._running.links.process_actions()
+        second._running.connections.core.abandon(first.uuid)
+        first._running.connections.outgoing.reconnect_peer(second.uuid)
+        second._running.connections.process_actions()
         assert "echo" not in second.services()
         await second.wait_for_service("echo", timeout=20)

@@ -11,8 +11,8 @@ import pytest
 from covey.discovery.beacon.sockets import BeaconSockets
 from covey.discovery.sighting import Sighting
 from covey.mesh import Node
+from covey.mesh.connections import membership_host
 from covey.mesh.events import Exited
-from covey.mesh.links import membership_host
 from covey.mesh.peers.ping_schedule import PingSchedule
 from covey.mesh.peers.record import LinkState
 from tests.waiting import TIMEOUT, event_of, until
@@ -53,27 +53,29 @@ def groups_seen_by(node):
 )
 async def test_a_change_that_is_made_before_a_node_becomes_a_peer_reaches_it(nodes, monkeypatch, step):
     watcher, joiner = nodes
-    links = joiner._running.links
-    take_step = getattr(links.announcer, step)
-    monkeypatch.setattr(links.announcer, step, lambda *given: (take_step(*given), links.join("g")))
+    connections = joiner._running.connections
+    take_step = getattr(connections.announcer, step)
+    monkeypatch.setattr(
+        connections.announcer, step, lambda *given: (take_step(*given), connections.join("g"))
+    )
     await introduce(watcher, joiner)
     await until(lambda: groups_seen_by(watcher) == [{"g"}])
-    assert not links.is_connected(watcher.uuid)
+    assert not connections.is_connected(watcher.uuid)
 
 
 async def test_a_lost_change_is_repeated_although_the_peer_is_heard_meanwhile(nodes, monkeypatch):
     watcher, joiner = nodes
     await meet(watcher, joiner)
-    links = joiner._running.links
-    ping = links.announcer.ping
+    connections = joiner._running.connections
+    ping = connections.announcer.ping
 
     def lose_ping(*_):
-        monkeypatch.setattr(links.announcer, "ping", ping)
+        monkeypatch.setattr(connections.announcer, "ping", ping)
         asyncio.get_running_loop().call_soon(
-            partial(joiner._running.links.membership.heard, watcher.uuid, None, partial=False)
+            partial(joiner._running.connections.membership.heard, watcher.uuid, None, partial=False)
         )
 
-    monkeypatch.setattr(links.announcer, "ping", lose_ping)
+    monkeypatch.setattr(connections.announcer, "ping", lose_ping)
     await joiner.join("g")
     await until(lambda: groups_seen_by(watcher) == [{"g"}])
 
@@ -93,12 +95,12 @@ def hold(monkeypatch, owner, method):
 
 async def test_a_peer_that_is_met_while_its_hello_is_in_flight_may_still_publish(nodes, monkeypatch):
     watcher, publisher = nodes
-    links = watcher._running.links
+    connections = watcher._running.connections
     async with watcher.subscribe("t"):
-        hellos, release = hold(monkeypatch, links.core, "receive")
+        hellos, release = hold(monkeypatch, connections.core, "receive")
         key = publisher._running.public_key
-        links.sighted(Sighting(publisher.uuid, "manual", publisher.endpoint, key))
-        await until(lambda: hellos and links.table.records[publisher.uuid].link is LinkState.UP)
+        connections.sighted(Sighting(publisher.uuid, "manual", publisher.endpoint, key))
+        await until(lambda: hellos and connections.table.records[publisher.uuid].link is LinkState.UP)
         await introduce(watcher, publisher)
         await until(watcher.peers)
         release()
@@ -108,13 +110,13 @@ async def test_a_peer_that_is_met_while_its_hello_is_in_flight_may_still_publish
 async def test_a_connection_carries_the_subscription_flag_that_a_lost_ping_had(nodes, monkeypatch):
     publisher, subscriber = nodes
     await meet(publisher, subscriber)
-    table, links = publisher._running.links.table, subscriber._running.links
-    outdated = links.announcer.advertisement
-    hold(monkeypatch, links.announcer, "ping")
+    table, connections = publisher._running.connections.table, subscriber._running.connections
+    outdated = connections.announcer.advertisement
+    hold(monkeypatch, connections.announcer, "ping")
     async with subscriber.subscribe("t"):
         await subscriber.whisper("watcher", b"")
         await until(table.subscribers)
-        publisher._running.links.membership.heard(subscriber.uuid, outdated, partial=False)
+        publisher._running.connections.membership.heard(subscriber.uuid, outdated, partial=False)
         assert table.subscribers() == [subscriber.uuid]
 
 
@@ -122,7 +124,7 @@ async def test_a_node_that_leaves_during_the_handshake_says_goodbye(nodes, visit
     watcher, _ = nodes
     events = watcher.events()
     async with visit() as visitor:
-        hold(monkeypatch, visitor._running.links.announcer, "_meet")
+        hold(monkeypatch, visitor._running.connections.announcer, "_meet")
         await introduce(watcher, visitor)
         await until(watcher.peers)
     assert (await event_of(events, Exited)).reason == "goodbye"
@@ -130,11 +132,11 @@ async def test_a_node_that_leaves_during_the_handshake_says_goodbye(nodes, visit
 
 async def test_a_goodbye_during_the_port_check_counts(nodes, visit, monkeypatch):
     watcher, _ = nodes
-    results, release = hold(monkeypatch, watcher._running.links.membership.finder, "_new_node_checked")
+    results, release = hold(monkeypatch, watcher._running.connections.membership.finder, "_new_node_checked")
     goodbyes = []
-    sighted = watcher._running.links.membership.sighted
+    sighted = watcher._running.connections.membership.sighted
     monkeypatch.setattr(
-        watcher._running.links.membership,
+        watcher._running.connections.membership,
         "sighted",
         lambda seen: (sighted(seen), goodbyes.append(seen.is_departure)),
     )
@@ -143,17 +145,19 @@ async def test_a_goodbye_during_the_port_check_counts(nodes, visit, monkeypatch)
         await until(lambda: results and visitor.peers())
     await until(lambda: any(goodbyes))
     release()
-    watcher._running.links.process_actions()
-    await until(lambda: not watcher._running.links.table.records)
+    watcher._running.connections.process_actions()
+    await until(lambda: not watcher._running.connections.table.records)
 
 
 async def test_nodes_whose_first_meeting_failed_can_meet_again(nodes, monkeypatch):
-    checks = [hold(monkeypatch, node._running.links.membership.finder, "_new_node_checked") for node in nodes]
+    checks = [
+        hold(monkeypatch, node._running.connections.membership.finder, "_new_node_checked") for node in nodes
+    ]
     await introduce(*nodes)
     await until(lambda: all(results for results, _ in checks))
     for node, (_, release) in zip(nodes, checks, strict=True):
-        table = node._running.links.table
+        table = node._running.connections.table
         table.exit(*table.records.values(), "expired")
-        node._running.links.process_actions()
+        node._running.connections.process_actions()
         release()
     await meet(*nodes)

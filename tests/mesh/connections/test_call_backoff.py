@@ -8,9 +8,9 @@ from uuid import UUID
 
 import pytest
 
-from covey.mesh.links import relayed
-from covey.mesh.links.arrivals import Arrivals
-from covey.mesh.links.relayed import RelayRoutes
+from covey.mesh.connections import relayed
+from covey.mesh.connections.arrivals import Arrivals
+from covey.mesh.connections.relayed import RelayRoutes
 from covey.mesh.peer import Timings
 from covey.mesh.peers.record import PeerRecord
 from covey.mesh.peers.table import PeerTable

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from covey.mesh.links.addresses import OwnAddresses
+from covey.mesh.connections.addresses import OwnAddresses
 
 
 @pytest.mark.parametrize(

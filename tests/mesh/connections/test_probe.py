@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from covey.mesh.links.probe import probe
+from covey.mesh.connections.probe import probe
 from covey.mesh.peers.actions import Evidence
 from covey.messaging import Router
 

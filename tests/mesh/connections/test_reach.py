@@ -8,7 +8,7 @@ from functools import partial
 from uuid import UUID
 
 from covey.discovery.sighting import Place
-from covey.mesh.links.reach import Check, ReachChecks
+from covey.mesh.connections.reach import Check, ReachChecks
 
 
 async def test_many_nodes_are_checked_and_each_result_is_reported() -> None:
@@ -46,8 +46,8 @@ async def test_questions_for_the_owner_count_against_the_limit(monkeypatch) -> N
         running.remove(uuid)
         return False
 
-    monkeypatch.setattr("covey.mesh.links.port_owner.has_other_owner", has_other_owner)
-    monkeypatch.setattr("covey.mesh.links.reach._MAX_CONCURRENT", 3)
+    monkeypatch.setattr("covey.mesh.connections.port_owner.has_other_owner", has_other_owner)
+    monkeypatch.setattr("covey.mesh.connections.reach._MAX_CONCURRENT", 3)
     with socket.create_server(("127.0.0.1", 0)) as listening:
         checks, place = ReachChecks(), Place("127.0.0.1", listening.getsockname()[1], "lo", 1)
         for number in range(10):

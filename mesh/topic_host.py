@@ -11,10 +11,10 @@ from uuid import UUID
 
 from covey.discovery.relay.wire import Target
 
-from ..config import NodeConfig
-from ..peer import Peer
-from ..topics.host import NodeCounters, ServiceCounters, TopicHost
-from .links import Links
+from .config import NodeConfig
+from .connections.manager import Connections
+from .peer import Peer
+from .topics.host import NodeCounters, ServiceCounters, TopicHost
 
 if TYPE_CHECKING:
     from covey.messaging.events import SocketEvent
@@ -30,7 +30,7 @@ class NodeTopicHost(TopicHost):
 
     Args:
         config: the node's options.
-        links: its peers and connections.
+        connections: its peers and connections.
         port: the port of its mailbox.
         entered_at: returns when the node entered the mesh.
         wait_for_discovery: waits until a new node has found its peers.
@@ -41,7 +41,7 @@ class NodeTopicHost(TopicHost):
     def __init__(
         self,
         config: NodeConfig,
-        links: Links,
+        connections: Connections,
         port: int,
         *,
         entered_at: Callable[[], float],
@@ -51,7 +51,7 @@ class NodeTopicHost(TopicHost):
     ) -> None:
         super().__init__(config.uuid)
         self._config = config
-        self._links = links
+        self._connections = connections
         self._loopback = f"tcp://127.0.0.1:{port}"
         self._entered_at = entered_at
         self._wait_for_discovery = wait_for_discovery
@@ -63,7 +63,7 @@ class NodeTopicHost(TopicHost):
     # ruff: noqa: D102
 
     def as_peer(self) -> Peer:
-        config, groups = self._config, frozenset(self._links.membership.groups)
+        config, groups = self._config, frozenset(self._connections.groups)
         return Peer(self.uuid, config.name, self._loopback, config.headers, groups, "self", time.time())
 
     def entered_at(self) -> float:
@@ -73,47 +73,47 @@ class NodeTopicHost(TopicHost):
         await self._wait_for_discovery()
 
     def subscribing_peers(self) -> Collection[UUID]:
-        table, cutoff = self._links.table, asyncio.get_running_loop().time() - _UNKNOWN_SUBSCRIBER_GRACE
+        table, cutoff = self._connections.table, asyncio.get_running_loop().time() - _UNKNOWN_SUBSCRIBER_GRACE
         peers = [
             subscriber
             for subscriber in table.subscribers()
             if table.records[subscriber].subscriptions_unknown_since > cutoff
         ]
         # Nodes that are not reached yet may subscribe, too.
-        return [*peers, *self._links.arrivals.expected()]
+        return [*peers, *self._connections.arrivals.expected()]
 
     def announce_publishing(self) -> None:
-        self._links.announce(is_silent=False)
+        self._connections.announce(is_silent=False)
 
     def announce_subscribing(self, *, subscribes: bool) -> None:
-        self._links.announce_subscribing(subscribes=subscribes)
+        self._connections.announce_subscribing(subscribes=subscribes)
 
     def watch_silent_peers(self, *, enabled: bool) -> None:
-        self._links.publishers.watch_all(enabled=enabled)
+        self._connections.publishers.watch_all(enabled=enabled)
 
     def client_security(self, public_key: bytes | None) -> Security | None:
         return self._config.client_security(public_key)
 
     def local_address(self, endpoint: str) -> str:
-        return self._links.local_address(endpoint)
+        return self._connections.local_address(endpoint)
 
     def transport_to(self, peer: UUID, direct: StreamTransport) -> StreamTransport:
-        return self._links.routes.transport(peer, Target.TOPICS, direct)
+        return self._connections.routes.transport(peer, Target.TOPICS, direct)
 
     def on_connection_event(self, event: SocketEvent) -> None:
-        if (on_event := self._links.outgoing.on_event) is not None:
+        if (on_event := self._connections.outgoing.on_event) is not None:
             on_event(event)
 
     def peer_name(self, uuid: bytes) -> str:
-        record = self._links.table.records.get(UUID(bytes=uuid)) if len(uuid) == 16 else None
+        record = self._connections.table.records.get(UUID(bytes=uuid)) if len(uuid) == 16 else None
         return uuid.hex() if record is None else record.name
 
     def wifi_members(self) -> Iterable[tuple[str, str]]:
-        return self._links.wifi.addresses()
+        return self._connections.wifi.addresses()
 
     def on_forged_datagram(self, source: str) -> None:
         self._on_tampering(source, "a forged datagram in a multicast topic")
 
     def node_counters(self) -> NodeCounters:
-        sent = self._links.outgoing.sent()
+        sent = self._connections.outgoing.sent()
         return NodeCounters(socket.gethostname(), sent=sent, services=self._service_counters())

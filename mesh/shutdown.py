@@ -10,7 +10,7 @@ from functools import partial
 from math import inf
 from uuid import UUID
 
-from .links import Links
+from .connections.manager import Connections
 
 _log = logging.getLogger(__name__)
 _QUIET_PERIOD = 0.1
@@ -60,52 +60,53 @@ class Shutdown:
             await asyncio.sleep(_POLL_INTERVAL)
         self._deadline += self._loop.time() - started_at
 
-    async def say_goodbye(self, links: Links, farewell: Callable[[], float]) -> None:
+    async def say_goodbye(self, connections: Connections, farewell: Callable[[], float]) -> None:
         """Wait for subscribers and queued messages, then send GOODBYE. Reserve `farewell()` seconds for discovery."""
         try:
-            if links.is_open:
-                await self._finish_connections(links, farewell)
+            if connections.is_open:
+                await self._finish_connections(connections, farewell)
         finally:
-            await links.hubs.say_goodbye()
+            await connections.hubs.say_goodbye()
 
-    async def _finish_connections(self, links: Links, farewell: Callable[[], float]) -> None:
+    async def _finish_connections(self, connections: Connections, farewell: Callable[[], float]) -> None:
         clock = self._loop.time
         if not self._is_cancelled:
-            await self._wait_for_remote_peers(links)
+            await self._wait_for_remote_peers(connections)
         with suppress(TimeoutError):
             async with asyncio.timeout_at(self._deadline - _FLUSH_RESERVE - farewell()):
-                await links.topics.wait_for_newcomers(
+                await connections.topics.wait_for_newcomers(
                     lambda: (
                         (not self._last_peer_at or clock() < self._last_peer_at + _QUIET_PERIOD)
                         and not self.has_all_peers()
                     )
                 )
-                await links.outgoing.wait_reached(links.table.is_alive)
-        if links.topics.counters().published and links.topics.lacks_subscribers():
+                await connections.outgoing.wait_reached(connections.table.is_alive)
+        if connections.topics.counters().published and connections.topics.lacks_subscribers():
             _log.warning("peers that subscribe to topics did not connect in time, and miss the last messages")
         started_at = clock()
         try:
             if not self._is_cancelled:
-                await links.topics.drain()
+                await connections.topics.drain()
                 self._deadline += clock() - started_at
         finally:
-            links.say_goodbye()
+            connections.say_goodbye()
 
-    async def _wait_for_remote_peers(self, links: Links) -> None:
+    async def _wait_for_remote_peers(self, connections: Connections) -> None:
         """Wait for nodes that are not reached yet, and for peers behind routers, on top of the usual limit."""
-        started_at, has_published = self._loop.time(), links.topics.counters().published
+        started_at, has_published = self._loop.time(), connections.topics.counters().published
         if has_published:
-            await links.arrivals.wait()
+            await connections.arrivals.wait()
         if any(
-            record.is_remote or record.path.is_indirect or record.path.hub for record in links.table.ready()
+            record.is_remote or record.path.is_indirect or record.path.hub
+            for record in connections.table.ready()
         ):
             if has_published:
-                await links.topics.wait_for_newcomers(lambda: False)
+                await connections.topics.wait_for_newcomers(lambda: False)
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(started_at + _CALL_TIME):
-                    await links.outgoing.wait_reached(partial(_is_being_called, links))
+                    await connections.outgoing.wait_reached(partial(_is_being_called, connections))
         self._deadline += self._loop.time() - started_at
 
 
-def _is_being_called(links: Links, uuid: UUID) -> bool:
-    return links.table.is_alive(uuid) and links.table.records[uuid].path.is_indirect
+def _is_being_called(connections: Connections, uuid: UUID) -> bool:
+    return connections.table.is_alive(uuid) and connections.table.records[uuid].path.is_indirect

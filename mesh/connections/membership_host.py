@@ -21,7 +21,7 @@ from .reach import Check, ReachChecks
 if TYPE_CHECKING:
     from ..peers.directory import PeerDirectory
     from ..peers.record import PeerRecord
-    from .links import Links
+    from .manager import Connections
 
 _MAX_LOOKUPS = 32
 """Maximum concurrent lookups at hubs; the other nodes wait for their next retry."""
@@ -36,10 +36,10 @@ class NodeMembershipHost(MembershipHost):
         permitted: implements `permitted`.
 
     Attributes:
-        links: the node's connections; set it before anything is reported.
+        connections: the node's connections; set it before anything is reported.
     """
 
-    links: Links
+    connections: Connections
 
     def __init__(
         self,
@@ -64,16 +64,16 @@ class NodeMembershipHost(MembershipHost):
     # ruff: noqa: D102
 
     def flush(self) -> None:
-        self.links.driver.flush()
+        self.connections.driver.flush()
 
     def set_timer(self) -> None:
-        self.links.driver.set_timer(self._loop.time())
+        self.connections.driver.set_timer(self._loop.time())
 
     def admits(self, uuid: UUID, public_key: bytes | None) -> bool:
-        trust, links = self._config.trust, self.links
+        trust, connections = self._config.trust, self.connections
         if trust is None:
             return True
-        if public_key is None or (links.is_open and not links.core.may_claim(uuid, public_key)):
+        if public_key is None or (connections.is_open and not connections.core.may_claim(uuid, public_key)):
             return False
         return trust.sighted(uuid, public_key)
 
@@ -89,30 +89,30 @@ class NodeMembershipHost(MembershipHost):
         self._checks.start(Check(place, timeout, owner, report))
 
     def greet(self, sighting: Sighting) -> None:
-        if self.links.is_open or not sighting.is_departure:
-            self.links.sighted(sighting)
+        if self.connections.is_open or not sighting.is_departure:
+            self.connections.sighted(sighting)
 
     def connect(self, uuid: UUID) -> None:
-        self.links.reach(uuid)
+        self.connections.reach(uuid)
 
     def reroute(self, record: PeerRecord) -> None:
-        if self.links.is_open:
-            self.links.connections.reroute(record)
+        if self.connections.is_open:
+            self.connections.zre_io.reroute(record)
 
     def dial_back(self, endpoint: str, ticket: bytes, target: int) -> None:
         if self._config.relay:
-            self.links.open().connections.dial_backs.answer(endpoint, ticket, target)
+            self.connections.open().zre_io.dial_backs.answer(endpoint, ticket, target)
 
     def has_relays(self) -> bool:
-        return self.links.relays is not None and bool(self.links.relays.hubs)
+        return self.connections.relays is not None and bool(self.connections.relays.hubs)
 
     def is_hub_of(self, uuid: UUID) -> bool:
-        return self.links.relays is not None and self.links.relays.is_hub_of(uuid)
+        return self.connections.relays is not None and self.connections.relays.is_hub_of(uuid)
 
     def ask_hubs(self, uuid: UUID, on_found: Callable[[], None], *, ask_peers: bool) -> None:
         async def ask() -> None:
             with contained("a lost node"):
-                if await self.links.open().routes.is_at_hub(uuid, ask_peers=ask_peers):
+                if await self.connections.open().routes.is_at_hub(uuid, ask_peers=ask_peers):
                     on_found()
 
         if uuid not in self._lookups and len(self._lookups) < _MAX_LOOKUPS:
@@ -124,30 +124,30 @@ class NodeMembershipHost(MembershipHost):
 
     def advertised(self, record: PeerRecord, advertisement: Advertisement, *, partial: bool) -> None:
         if not partial:
-            self.links.wifi.update(record, advertisement.headers)
+            self.connections.wifi.update(record, advertisement.headers)
         if not advertisement.is_silent:
-            self.links.publishers.mark_publishing(record.uuid)
+            self.connections.publishers.mark_publishing(record.uuid)
 
     def expect(self, uuid: UUID) -> None:
-        self.links.arrivals.announced(uuid)
+        self.connections.arrivals.announced(uuid)
 
     def stop_expecting(self, uuid: UUID) -> None:
-        self.links.arrivals.resolve(uuid)
+        self.connections.arrivals.resolve(uuid)
 
     def suspected(self, uuid: UUID) -> None:
-        if self.links.is_open:
-            self.links.routes.handle_evasive(uuid)
+        if self.connections.is_open:
+            self.connections.routes.handle_evasive(uuid)
 
     def moved(self, uuid: UUID, endpoint: str) -> None:
-        links = self.links
-        if links.is_open and (peer := links.peer(uuid)):
-            links.core.moved(uuid, endpoint, self._loop.time())
-            links.process_actions()
-            links.publishers.connect(replace(peer, endpoint=endpoint))
+        connections = self.connections
+        if connections.is_open and (peer := connections.table.peer(uuid)):
+            connections.core.moved(uuid, endpoint, self._loop.time())
+            connections.process_actions()
+            connections.publishers.connect(replace(peer, endpoint=endpoint))
 
     def relocated(self) -> None:
-        links = self.links
-        if links.is_open:
-            links.core.relocated(self._loop.time())
-            links.process_actions()
-            links.topics.relocated()
+        connections = self.connections
+        if connections.is_open:
+            connections.core.relocated(self._loop.time())
+            connections.process_actions()
+            connections.topics.relocated()

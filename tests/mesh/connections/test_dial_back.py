@@ -10,7 +10,7 @@ import pytest
 
 from covey.discovery.relay.answers import Answers
 from covey.discovery.relay.wire import Target, encode
-from covey.mesh.links.dial_back import DialBacks
+from covey.mesh.connections.dial_back import DialBacks
 
 CALLEE = UUID(int=2)
 

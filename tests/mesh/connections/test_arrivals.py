@@ -9,8 +9,8 @@ from uuid import uuid4
 import pytest
 
 from covey.discovery.sighting import new_uuid
-from covey.mesh.links import arrivals as module
-from covey.mesh.links.arrivals import Arrivals
+from covey.mesh.connections import arrivals as module
+from covey.mesh.connections.arrivals import Arrivals
 
 
 async def test_a_wait_lasts_until_the_seed_has_answered_and_its_nodes_have_entered():

@@ -1,4 +1,4 @@
-"""Connects the ZRE core to its sockets. `Links.open` imports this module when the node first needs a connection."""
+"""Connects the ZRE core to its sockets. `Connections.open` imports this module for the first connection."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _RECEIVE_BATCH = 256
 """Maximum number of messages read from the mailbox before other tasks get a turn."""
 
 
-class PeerConnections:
+class ZreIo:
     """A node's connections to its peers, in both directions.
 
     Attributes:

@@ -7,9 +7,9 @@ from uuid import UUID
 
 from covey.discovery.announce.wire import Advertisement
 from covey.discovery.sighting import Place
-from covey.mesh.links.publishers import Publishers
 from covey.mesh.peer import Peer, Timings
 from covey.mesh.peers.table import PeerTable
+from covey.mesh.publishers import Publishers
 
 TALKING, SILENT = UUID(int=1), UUID(int=2)
 

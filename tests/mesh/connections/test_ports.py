@@ -9,7 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from covey.errors import ResourceError
-from covey.mesh.links.ports import Ports
+from covey.mesh.connections.ports import Ports
 
 
 def test_listens_on_one_port_of_every_address() -> None:
@@ -66,7 +66,7 @@ async def test_a_new_address_of_an_interface_is_served_on_the_same_ports(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     places = {"lan0": ["127.0.0.1"]}
-    monkeypatch.setattr("covey.mesh.links.ports.addresses_of", lambda names: places[names[0]])
+    monkeypatch.setattr("covey.mesh.connections.ports.addresses_of", lambda names: places[names[0]])
     ports = Ports(places["lan0"])
     assert not ports.update_addresses(["lan0"])
     places["lan0"] = ["127.0.0.2"]
@@ -85,7 +85,7 @@ async def test_a_port_in_use_at_the_new_address_is_reported(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     ports = Ports(["127.0.0.1"])
-    monkeypatch.setattr("covey.mesh.links.ports.addresses_of", lambda _: ["127.0.0.2"])
+    monkeypatch.setattr("covey.mesh.connections.ports.addresses_of", lambda _: ["127.0.0.2"])
     with socket.create_server(("127.0.0.2", ports.port)):
         assert not ports.update_addresses(["lan0"])
     assert "127.0.0.2" in caplog.text
@@ -93,8 +93,8 @@ async def test_a_port_in_use_at_the_new_address_is_reported(
 
 
 async def test_only_a_limited_number_of_silent_connections_wait_for_their_first_byte(monkeypatch):
-    monkeypatch.setattr("covey.mesh.links.ports._HANDOVER_DELAY", 3600.0)
-    monkeypatch.setattr("covey.mesh.links.ports._MAX_PENDING", 2)
+    monkeypatch.setattr("covey.mesh.connections.ports._HANDOVER_DELAY", 3600.0)
+    monkeypatch.setattr("covey.mesh.connections.ports._MAX_PENDING", 2)
     ports, adopted = Ports(["127.0.0.1"]), asyncio.Queue()
     ports.start_accepting(lambda sock, *_: adopted.put_nowait(sock))
     with ExitStack() as stack:

@@ -1,24 +1,20 @@
-"""Builds this node's ZRE identity, and derives the topic endpoints of peers from theirs."""
+"""Builds this node's ZRE identity."""
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from uuid import UUID
 
-from covey.endpoint import TcpAddress, parse_tcp
-from covey.errors import EndpointError
+from covey.endpoint import parse_tcp
 
 from ..config import NodeConfig
-from ..headers import HEADER_KEY, HEADER_TOPICS
+from ..headers import HEADER_KEY
 from ..medium import ClusterEndpoints
 from ..peer import Peer
-from ..zre.identity import TIPC, OwnNode, is_valid_endpoint
+from ..wifi import wifi_headers
+from ..zre.identity import TIPC, OwnNode
 from .addresses import OwnAddresses
 from .ports import Ports
-from .wifi import wifi_headers
-
-_log = logging.getLogger(__name__)
 
 
 def own_node(
@@ -65,19 +61,3 @@ def source_address(own: OwnNode, endpoint: str) -> str:
     if endpoint.startswith(TIPC):
         return ""
     return own.address_towards(parse_tcp(endpoint, for_bind=False).host)
-
-
-def topics_endpoint(peer: Peer) -> str | None:
-    """Return the endpoint of a peer's topics: the port that it announced, at the address where it is connected."""
-    announced = peer.headers.get(HEADER_TOPICS)
-    if announced is None:
-        return None
-    if announced.startswith("tipc://") and peer.endpoint.startswith("tipc://"):
-        return announced if is_valid_endpoint(announced) else None
-    try:
-        port = parse_tcp(announced, for_bind=False).port
-        host = parse_tcp(peer.endpoint, for_bind=False).host
-    except EndpointError:
-        _log.info("peer %r announces topics at %r, which is not a valid endpoint", peer.name, announced)
-        return None
-    return f"tcp://{TcpAddress(host, port)}"

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from covey.mesh import wifi
 from covey.mesh.headers import HEADER_WIFI
-from covey.mesh.links import wifi
 from covey.system.interface import Flag, Hardware, Interface
 
 

@@ -8,7 +8,7 @@ from uuid import UUID
 
 import pytest
 
-from covey.mesh.links.outgoing import QUEUE_LIMIT, OutgoingConnection, OutgoingConnections
+from covey.mesh.connections.outgoing import QUEUE_LIMIT, OutgoingConnection, OutgoingConnections
 from covey.mesh.peers.actions import Connect, Disconnect, Send
 from covey.messaging import Router
 from tests.waiting import until

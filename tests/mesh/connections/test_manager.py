@@ -31,7 +31,7 @@ def shown(events: list[Event]) -> list[tuple[str, str]]:
 
 
 def is_connected(node: Node) -> bool:
-    return node._running.links.is_open
+    return node._running.connections.is_open
 
 
 async def meet(*nodes: Node) -> None:
@@ -58,7 +58,7 @@ async def test_an_expelled_member_exits_even_without_a_connection(enter: Factory
     a, b = await enter("a"), await enter("b")
     await meet(a, b)
     events = a.events()
-    a._running.links.expel(b.public_key, "revoked")
+    a._running.connections.expel(b.public_key, "revoked")
     assert shown(await next_of(events, 2)) == [("Entered", ""), ("Exited", "revoked")]
     assert not is_connected(a)
 
@@ -141,7 +141,7 @@ async def test_messages_for_a_peer_that_exits_before_it_is_reached_are_counted(
         b._running.ports.close()
         await a.whisper(b.uuid, b"too")
         await a.whisper(b.uuid, b"late")
-        a._running.links.open().sighted(Sighting(b.uuid, "beacon", None))
+        a._running.connections.open().sighted(Sighting(b.uuid, "beacon", None))
         events = await next_of(stream, 2)
         assert isinstance(events[1], Exited)
         assert a.statistics().undelivered == 2
@@ -206,11 +206,11 @@ async def test_a_busy_node_still_checks_its_peers(enter: Factory) -> None:
     loop = asyncio.get_running_loop()
     a, b = await enter("a"), await enter("b")
     await meet(a, b)
-    links = a._running.links
-    links.table.detector.wake_at = loop.time() - 1.0
-    links.driver.set_timer(loop.time())
-    timer = links.driver.timer.handle
+    connections = a._running.connections
+    connections.table.detector.wake_at = loop.time() - 1.0
+    connections.driver.set_timer(loop.time())
+    timer = connections.driver.timer.handle
     assert timer is not None
-    links.driver.set_timer(loop.time() + 1.0)
-    assert links.driver.timer.handle is timer
+    connections.driver.set_timer(loop.time() + 1.0)
+    assert connections.driver.timer.handle is timer
     assert not timer.cancelled()

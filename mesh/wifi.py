@@ -14,11 +14,11 @@ from weakref import WeakKeyDictionary
 from covey.system.interface import Flag, Hardware
 from covey.system.interfaces import interface_addresses, is_wireless
 
-from ..headers import HEADER_WIFI
+from .headers import HEADER_WIFI
 
 if TYPE_CHECKING:
-    from ..peers.record import PeerRecord
-    from ..peers.table import PeerTable
+    from .peers.record import PeerRecord
+    from .peers.table import PeerTable
 
 _MAX_ADDRESSES = 8
 

@@ -11,7 +11,7 @@
 queue actions and events. After each call, `process_actions` (see `driver.py`) performs the actions and passes the
 events to `Runtime.handle_event`. Application messages bypass the action queue.
 
-Nodes that only hear each other need no connections. `open` imports and creates them (`connections.py`)
+Nodes that only hear each other need no connections. `open` imports and creates them (`zre_io.py`)
 lazily, when there is something to send or a peer connects.
 """
 
@@ -43,12 +43,12 @@ from ..peers.actions import Action, Evidence, Introduce, Probe
 from ..peers.host import MembershipHost
 from ..peers.membership import Membership
 from ..peers.ping_schedule import OwnIntervals
+from ..publishers import Publishers
+from ..wifi import WifiMembers, wifi_headers
 from .arrivals import Arrivals
 from .driver import PeerDriver
 from .hubs import HubAccess
 from .ports import Ports
-from .publishers import Publishers
-from .wifi import WifiMembers, wifi_headers
 
 if TYPE_CHECKING:
     from covey.discovery.relay.client import RelayClient
@@ -56,18 +56,18 @@ if TYPE_CHECKING:
     from ..topics.manager import Topics
     from ..zre.core import ZreCore
     from ..zre.identity import OwnNode
-    from .connections import PeerConnections
     from .listener import PeerListener
     from .outgoing import OutgoingConnections
     from .probe import Prober
     from .relayed import RelayRoutes
+    from .zre_io import ZreIo
 
 _log = logging.getLogger(__name__)
 _ARRIVAL_POLL_INTERVAL = 0.05
 """Seconds by which `settled_at` stays ahead while nodes are arriving."""
 
 
-class Links:
+class Connections:
     """Tracks a node's peers, and connects to them on demand. It runs in its owner's task group until `close`.
 
     Args:
@@ -100,7 +100,7 @@ class Links:
     outgoing: OutgoingConnections
     topics: Topics
     routes: RelayRoutes
-    connections: PeerConnections
+    zre_io: ZreIo
     _reading: asyncio.Task[None]
 
     def __init__(
@@ -171,7 +171,7 @@ class Links:
             self.is_open, self.driver.core = True, self.core
             try:
                 self._on_open()
-                reading = keep_running("the mailbox", partial(self.connections.read_mailbox, self._ports))
+                reading = keep_running("the mailbox", partial(self.zre_io.read_mailbox, self._ports))
                 self._reading = self._tasks.create_task(reading, name=f"mailbox of {self._config.name}")
             except BaseException:
                 self.is_open, self.driver.core = False, None
@@ -182,10 +182,10 @@ class Links:
         return self
 
     def _create(self, listener: PeerListener, topics: Topics, own: OwnNode) -> None:
-        from .connections import PeerConnections
         from .own_node import source_address
+        from .zre_io import ZreIo
 
-        self.connections = connections = PeerConnections(
+        self.zre_io = zre_io = ZreIo(
             self._config,
             self._tasks,
             self.driver,
@@ -195,8 +195,8 @@ class Links:
             topics=topics,
             arrivals=self.arrivals,
         )
-        self.listener, self.topics, self.core = listener, topics, connections.core
-        self.outgoing, self.routes = connections.outgoing, connections.routes
+        self.listener, self.topics, self.core = listener, topics, zre_io.core
+        self.outgoing, self.routes = zre_io.outgoing, zre_io.routes
         self.local_address: Callable[[str], str] = partial(source_address, own)
 
     @property
@@ -225,7 +225,7 @@ class Links:
         """Send the last messages, for at most `timeout` seconds, and close all connections."""
         if self.is_open:
             self._reading.cancel()
-            await self.connections.close(timeout)
+            await self.zre_io.close(timeout)
 
     # -- connections through hubs
 
@@ -298,7 +298,7 @@ class Links:
 
     def join(self, group: str) -> None:
         """Join a group. Raises OptionError if the node is in too many groups."""
-        groups = self.membership.groups
+        groups = self.groups
         if len(groups) >= MAX_GROUPS and group not in groups:
             raise OptionError("group", f"a node can be in at most {MAX_GROUPS} groups")
         self._announce_groups(
@@ -313,7 +313,7 @@ class Links:
 
     def _announce_groups(self, changed: bool) -> None:  # noqa: FBT001 - the result of join or leave
         if changed:
-            groups = tuple(sorted(self.membership.groups))
+            groups = tuple(sorted(self.groups))
             self.announce(groups=groups, status=self.membership.own_groups.status)
         self.process_actions()
 
@@ -329,53 +329,24 @@ class Links:
 
     # -- current peers
 
-    def __len__(self) -> int:
-        return self.table.count
-
-    def peers(self) -> tuple[Peer, ...]:
-        """Return all peers, in the order in which they entered."""
-        peers = [self.table.value(record) for record in self.table.ready()]
-        if self.relays is None:
-            return tuple(peers)
-        return tuple(
-            replace(peer, relay=name) if (name := self.relay_name(peer.uuid)) else peer for peer in peers
-        )
-
-    def relay_name(self, uuid: UUID) -> str:
-        """Return the name of the node that relays a peer's connections, or is expected to; empty for none."""
-        record, forwarding = self.table.records.get(uuid), self.membership.forwarding
-        if record is None or forwarding is None:
-            return ""
-        for relay in record.path.relays.values():
-            if relay.uuid != self._config.uuid:
-                return self._name_of(relay.uuid) or relay.host
-        return (
-            self._name_of(record.path.hub)
-            if not record.is_connected and forwarding.needs_relay(record)
-            else ""
-        )
+    @property
+    def groups(self) -> set[str]:
+        """The groups of this node."""
+        return self.membership.own_groups.groups
 
     def lacks_relay(self) -> bool:
         """Whether a connection to a peer was relayed by a hub that has exited."""
         relays = (relay.uuid for record in self.table.ready() for relay in record.path.relays.values())
         return any(hub != self._config.uuid and hub not in self.table for hub in relays if hub)
 
-    def _name_of(self, uuid: UUID | None) -> str:
-        record = None if uuid is None else self.table.records.get(uuid)
-        return "" if record is None else record.name
-
     def as_events(self) -> list[Event]:
         """Return the current peers as synthetic events, for late readers."""
         events: list[Event] = []
-        for peer in self.peers():
+        for peer in self.membership.peers():
             events.append(Entered(peer))
             events.extend(Joined(peer, group) for group in sorted(peer.groups))
             events.extend(Offered(peer, service) for service in sorted(peer.services))
         return events
-
-    def peer(self, uuid: UUID) -> Peer | None:
-        """Return a peer, or None."""
-        return self.table.peer(uuid)
 
     def resolve(self, peer: Peer | UUID | str) -> UUID:
         """Return the uuid of a peer given as `Peer`, uuid or unique name. Raises NoRoute if there is none."""
@@ -456,10 +427,10 @@ class Links:
                 self._probe(uuid, endpoint, timeout)
             case Introduce(uuid=uuid):
                 self.publishers.mark_publishing(uuid)  # from now on it may only be heard over the connection
-                if (peer := self.peer(uuid)) is not None:
+                if (peer := self.table.peer(uuid)) is not None:
                     self._introduce(peer)
             case _:
-                self.open().connections.perform(action)
+                self.open().zre_io.perform(action)
 
     def _probe(self, uuid: UUID, endpoint: str, timeout: float) -> None:
         if self._prober is None:
@@ -469,7 +440,7 @@ class Links:
                 self._tasks,
                 self._handle_probe_result,
                 lambda uuid, at_port, *rest: (
-                    self.connections.path_probe.probe(uuid, at_port, *rest) if self.is_open else at_port()
+                    self.zre_io.path_probe.probe(uuid, at_port, *rest) if self.is_open else at_port()
                 ),
             )
         if (record := self.table.records.get(uuid)) is not None and record.path.is_indirect:

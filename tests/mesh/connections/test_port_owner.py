@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pytest
 
-from covey.mesh.links.probe import Prober
+from covey.mesh.connections.probe import Prober
 from covey.mesh.peers.actions import Evidence
 
 

@@ -6,8 +6,8 @@ import socket
 from contextlib import ExitStack
 from uuid import UUID
 
-from covey.mesh.links.listener import PeerListener
-from covey.mesh.links.ports import Ports
+from covey.mesh.connections.listener import PeerListener
+from covey.mesh.connections.ports import Ports
 from covey.messaging import XPub
 
 

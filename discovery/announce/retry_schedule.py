@@ -1,0 +1,137 @@
+"""The schedule of all repeated attempts to reach a node, or to reach it by a better path."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from math import inf
+from uuid import UUID
+
+from covey.bounded import BoundedTable
+from covey.rate_limits import TokenBucket
+
+_MAX_NODES = 20_000
+_MIN_SCAN_INTERVAL = 0.05
+_SPREAD = 2.0
+"""Seconds within which `retry_all` makes all attempts of a kind."""
+
+
+class RetrySchedule:
+    """A node's attempts, by kind. Its announcer and its membership share this schedule."""
+
+    def __init__(self) -> None:
+        self.find = Retries(2.0, 60.0, backoff=1.25, budget=(1.0, 5.0))
+        """Query a lost node. After a partition, any one that answers shows that it has healed."""
+        self.meet = Retries(4.0)
+        """Repeat a query through a hub. It travels over TCP, so it is far more often late than lost."""
+        self.check_port = Retries(5.0, budget=(0.2, 1.0))
+        """Check whether a peer's port is still unreachable. The peers take turns, which keeps idle traffic constant."""
+        self.query_udp = Retries(1.0, 5.0, backoff=5.0, budget=(0.4, 8.0))
+        """Query a peer by UDP. Its reply moves the datagrams of both ends away from the hub."""
+        self.query_client = Retries(5.0)
+        """Query a client of this node's hub over TCP, because its UDP is blocked."""
+        self.detour = Retries(2.0)
+        """Query a peer through the hubs, because it is silent on its direct path."""
+        self.dial_back = Retries(0.25, 10.0, backoff=2.0)
+        """Ask a reported node that has never answered for a connection. A seed may list a dead one for a minute."""
+
+    def forget(self, uuid: UUID, *, but: tuple[Retries, ...] = ()) -> None:
+        """Cancel the attempts for a node."""
+        for retries in vars(self).values():
+            if retries not in but:
+                retries.cancel(uuid)
+
+
+@dataclass(slots=True)
+class _Entry:
+    due: float
+    delay: float
+    count: int = 0
+
+
+class Retries:
+    """The next attempt of one kind for each node. All times are monotonic seconds.
+
+    A timer makes the attempts (`add`, `pop_due`), or other events ask for permission to make one (`take`).
+
+    Args:
+        first: the first delay. It is multiplied by `backoff` after each attempt, up to `longest`.
+        budget: the rate per second and the burst of the planned attempts for all nodes together.
+
+    Attributes:
+        wake_at: when to call `pop_due`; infinite for never.
+    """
+
+    def __init__(
+        self,
+        first: float,
+        longest: float = 0.0,
+        *,
+        backoff: float = 1.0,
+        budget: tuple[float, float] = (1e6, 1e6),
+    ) -> None:
+        self.first, self._longest, self._backoff = first, longest or first, backoff
+        self.wake_at = inf
+        self._entries: BoundedTable[UUID, _Entry] = BoundedTable(_MAX_NODES)
+        self._rate, self._budget = budget[0], TokenBucket(*budget)
+        self._scanned_at = self._unlimited_until = -inf
+
+    def __contains__(self, uuid: UUID) -> bool:
+        return uuid in self._entries
+
+    def __iter__(self) -> Iterator[UUID]:
+        return iter(list(self._entries))
+
+    def add(self, uuid: UUID, now: float, delay: float | None = None) -> None:
+        """Start retrying, unless that has started. With an infinite `delay`, only `retry_all` causes an attempt."""
+        if uuid not in self._entries:
+            self._entries[uuid] = entry = _Entry(inf, self.first if delay is None else delay)
+            self.hasten(uuid, now + entry.delay)
+
+    def hasten(self, uuid: UUID, due: float) -> None:
+        """Make a planned attempt no later than `due`."""
+        if (entry := self._entries.get(uuid)) is not None:
+            entry.due, self.wake_at = min(entry.due, due), min(self.wake_at, due)
+
+    def cancel(self, uuid: UUID) -> bool:
+        """Stop retrying, and reset the backoff; return whether an attempt was planned."""
+        return self._entries.pop(uuid, None) is not None
+
+    def take(self, uuid: UUID, now: float) -> bool:
+        """Return whether an attempt is allowed now, and count it if so."""
+        if (entry := self._entries.get(uuid)) is None:
+            self.add(uuid, now)
+        elif now >= entry.due:
+            self._advance(entry, now)
+        else:
+            return False
+        return True
+
+    def retry_all(self, now: float) -> None:
+        """Make all attempts soon and regardless of the budget, because the network may have recovered."""
+        if now >= self._unlimited_until:
+            self._unlimited_until = now + _SPREAD
+            for number, (uuid, entry) in enumerate(self._entries.items()):
+                entry.due = entry.due if entry.due >= now else inf
+                self.hasten(uuid, now + _SPREAD * number / len(self._entries))
+
+    def pop_due(self, now: float) -> list[tuple[UUID, int]]:
+        """Return the nodes to try now, each with the number of its attempt from 1, and plan the next attempts."""
+        if now < self.wake_at:
+            return []
+        entries, ready = self._entries, []
+        overdue = sorted((entry.due, uuid) for uuid, entry in entries.items() if entry.due <= now)
+        for _, uuid in overdue:
+            if self._scanned_at >= self._unlimited_until and not self._budget.take(now):
+                break
+            self._advance(entries[uuid], now)
+            ready.append((uuid, entries[uuid].count))
+        pause = max(_MIN_SCAN_INTERVAL, 0.0 if len(ready) == len(overdue) else 1 / self._rate)
+        self.wake_at = max(min((entry.due for entry in entries.values()), default=inf), now + pause)
+        self._scanned_at = now
+        return ready
+
+    def _advance(self, entry: _Entry, now: float) -> None:
+        if entry.delay < inf:
+            entry.delay = min(self._backoff * entry.delay, self._longest)
+        entry.due, entry.count = now + entry.delay, entry.count + 1
