@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from .explorer.faults import KINDS
+from .explorer.old_bugs import OLD_BUGS, bring_back
 from .explorer.scenario import Scenario
 from .explorer.timeline import Timeline
 from .world.patching import import_covey
@@ -80,6 +81,15 @@ def parse_arguments():
     parser.add_argument(
         "--faults", nargs="+", choices=KINDS, metavar="KIND", help=f"only these of {', '.join(KINDS)}"
     )
+    parser.add_argument(
+        "--undo",
+        nargs="+",
+        default=(),
+        choices=OLD_BUGS,
+        metavar="FIX",
+        help=f"undo these of {', '.join(OLD_BUGS)}",
+    )
+    add("--first", help="stop at the first seed that breaks a promise")
     add("--all", help="also list the seeds that pass")
     add("--timeline", help="print what happens; this is the default for a single seed")
     add("--debug", help="enable covey's debug log, which the timeline includes")
@@ -97,6 +107,8 @@ def main():
         del os.environ[name]
     os.umask(0o022)
     import_covey()
+    for name in options.undo:
+        bring_back(name)
     outcomes = []
     processes = 1 if options.timeline else options.processes
     with multiprocessing.get_context("fork").Pool(processes, maxtasksperchild=1) as pool:
@@ -104,6 +116,8 @@ def main():
             outcomes.append(outcome)
             if outcome.violations or options.all or options.timeline:
                 print(outcome, flush=True)
+            if outcome.violations and options.first:
+                break
     failed = [outcome.seed for outcome in outcomes if outcome.violations]
     print(
         f"{len(failed)} of {len(outcomes)} seeds broke a promise{': ' * bool(failed)}{','.join(map(str, failed))}"

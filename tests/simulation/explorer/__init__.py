@@ -7,5 +7,6 @@
 | `members.py`, `programs.py` | what each process does with its node |
 | `faults.py` | what goes wrong, and at which moment |
 
-`scenario.py` runs them, and `invariants.py` states what must hold.
+`scenario.py` runs them, and `invariants.py` states what must hold. `old_bugs.py` brings fixed bugs back, to test
+the explorer itself.
 """

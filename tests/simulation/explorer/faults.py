@@ -15,7 +15,9 @@ from ..world.tcp import DATA, SYN
 
 _DURATIONS = (0.3, 1, 3, 6, 12, 12, 25, 45, 65)
 _AFTERMATH = 25.0
-"""Seconds after a fault in which it may still cause an exit."""
+"""Seconds after a fault in which it may still cause an exit, unless the observer has longer timeouts."""
+PATIENT_TIMEOUTS = {"evasive": 8, "expired": 26}
+"""Long enough to keep a process that is stopped for 50 s, as the defaults do."""
 _WEIGHTS = {
     "unplug": 4, "silence": 4, "lose": 3, "cut": 2, "cut_one_way": 3, "cut_protocol": 2, "partition": 1, "reset": 2,
     "throttle": 2, "delay": 2, "move": 2, "disturb_router": 2, "drop_multicast": 1,
@@ -64,12 +66,13 @@ class Faults:
             return True
         hosts = {first.host, second.host, *layout.seeds, *layout.routers}
         # A process that was suspended learns only afterwards what happened before.
-        horizon = now - _AFTERMATH
+        aftermath = max(_AFTERMATH, first.member.options.get("expired", 0) + 2)
+        horizon = now - aftermath
         for host, began, ended, separates in sorted(self._disturbances, key=lambda entry: -entry[2]):
             if host in hosts and ended > horizon:
                 if separates:
                     return True
-                horizon = min(horizon, began - _AFTERMATH)
+                horizon = min(horizon, began - aftermath)
         return False
 
     # Choosing

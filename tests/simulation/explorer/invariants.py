@@ -5,10 +5,11 @@
 | order | a subscription gets the messages of a topic and publisher in order, and at most once | topics |
 | values | a message or answer is what was sent | topics, services |
 | count | the gap before a message is its `missed` | topics |
-| delivery | soon after healing, subscriptions have the newest messages and kept values, and `flush` returns | topics |
+| delivery | soon after healing, subscriptions and `get` have the newest values, and `flush` returns | topics |
 | whispers | whispers keep their order, and have gaps only across an exit | liveness |
 | exits | a reachable peer does not exit, and one that leaves exits with a goodbye | liveness |
-| views | soon after healing, every node has exactly the living members as peers, and finds their offers | liveness |
+| views | soon after healing, every node knows exactly the living members, and their groups and offers | liveness |
+| listeners | soon after healing, `wait_for_listeners` waits for exactly the peers that subscribe | topics |
 | calls | soon after healing, every node can call every other | services |
 | jobs | every call and every job ends, with one result or one error | services |
 | permissions | nobody gets what its certificate forbids, and a revoked member is excluded | promises |
@@ -53,6 +54,8 @@ class Stream:
         if not message.stored and publisher not in self._met_at:
             self._met_at[publisher] = scenario.now
             scenario.signal("catch-up", self._run)
+        if topic.endswith("/note"):
+            return
         if topic.endswith("/online"):
             scenario.timeline.note(f"{self._label}: {publisher.name} is {message.value}{_flags(message)}")
             self.states[topic] = message.value
@@ -202,6 +205,19 @@ class Invariants:
             )
         elif seen != run.present:
             self._fail("views", f"the events of {run.name} show {sorted(run.present)}, not {sorted(seen)}")
+        else:
+            for peer in run.node.peers():
+                self._check_peer(run, peer, self._scenario.runs[peer.name])
+
+    def _check_peer(self, run, peer, other):
+        if peer.groups != other.node.groups:
+            self._fail(
+                "views", f"{run.name} has {other.name} in {set(peer.groups)}, not {set(other.node.groups)}"
+            )
+        # That a publisher does not wait would show only in a race, so this looks at whom it would wait for.
+        awaited = run.process.call(run.node._running.topics._host.subscribing_peers)
+        if other.streams and peer.uuid not in awaited:
+            self._fail("listeners", f"{run.name} would not wait for {other.name}, which subscribes")
 
     async def _check_requests(self, run, runs):
         node, others = run.node, [other for other in runs if other is not run]
@@ -212,11 +228,25 @@ class Invariants:
                 self._fail("calls", f"{run.name} cannot call {other.name}: {error!r}")
         if run is runs[-1]:
             await self._check_offers(run, runs)
+        if run is runs[self._scenario.seed % len(runs)]:
+            await self._check_notes(run, runs)
         if run.published:
+            try:
+                await node.wait_for_listeners(timeout=10)
+            except TimeoutError as error:
+                self._fail("listeners", f"{run.name} waits in vain: {error}")
             try:
                 await node.flush(timeout=20)
             except TimeoutError as error:
                 self._fail("delivery", f"{run.name} cannot flush: {error}")
+
+    async def _check_notes(self, run, runs):
+        found = {
+            message.publisher.name: message.value for message in await run.node.get("s/*/note", timeout=10)
+        }
+        expected = {other.name: other.note for other in runs if other.note is not None}
+        if found != expected:
+            self._fail("delivery", f"{run.name} gets the kept values {found}, not {expected}")
 
     async def _check_offers(self, run, runs):
         for other in runs:

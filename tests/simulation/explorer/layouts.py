@@ -6,9 +6,10 @@ from covey.mesh.topics import manager
 from covey.mesh.topics.publishing import backlog, replay_buffer
 from covey.mesh.trust import directory_watch
 
+from ..world.network import UDP
 from ..world.patching import Patches
 
-KINDS = ("link", "link", "link", "two links", "routed", "firewalls", "nat", "nat", "nat")
+KINDS = ("link", "link", "link", "two links", "routed", "no udp", "firewalls", "nat", "nat", "nat")
 
 
 class Layout:
@@ -32,6 +33,10 @@ class Layout:
             self._build_sites(size)
         if random.random() < 0.15:
             self.hosts[-1] = self.hosts[0]
+
+    @property
+    def needs_relays(self):
+        return self.kind in ("firewalls", "nat")
 
     @property
     def routers(self):
@@ -58,6 +63,12 @@ class Layout:
         sites = [self._site() for _ in range(3)]
         for name in "abcdefgh"[: size - count]:
             self.hosts.append(world.host(name, random.choice([*sites, *sites, world.backbone])))
+        if self.kind == "no udp":
+            world.drop(
+                lambda packet, to: (
+                    packet.protocol is UDP and packet.sender.interface.link is not to.interface.link
+                )
+            )
 
     def _site(self):
         if self.kind == "nat":

@@ -50,6 +50,7 @@ class Run:
         present: the names of the peers that have entered and not exited.
         exits: by name, when each peer last exited.
         streams: the checks of the subscriptions that stay open.
+        note: the value that it keeps on its `note` topic; None if that is forgotten.
         pending: descriptions of the calls and maps that have not ended.
     """
 
@@ -57,7 +58,7 @@ class Run:
         self.member, self.scenario, self.host = member, member.scenario, member.host
         self.name = f"{member.name}{'.' * member.name[-1].isdigit()}{len(member.runs) + 1}"
         self.random = random.Random(f"{self.scenario.seed} {self.name}")
-        self.node = self.uuid = None
+        self.node = self.uuid = self.note = None
         self.started_at, self.left_at = self.scenario.now, inf
         self.published = defaultdict(list)
         self.present, self.exits, self.whispers = set(), {}, {}

@@ -109,8 +109,20 @@ async def _read(run, stream, subscription, delay=0.0):
             await asyncio.sleep(delay)
 
 
-def subscribe(pattern, *, latest=False, delay=0.0):
+async def keep_and_forget(run):
+    topic = f"s/{run.member.name}/note"
+    for number in itertools.count():
+        if run.scenario.is_healed:
+            return
+        run.note = run.random.choice((number, None))
+        await (run.node.forget(topic) if run.note is None else run.node.keep(topic, number))
+        await run.pause(8)
+
+
+def subscribe(pattern, *, latest=False, delay=0.0, is_late=False):
     async def program(run):
+        if is_late:
+            await asyncio.sleep(run.random.uniform(0, 15))
         async with run.node.subscribe(pattern, latest=latest) as subscription:
             run.streams.append(stream := Stream(run, subscription))
             await _read(run, stream, subscription, delay)
@@ -143,7 +155,7 @@ async def keep(run):
         await run.node.forever()
 
 
-# Calls, jobs and whispers
+# Calls, jobs, whispers and groups
 
 
 async def call(run):
@@ -195,17 +207,27 @@ async def whisper(run):
                 numbers[peer.name] += 1
 
 
+async def change_groups(run):
+    while not run.scenario.is_healed:
+        group = run.random.choice("xyz")
+        await (run.node.leave if group in run.node.groups else run.node.join)(group)
+        await run.pause(4)
+
+
 def choose_programs(random, count):
     """Return the programs of each of `count` members. The first two always publish and subscribe."""
     chosen = [[watch, echo] for _ in range(count)]
     for index, programs in enumerate(chosen):
         if index == 0 or random.random() < 0.2:
             programs += [publish, publish_bursts] + [publish_reliably] * (random.random() < 0.5)
+            programs += [keep_and_forget] * (random.random() < 0.4)
         if index == 1 or random.random() < 0.5:
+            is_late = random.random() < 0.3
             for pattern in random.sample(_PATTERNS, random.choice((1, 1, 2, 3))):
                 latest, delay = random.random() < 0.15, random.choice((0, 0, 0.5))
-                programs.append(subscribe(pattern, latest=latest, delay=delay))
-        programs += [program for program in (subscribe_briefly, call, whisper) if random.random() < 0.3]
+                programs.append(subscribe(pattern, latest=latest, delay=delay, is_late=is_late))
+        optional = subscribe_briefly, call, whisper, change_groups
+        programs += [program for program in optional if random.random() < 0.3]
     if random.random() < 0.3:
         random.choice(chosen).append(keep)
     if random.random() < 0.3:

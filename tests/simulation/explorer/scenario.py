@@ -9,7 +9,7 @@ from math import inf
 
 from ..world.network import TCP
 from . import programs
-from .faults import Faults
+from .faults import PATIENT_TIMEOUTS, Faults
 from .invariants import Invariants
 from .layouts import Layout, limits
 from .members import Member
@@ -91,6 +91,7 @@ class Scenario:
     def _create_members(self):
         layout, self.security = self.layout, MODES[self.mode](self.folder)
         options = {"multicast": self.random.choice((None, True, False))}
+        options["relay"] = layout.needs_relays or self.random.random() < 0.6
         for host in layout.seeds:
             seed_options = {
                 "gossip_bind": "tcp://*:5670",
@@ -101,25 +102,42 @@ class Scenario:
         chosen = programs.choose_programs(self.random, len(layout.hosts))
         for name, host, its_programs in zip("abcdefgh", layout.hosts, chosen, strict=False):
             is_restricted = self.security.can_restrict and self.random.random() < 0.4
-            self.members.append(Member(self, name, host, its_programs, options, is_restricted=is_restricted))
-        self.timeline.note(f"seed {self.seed}: {self}, multicast={options['multicast']}")
+            # With different timeouts, an outage often removes a peer on one side only.
+            its_options = options | PATIENT_TIMEOUTS if self.random.random() < 0.25 else options
+            self.members.append(
+                Member(self, name, host, its_programs, its_options, is_restricted=is_restricted)
+            )
+        self.timeline.note(f"seed {self.seed}: {self}")
         for member in self.members:
             self.security.enroll(member.name, restricted=member.is_restricted)
             addresses = " ".join(interface.address for interface in member.host.interfaces)
             doing = ", ".join(program.__name__ for program in member.programs[2:])
-            self.timeline.note(f"{member.name} at {addresses}: {doing or 'only answers calls'}")
+            self.timeline.note(
+                f"{member.name} at {addresses}: {doing or 'only answers calls'}; {member.options}"
+            )
 
     async def _depart(self):
         """End all but one member and the seeds, in order or not, and check that nothing is left of them."""
         self.timeline.note("DEPARTURES")
         members = [member for member in self.members if not member.is_seed]
         survivor = self.random.choice([member for member in members if member.revoked_at == inf])
-        self.dozing_until = inf
         if self.random.random() < 0.5:  # Datagrams then overtake the goodbyes on connections.
-            self.world.delay(0.1, lambda packet, _: packet.protocol is TCP)
+            self.world.delay(self.random.choice((0.02, 0.1)), lambda packet, _: packet.protocol is TCP)
+        if visitors := [member for member in members if member is not survivor and member.revoked_at == inf]:
+            await self._visit(self.random.choice(visitors))
+        self.dozing_until = inf
         for member in members:
             if member is not survivor and self.random.random() < 0.5:
                 await member.run.leave()
             elif member is not survivor:
                 member.run.process.kill()
         await self.invariants.check_cleanup([member.run for member in self.members if member.run.is_alive])
+
+    async def _visit(self, member):
+        """Run a member briefly, several times, as cron does. No fault can excuse a lost goodbye now."""
+        for _ in range(self.random.randint(0, 2 if self.is_large else 4)):
+            await member.run.leave()
+            member.start()
+            if self.random.random() < 0.7:
+                await asyncio.wait([self.next_signal("entered")], timeout=3)
+            await asyncio.sleep(10 ** self.random.uniform(-3, 0.3))

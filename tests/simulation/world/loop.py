@@ -44,7 +44,7 @@ class _SocketHandle(asyncio.Handle):
 class Loop(BaseSelectorEventLoop):
     def __init__(self, random):
         super().__init__(selectors.SelectSelector())
-        self.set_debug(False)
+        self._debug = False
         self.now = BOOT_TIME
         self.numbers = itertools.count()
         self.sockets = {}
@@ -60,8 +60,17 @@ class Loop(BaseSelectorEventLoop):
         self._iterations = 0
         self.set_task_factory(self._create_task)
 
+    get_debug = bool
+    """Returns False without a Python call. Every handle and future asks for it."""
+
     def time(self):
         return self.now
+
+    def call_soon(self, callback, *arguments, context=None):
+        if self._closed:
+            raise RuntimeError("Event loop is closed")
+        self._ready.append(handle := asyncio.Handle(callback, arguments, self, context))
+        return handle
 
     def schedule(self, when, function, *arguments):
         """Call a function of the kernel or the network, which no stopped process can hold up."""
@@ -118,6 +127,8 @@ class Loop(BaseSelectorEventLoop):
                 self._poll()
             if timers or self._ready or self._stopping:
                 return timers
+            while events and events[0][2] is None and events[0][3]._cancelled:
+                heappop(events)
             if not events:
                 raise Deadlock("every task waits, and no timer is set")
             self.now = events[0][0]

@@ -38,16 +38,19 @@ def classes_of(module):
 def _functions_with_defaults(module):
     members = [value for owner in (module, *classes_of(module)) for value in vars(owner).values()]
     functions = [member for member in members if type(member) is FunctionType]
-    return [function for function in functions if function.__defaults__ or function.__kwdefaults__]
+    return [function for function in functions if any(map(callable, _defaults_of(function)))]
+
+
+def _defaults_of(function):
+    return *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
 
 
 def _rebind(replacements):
     """Replace objects, given by id, in the globals and default arguments of covey's modules."""
-    for module in covey_modules():
+    for module in covey_modules() if replacements else ():
         names = vars(module)
-        names.update(
-            {name: replacements[id(value)] for name, value in names.items() if id(value) in replacements}
-        )
+        if not replacements.keys().isdisjoint(map(id, names.values())):
+            names.update({name: replacements.get(id(value), value) for name, value in names.items()})
         for function in _functions_with_defaults(module):
             if function.__defaults__:
                 function.__defaults__ = tuple(replacements.get(id(one), one) for one in function.__defaults__)

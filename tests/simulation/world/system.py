@@ -13,9 +13,10 @@ import socket
 import ssl  # noqa: F401 - It subclasses the real socket.
 import threading
 import time
+from functools import lru_cache
 
+import nacl.bindings
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from nacl.bindings import crypto_scalarmult_base
 
 from covey import unexpected
 from covey.mesh.trust import directory_watch
@@ -46,6 +47,8 @@ def simulated_system(world):
     _replace_threads(patches, world.loop)
     _replace_hashes(patches)
     patches.set(unexpected, "_logged", {})
+    # All receivers of an announcement verify the same signature.
+    patches.set(nacl.bindings, "crypto_sign_open", lru_cache(256)(nacl.bindings.crypto_sign_open))
     return patches
 
 
@@ -56,15 +59,14 @@ def _process():
 
 
 def _replace_clocks(patches, loop):
-    thread = threading.get_ident()
+    get_ident, thread = threading.get_ident, threading.get_ident()
 
     def replace(name, function):
         original = getattr(time, name)
 
         # Other threads keep the real clock, as does a library that is imported now and takes a reference.
         def call(*arguments):
-            is_simulated = threading.get_ident() == thread and not loop.is_closed()
-            return (function if is_simulated else original)(*arguments)
+            return (function if get_ident() == thread and not loop._closed else original)(*arguments)
 
         patches.replace(time, name, call)
 
@@ -95,7 +97,7 @@ def _replace_clocks(patches, loop):
 def _replace_randomness(patches, entropy):
     def new_key_pair():
         secret = entropy.randbytes(32)
-        return crypto_scalarmult_base(secret), secret
+        return nacl.bindings.crypto_scalarmult_base(secret), secret
 
     def new_signing_key():
         return Ed25519PrivateKey.from_private_bytes(entropy.randbytes(32))

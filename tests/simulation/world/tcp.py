@@ -150,9 +150,9 @@ class Connection:
         return self._loop.now
 
     def _send_more(self):
-        if self.is_over or not self.is_established:
-            return
         unsent = self.unsent
+        if self.is_over or not self.is_established or not (unsent or self.in_flight or self.is_shut_down):
+            return
         while unsent:
             size = min(
                 len(unsent), min(self._peer_limit, self._acknowledged + self._congestion_window) - self._next

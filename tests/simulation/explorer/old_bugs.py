@@ -1,0 +1,63 @@
+"""Brings back bugs that lost or reordered messages, to test whether the explorer finds them.
+
+Each is named after the commit that fixed it. The code has changed since, so each undoes the fix's effect in memory: it
+replaces one piece of text in a function.
+"""
+
+from __future__ import annotations
+import __future__
+
+import inspect
+import pkgutil
+import textwrap
+
+OLD_BUGS = {
+    # A message overtakes the report of the losses before it.
+    "41b5cbe6": (
+        "covey.mesh.topics.publishing.writer:TopicWriter._write_to_full",
+        "if subscriber.counts and",
+        "if False and",
+    ),
+    # A forwarded goodbye is discarded if a datagram has overtaken it.
+    "8412528b": (
+        "covey.discovery.announce.announcer:Announcer._handle_stale",
+        "notice.kind == wire.KIND_GOODBYE",
+        "False",
+    ),
+    # A peer that resumes from an old HELLO keeps its outdated subscription flag.
+    "4bf9a69a": (
+        "covey.mesh.zre.core:ZreCore._resume_session",
+        "self._outbound.send_subscription_flag(record)",
+        "pass",
+    ),
+    # An unanswered HELLO is never repeated. 3566aa19 refined this fix, so both are undone.
+    "71fbd005": ("covey.mesh.zre.core:ZreCore.sighting", "self._is_hello_unanswered(record, now)", "False"),
+    # Losses are not counted if a connection breaks before the first checkpoint.
+    "dc2add13": (
+        "covey.mesh.topics.subscribing.requests:Requests._request_totals",
+        "if is_stream and",
+        "if False and",
+    ),
+    # A message that came again before a second cut counts as missed.
+    "4eafaecf": (
+        "covey.mesh.topics.subscribing.session:TopicSession.unreplayed_losses",
+        "return count - had",
+        "return count",
+    ),
+    # A subscription that rejoins without a checkpoint lacks the kept values that undo last words.
+    "daac907a": (
+        "covey.mesh.topics.subscribing.requests:Requests.subscribe",
+        "state is not State.REJOINING and not was_conflated",
+        "not can_resume or (state is not State.REJOINING and not was_conflated)",
+    ),
+}
+
+
+def bring_back(name):
+    path, fixed, faulty = OLD_BUGS[name]
+    function = pkgutil.resolve_name(path)
+    source = textwrap.dedent(inspect.getsource(function))
+    assert source.count(fixed) == 1, f"{path} has changed; update {name} in {__file__}"
+    code = compile(source.replace(fixed, faulty), f"<{name}>", "exec", __future__.annotations.compiler_flag)
+    exec(code, function.__globals__, defined := {})
+    function.__code__ = defined[function.__name__].__code__
