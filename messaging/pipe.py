@@ -246,14 +246,15 @@ class Pipe:
             MessageTooLarge: the message exceeds the peer's limit, and the peer would close the connection.
         """
         outbox = self.outbox
-        if type(message) is bytes:
-            is_large = len(message) >= LARGE
-        else:  # Exact for two frames; `_count_large` measures longer messages.
-            is_large = len(message) > 2 or len(message[0]) + len(message[-1]) >= LARGE  # type: ignore[arg-type]
+        size = len(message) if type(message) is bytes else sum(map(len, message))  # type: ignore[arg-type]
+        is_large = size >= LARGE
         if len(outbox) < self.open_until and not is_large:
             outbox.append(message)
             return False
-        if self.peer_max_frame_size and (size := _max_frame_size(message)) > self.peer_max_frame_size:
+        if (
+            0 < self.peer_max_frame_size < size
+            and (size := _max_frame_size(message)) > self.peer_max_frame_size
+        ):
             raise MessageTooLarge(
                 size, self.peer_max_frame_size, "a frame for this peer (its option maxmsgsize)"
             )

@@ -202,6 +202,7 @@ _lib: Any
 _ffi, _lib = bind("crypto_aead_aegis128l_encrypt", "crypto_aead_aegis128l_decrypt") or (None, None)
 _pointer: Any = getattr(_ffi, "from_buffer", None)
 _NULL: Any = getattr(_ffi, "NULL", None)
+_WRONG_SIZES = "a nonce or a buffer has the wrong size, which libsodium does not check"
 
 
 class Aegis:
@@ -228,7 +229,8 @@ class Aegis:
 
     def encrypt_into(self, nonce: bytes, data: BytesLike, associated: bytes | None, buf: memoryview) -> int:
         size, associated = len(data), associated or b""
-        _check_sizes(nonce, len(buf), size + AEGIS_TAG_SIZE)
+        if len(nonce) != _NONCE_SIZE or len(buf) != size + AEGIS_TAG_SIZE:
+            raise ValueError(_WRONG_SIZES)
         _lib.crypto_aead_aegis128l_encrypt(
             _pointer(buf), _NULL, _pointer(data), size, associated, len(associated), _NULL, nonce, self._key
         )
@@ -238,7 +240,8 @@ class Aegis:
         size, associated = len(data), associated or b""
         if size < AEGIS_TAG_SIZE:
             raise InvalidTag
-        _check_sizes(nonce, len(buf), size - AEGIS_TAG_SIZE)
+        if len(nonce) != _NONCE_SIZE or len(buf) != size - AEGIS_TAG_SIZE:
+            raise ValueError(_WRONG_SIZES)
         failed = _lib.crypto_aead_aegis128l_decrypt(
             _pointer(buf), _NULL, _NULL, _pointer(data), size, associated, len(associated), nonce, self._key
         )
@@ -283,12 +286,6 @@ def has_aegis() -> bool:
 def new_aegis(key: bytes) -> Aead:
     """Return the fastest implementation of AEGIS available."""
     return Aegis(key) if _lib is not None else CopyingAead(BindingsAegis(key))
-
-
-def _check_sizes(nonce: bytes, room: int, wanted: int) -> None:
-    """Check the sizes, because the C code does no bounds checking."""
-    if len(nonce) != _NONCE_SIZE or room != wanted:
-        raise ValueError(f"a nonce of {len(nonce)} bytes, or a buffer of {room} bytes for {wanted}")
 
 
 _AES_ARCHITECTURES = frozenset({"x86_64", "amd64", "arm64"})

@@ -55,7 +55,7 @@ class CipherState:
 
     def encrypt_into(self, plaintext: bytes | memoryview, out: memoryview) -> None:
         """Write ciphertext and tag, without associated data, to `out`, which must have exactly their size."""
-        nonce = self._next_nonce()
+        nonce = self.nonce if self.nonce < MAX_NONCE else self._next_nonce()
         self._aead.encrypt_into(self._pack(nonce), plaintext, None, out)
         self.nonce = nonce + 1
 
@@ -77,7 +77,7 @@ class CipherState:
 
         Raises Tampered if the ciphertext fails authentication, which leaves the contents of `out` undefined.
         """
-        nonce = self._next_nonce()
+        nonce = self.nonce if self.nonce < MAX_NONCE else self._next_nonce()
         try:
             self._aead.decrypt_into(self._pack(nonce), ciphertext, None, out)
         except tag_errors() as error:

@@ -35,7 +35,6 @@ class NoiseSealer:
         self._cipher = cipher
         self._overhead = _HEADER_SIZE + cipher.tag_size
         self._last = cipher.nonce + RECORDS_PER_KEY - 1
-        self._is_expired = False
 
     def seal(
         self, plaintext: Sequence[bytes], get_buffer: BufferFactory = new_buffer
@@ -48,12 +47,17 @@ class NoiseSealer:
         size = sum(map(len, plaintext))
         if size > _MAX_CONTIGUOUS_SIZE:
             return [*self._seal_separately(plaintext)]
-        content = memoryview(plaintext[0] if len(plaintext) == 1 else b"".join(plaintext))
         cipher, overhead = self._cipher, self._overhead
+        if 0 < size <= MAX_RECORD_CONTENT and cipher.nonce < self._last:  # Most flushes are one record.
+            out = get_buffer(size + overhead)[: size + overhead]
+            _LENGTH.pack_into(out, 0, size + overhead - _HEADER_SIZE)
+            cipher.encrypt_into(b"".join(plaintext), out[_HEADER_SIZE:])
+            return [out]
+        content = memoryview(b"".join(plaintext))
         out = get_buffer(size + (size // MAX_RECORD_CONTENT + 1) * 2 * overhead)
         end = 0
         for start in range(0, size, MAX_RECORD_CONTENT):
-            if self._is_expired or cipher.nonce >= self._last:
+            if cipher.nonce >= self._last:
                 out[end : end + overhead] = self._rekey()
                 end += overhead
             piece = content[start : start + MAX_RECORD_CONTENT]
@@ -65,7 +69,7 @@ class NoiseSealer:
     def _seal_separately(self, plaintext: Sequence[bytes]) -> Iterator[bytes]:
         """Yield records in separate buffers."""
         for content in _contents(plaintext):
-            if self._is_expired or self._cipher.nonce >= self._last:
+            if self._cipher.nonce >= self._last:
                 yield self._rekey()
             sealed = self._cipher.encrypt(b"", content)
             yield _LENGTH.pack(len(sealed))
@@ -73,7 +77,7 @@ class NoiseSealer:
 
     def retire_key(self) -> None:
         """Replace the key before the next record, because its lifetime has expired."""
-        self._is_expired = True
+        self._last = 0
 
     def _rekey(self) -> bytes:
         """Replace the key; return the record that announces this."""
@@ -81,7 +85,6 @@ class NoiseSealer:
         record = _LENGTH.pack(cipher.tag_size) + cipher.encrypt(b"", b"")
         cipher.rekey()
         self._last = cipher.nonce + RECORDS_PER_KEY - 1
-        self._is_expired = False
         return record
 
 
@@ -126,10 +129,16 @@ class NoiseOpener:
         that should have been replaced. The contents before it have been appended; the connection must be closed.
         """
         cipher = self._cipher
-        out = get_buffer(len(self._partial) + len(data))
+        view, size = memoryview(data), len(data)
+        out = get_buffer(len(self._partial) + size)
         used = 0
+        is_one_record = (
+            not self._partial
+            and size - _HEADER_SIZE >= self._tag_size
+            and view[0] * 256 + view[1] == size - _HEADER_SIZE
+        )
         try:
-            for sealed in self._records(memoryview(data)):
+            for sealed in (view[_HEADER_SIZE:],) if is_one_record else self._records(view):
                 if cipher.nonce >= self._end:
                     raise ProtocolError(f"NOISE: more than {RECORDS_PER_KEY} records under one key")
                 end = used + len(sealed) - self._tag_size

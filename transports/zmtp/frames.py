@@ -23,14 +23,12 @@ from typing import cast
 from covey.errors import ProtocolError, Tampered
 
 from .constants import COMMAND, LONG, MAX_FRAME_SIZE, MAX_FRAMES_PER_MESSAGE, MORE, SHORT_FRAME_MAX
-from .runs import LONG_HEADER_SIZE, RUN_MIN, count_equal, layout_of, split_run, split_short_messages
+from .runs import LONG_HEADER_SIZE, RUN_MIN, count_equal, layout_of, split_messages, split_run
 
 Message = bytes | list[bytes]
 
 _LONG_HEADER = Struct(">BQ")
 _SHORT_HEADER_SIZE = 2
-_EMPTY_AND_SHORT = 2 * _SHORT_HEADER_SIZE  # size of an empty frame plus a short header
-_EMPTY_FIRST = bytes((MORE, 0, 0))  # an empty frame, and the flags of a short last one
 _LONG_SIZE = Struct(">Q")
 _SHORT_HEADERS = tuple([tuple([bytes((flags, size)) for size in range(256)]) for flags in (0, MORE)])
 _JOIN_LIMIT = 16 * 1024  # larger bodies are passed to the kernel directly, not copied into a batch
@@ -76,8 +74,15 @@ def encode_messages(messages: Sequence[Message]) -> list[bytes]:
     Small frames are joined in one buffer; large bodies are not copied.
     """
     first = messages[0]
-    if len(messages) == 1 and type(first) is bytes and (size := len(first)) < _JOIN_LIMIT:
-        return [(_SHORT_HEADERS[0][size] if size <= SHORT_FRAME_MAX else encode_frame_header(size)) + first]
+    if len(messages) == 1:
+        if type(first) is bytes:
+            if (size := len(first)) < _JOIN_LIMIT:
+                return [
+                    (_SHORT_HEADERS[0][size] if size <= SHORT_FRAME_MAX else encode_frame_header(size))
+                    + first
+                ]
+        elif type(first) is list and sum(map(len, first)) < _JOIN_LIMIT:
+            return [b"".join(encode_individually(messages))]
     if len(messages) < RUN_MIN:
         return _join_small(encode_individually(messages))
     if type(first) is bytes and len(first) < _JOIN_LIMIT and len({*map(len, messages)}) == 1:
@@ -124,15 +129,10 @@ def _encode_columns(columns: list[Sequence[bytes]]) -> list[bytes]:
 def encode_individually(messages: Sequence[Message]) -> list[bytes]:
     """Return the header and the body of every frame, without copying any body."""
     out: list[bytes] = []
-    append = out.append
     for message in messages:
-        frames = [message] if isinstance(message, bytes) else message
-        left = len(frames)
-        for frame in frames:
-            left -= 1
-            size, more = len(frame), MORE if left else 0
-            append(_SHORT_HEADERS[more][size] if size <= SHORT_FRAME_MAX else encode_frame_header(size, more))
-            append(frame)
+        for frame in (message,) if isinstance(message, bytes) else message:
+            out += encode_frame_header(len(frame), MORE), frame
+        out[-2] = encode_frame_header(len(frame))
     return out
 
 
@@ -245,22 +245,19 @@ class FrameDecoder:
         """
         size = len(data)
         if (
-            size >= _SHORT_HEADER_SIZE
+            _SHORT_HEADER_SIZE <= size <= _RUN_BODY_MAX
             and not (self._data or self._missing or self._parts)
-            and not 0 <= self.max_size < SHORT_FRAME_MAX
+            and not 0 <= self.max_size < size
         ):
-            # Fast path: exactly one short message, or one short request or reply with its empty delimiter.
+            # Most small reads hold exactly one message.
             if data[0] == 0 and data[1] == size - _SHORT_HEADER_SIZE:
                 messages.append(bytes(data[_SHORT_HEADER_SIZE:]))
                 return
-            if (
-                size >= _EMPTY_AND_SHORT
-                and data[3] == size - _EMPTY_AND_SHORT
-                and data[:3] == _EMPTY_FIRST
-                and not self._is_sealed
-            ):
-                messages.append([b"", bytes(data[_EMPTY_AND_SHORT:])])
-                return
+            if not self._is_sealed and len(messages) < limit:
+                used = split_messages(data := bytes(data), 0, messages, 1, size)
+                if used == size:
+                    return
+                data, size = data[used:], size - used
         if self._position >= len(self._data):
             self._data = data
             self._position = 0
@@ -328,7 +325,8 @@ class FrameDecoder:
         is_bytes = type(data) is bytes
         unusual = 0xFF & ~LONG if self._is_sealed else 0xFF & ~(LONG | MORE)
         if is_bytes and parts is None and max_body_size >= SHORT_FRAME_MAX and not self._is_sealed:
-            position = split_short_messages(cast("bytes", data), position, messages, stretch - len(messages))
+            count = stretch - len(messages)
+            position = split_messages(cast("bytes", data), position, messages, count, max_body_size)
         while len(messages) < stretch and position < end:
             flags = data[position]
             begin = position + (LONG_HEADER_SIZE if flags & LONG else _SHORT_HEADER_SIZE)

@@ -89,31 +89,40 @@ def split_bodies(data: bytes | memoryview, position: int, header: int, size: int
     return bodies + [bytes(data[at : at + size]) for at in range(grouped + header, end, stride)]
 
 
-def split_short_messages(data: bytes, position: int, messages: list[bytes | list[bytes]], limit: int) -> int:
-    """Append at most `limit` messages of one or two short frames, stopping at one that is different or incomplete.
+def split_messages(
+    data: bytes, position: int, messages: list[bytes | list[bytes]], limit: int, max_size: int
+) -> int:
+    """Append at most `limit` messages, and return the position after the last one.
 
-    Returns:
-        The position after the last appended message.
+    It stops at a message that is incomplete, or has a command, many frames or a long frame above `max_size`.
     """
     end = len(data)
-    last = end - 1  # a header has two bytes
-    append = messages.append
+    last = end - 1  # A header has at least two bytes.
+    parts: list[bytes]
     for _ in range(limit):
-        if position >= last:
-            break
-        flags, begin = data[position], position + 2
-        after = begin + data[position + 1]
-        if flags == MORE and after < last and not data[after]:
-            body = after + 2
-            if body + data[after + 1] > end:
+        at, parts = position, []
+        while at < last:
+            flags, begin = data[at], at + 2
+            if flags <= MORE:
+                at = begin + data[at + 1]
+            elif (
+                flags <= MORE | LONG
+                and (size := int.from_bytes(data[at + 1 : (begin := at + 9)])) <= max_size
+            ):
+                at = begin + size
+            else:
+                return position
+            if not flags & MORE:
                 break
-            position = body + data[after + 1]
-            append([data[begin:after], data[body:position]])
-        elif flags or after > end:
-            break
+            if len(parts) == _MAX_FRAMES:
+                return position
+            parts.append(data[begin:at])
         else:
-            append(data[begin:after])
-            position = after
+            break
+        if at > end:
+            break
+        messages.append([*parts, data[begin:at]] if parts else data[begin:at])
+        position = at
     return position
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tracemalloc
 from collections.abc import Iterator
+from random import Random
 
 import pytest
 from hypothesis import given, settings
@@ -68,6 +69,32 @@ def test_any_chunking_decodes_to_the_same_messages(sent: list[Message], sizes: l
             data = b""
     assert got == sent
     assert decoder.buffered == 0
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_small_read_is_decoded_like_its_single_bytes(seed):
+    random = Random(seed)
+
+    def outcome(pieces, max_size):
+        decoder, got = FrameDecoder(collect, max_size), []
+        try:
+            for piece in pieces:
+                decoder.feed(memoryview(piece), got, NO_LIMIT)
+        except ProtocolError:
+            return got, "refused"
+        return got, decoder.is_between_messages
+
+    for _ in range(150):
+        stream = b""
+        for _ in range(random.choice([1, 2, 3, 12])):
+            size, flags = random.choice([0, 1, 5, 255, 256]), random.choice([0, 0, 1, 1, 1, 2, 3, 4, 8])
+            header = bytes([flags, *size.to_bytes(8)]) if flags & 2 else encode_frame_header(size, flags)
+            stream += header + random.randbytes(size)
+        stream, max_size = (
+            stream[: len(stream) - random.choice([0, 0, 1, 3])],
+            random.choice([-1, 4, 255, 5000]),
+        )
+        assert outcome([stream], max_size) == outcome([bytes([byte]) for byte in stream], max_size)
 
 
 @settings(max_examples=200, deadline=None)
