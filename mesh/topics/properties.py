@@ -34,6 +34,12 @@ _MAX_TOTAL_SIZE: Final = _MAX_SIZE + 256
 _MAX_CACHED_SIZE: Final = 256
 """A publisher often repeats its properties, so short ones are cached. The cache then stays below 10 MiB."""
 _decode = msgspec.msgpack.Decoder(dict[str, str]).decode
+_UNFLAGGED = bytes(range(KEEP))
+
+
+def has_flags(encodings: bytes) -> bool:
+    """Whether any of some encoding bytes has a flag. This is much faster than `max`."""
+    return bool(encodings.lstrip(_UNFLAGGED))
 
 
 class Attributes(Value, kw_only=True):

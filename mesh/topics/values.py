@@ -31,11 +31,17 @@ _ELEMENTS = re.compile(r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,
 """Accepted array element types: numbers, strings, times and bytes of a fixed size, no Python objects.
 
 A time unit of length zero would crash the process, because numpy divides by it."""
+DECODING_ERRORS: Final = (
+    msgspec.MsgspecError,
+    ValueError,
+    TypeError,
+    IndexError,
+    RecursionError,
+    struct.error,
+)
 _CACHE_SIZE = 256
 _Codec: TypeAlias = tuple[int, Callable[[Any], bytes]]
 _codecs: dict[type, _Codec] = {}
-_headers: dict[tuple[Any, ...], bytes] = {}
-"""The headers of plain arrays, by class, dtype and shape."""
 _PLAIN = (bool, int, float, str, bytes)
 _CONVERSIONS: tuple[tuple[type, Callable[[Any], object]], ...] = (
     *((kind, kind) for kind in _PLAIN),
@@ -94,10 +100,36 @@ def _choose_codec(kind: type) -> _Codec:
     elif kind is str:
         codec = Encoding.TEXT.value, str.encode
     elif hasattr(kind, "__array__"):
-        codec = MSGPACK, _encode_array
+        codec = MSGPACK, _encode_ndarray if _is_ndarray(kind) else _encode_array
     if len(_codecs) < _CACHE_SIZE:
         _codecs[kind] = codec
     return codec
+
+
+def _is_ndarray(kind: type) -> bool:
+    """Whether a type is numpy's plain array, and not a subclass that may have a mask."""
+    return kind.__name__ == "ndarray" and kind.__module__ == "numpy"
+
+
+def _encode_ndarray(value: Any) -> bytes:
+    headers = _cached_headers(value.dtype, value.shape)
+    return _encode_array(value) if headers is None else headers[0] + value.tobytes()
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _cached_headers(dtype: Any, shape: tuple[int, ...]) -> tuple[bytes, bytes] | None:
+    """Return what precedes the elements of a small array without fields, in a message and in its extension."""
+    size = prod(shape) * dtype.itemsize
+    if size > _LARGE or dtype.names or dtype.hasobject:
+        return None
+    header = _plain_header(dtype, shape)
+    message = _encoder.encode(msgspec.msgpack.Ext(_ARRAY, header + bytes(size)))
+    return message[: len(message) - size], header
+
+
+def _plain_header(dtype: Any, shape: tuple[int, ...]) -> bytes:
+    name = dtype.str.encode()
+    return struct.pack(f"!B{len(name)}sB{len(shape)}Q", len(name), name, len(shape), *shape)
 
 
 def _encode_array(value: Any) -> bytes:
@@ -131,14 +163,14 @@ def decode_value(encoding: int, data: bytes, kind: Any = Any) -> Any:
     """
     try:
         if encoding == MSGPACK:
-            return _decode(data) if kind is Any else decoder(kind).decode(data)
+            return unpack(data) if kind is Any else decoder(kind).decode(data)
         if encoding == Encoding.JSON:
             return msgspec.json.decode(data, type=kind)
         if encoding == Encoding.ANY:
             return _decode_any(data, kind)
         value: Any = data.decode() if encoding == Encoding.TEXT else data
         return value if kind is Any else msgspec.convert(value, kind, builtin_types=(bytes,))
-    except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError, struct.error) as error:
+    except DECODING_ERRORS as error:
         raise InvalidValue(str(error)) from error
 
 
@@ -158,10 +190,8 @@ def _decode_any(data: bytes, kind: Any) -> Any:
 def _encode_other(value: Any) -> object:
     """Convert a value that msgspec does not support to one that it does."""
     if hasattr(value, "__array__"):
-        if type(value).__name__ == "ndarray" and (
-            header := _headers.get((type(value), value.dtype, value.shape))
-        ):
-            return msgspec.msgpack.Ext(_ARRAY, header + value.tobytes())
+        if _is_ndarray(type(value)) and (headers := _cached_headers(value.dtype, value.shape)):
+            return msgspec.msgpack.Ext(_ARRAY, headers[1] + value.tobytes())
         import numpy
 
         if isinstance(value, numpy.generic) and value.dtype.kind not in "mM":
@@ -192,11 +222,7 @@ def _array_content(value: Any) -> tuple[int, bytes, memoryview]:
     if dtype.names:
         header = msgspec.msgpack.encode((numpy.lib.format.dtype_to_descr(dtype), shape))
         return _STRUCTURES, struct.pack("!I", len(header)) + header, elements
-    name = dtype.str.encode()
-    header = struct.pack(f"!B{len(name)}sB{len(shape)}Q", len(name), name, len(shape), *shape)
-    if type(value) is numpy.ndarray and len(_headers) < _CACHE_SIZE:
-        _headers[type(value), dtype, shape] = header
-    return _ARRAY, header, elements
+    return _ARRAY, _plain_header(dtype, shape), elements
 
 
 def _decode_extension(code: int, data: memoryview) -> Any:
@@ -277,4 +303,5 @@ def decoder(kind: Any) -> msgspec.msgpack.Decoder[Any]:
 
 
 _encoder = msgspec.msgpack.Encoder(enc_hook=_encode_other)
-_decode = decoder(Any).decode
+unpack = decoder(Any).decode
+"""Decodes MessagePack without an expected type."""

@@ -23,9 +23,9 @@ def test_the_methods_that_programs_call_most_often_take_the_fast_path(kind: type
 
 
 @pytest.mark.integration
-def test_values_that_are_published_without_a_pause_arrive_in_order(
-    loopback: str,
-) -> None:
+@pytest.mark.parametrize("keep", [False, True])
+def test_values_that_are_published_without_a_pause_arrive_in_order(loopback, keep):
+    options = {"keep": True} if keep else {}
     values = [
         value
         for number in range(300)
@@ -37,9 +37,10 @@ def test_values_that_are_published_without_a_pause_arrive_in_order(
         reader.subscribe("t") as heard,
     ):
         publisher.wait_subscribed("t", timeout=60)
-        assert {publisher.publish("t", data=value) for value in values} == {1}
+        assert {publisher.publish("t", value, **options) for value in values} == {1}
         with pytest.raises(TypeError):
             publisher.publish("t", object())
         assert [heard.next(timeout=60).value for _ in values] == values
+        assert [message.value for message in reader.get("t")] == values[-1:] * keep
     with pytest.raises(covey.StateError):
         publisher.publish("t", b"")

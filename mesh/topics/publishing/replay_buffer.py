@@ -37,7 +37,7 @@ class ReplayBuffer:
 
     def __init__(self, now: Callable[[], int]) -> None:
         self._entries: deque[Any] = deque()
-        """A `ReplayEntry` for each frame. That of a bundle has None as its topic, and the `Bundle` as its frame."""
+        """A `ReplayEntry` for each frame. That of a bundle has a list of topics, and ends with its message count."""
         self._bundled = 0
         """The number of messages in bundles, minus the number of bundles."""
         self._now = now
@@ -56,24 +56,23 @@ class ReplayBuffer:
             self._bytes = sum(map(itemgetter(3), self._entries))
         return self._entries
 
-    def add_bundle(self, bundle: Bundle, size: int) -> None:
-        """Append the messages of a bundle whose frame has `size` bytes."""
-        entries = [(bundle.times[-1], None, bundle, size, False)]
-        if len(bundle) == 1:
-            self.add(single := _unbundle(entries[0]), single[0][3])
-        else:
-            self._bundled += len(bundle) - 1
-            self.add(entries, size)
+    def add_bundle(self, bundle: Bundle, frame: bytes) -> None:
+        """Append the frame of a bundle. Retaining its many small objects would evict the CPU cache."""
+        count = len(bundle.times)
+        entry = bundle.times[-1], bundle.distinct, frame, len(frame), count
+        entries = [entry] if count > 1 else _unbundle(entry)
+        self._bundled += count - 1
+        self.add(entries, entries[0][3])
 
     def add(self, frames: Iterable[Any], size: int) -> None:
         """Append frames whose total size is `size`, and evict the oldest ones that no longer fit."""
         held, size = self._entries, self._bytes + size
         held.extend(frames)
         while size > self._max_bytes or len(held) + self._bundled > _MAX_FRAMES:
-            _, topic, frame, freed, _ = held.popleft()
+            _, topic, _, freed, count = held.popleft()
             size -= freed
-            if topic is None:
-                self._bundled -= len(frame) - 1
+            if type(topic) is list:
+                self._bundled -= count - 1
         self._bytes = size
         if self._release is None:
             self._release = self._loop.call_later(_MAX_AGE, self._release_old)
@@ -128,7 +127,7 @@ class ReplayBuffer:
 
 
 def _unbundle(entry: Any) -> list[ReplayEntry]:
-    if entry[1] is not None:
+    if type(entry[1]) is not list:
         return [entry]
-    frames = entry[2].frames()
+    frames = Bundle.decode(entry[2], entry[1]).frames()
     return [(at, topic, frame, len(frame), bool(encoding & KEEP)) for at, topic, frame, encoding in frames]

@@ -111,10 +111,12 @@ def _make_publish() -> Callable[..., int]:
         self: Any, topic: str, data: object, *more: Any, timeout: float | None = None, **options: Any
     ) -> int:
         node, program, count = self._inner, self._program, None
-        table = None if more or options else node._table or node._permitted_table(topic)
+        keep = options.get("keep")
+        is_plain = not more and (not options or (keep is True and len(options) == 1))
+        table = node._table or node._permitted_table(topic) if is_plain else None
         if table is not None and table.is_collecting(topic):
             encoding, content = encode_value(data)
-            count = program.call_without_loop(table.collect, topic, content, encoding)
+            count = program.call_without_loop(table.collect, topic, content, encoding, 1 if keep else 0)
         if count is None:
             count = program.call_quickly(lambda: node.publish(topic, data, *more, **options), timeout)
         return count  # type: ignore[no-any-return]

@@ -86,6 +86,15 @@ def test_arrays_keep_type_and_shape(dtype: Any, size: int) -> None:
         assert numpy.array_equal(decode_value(*encode_value(array), numpy.ndarray), array)
 
 
+@pytest.mark.parametrize("dtype", ["u1", ">f4", "<U3", "M8[ms]", "c16", "?"])
+@pytest.mark.parametrize("shape", [(), (0,), (1,), (3, 0), (5, 7), (250,), (4096,), (70_000,)])
+def test_cached_array_headers_give_the_same_bytes_as_a_subclass_without_them(dtype, shape):
+    array = numpy.arange(numpy.prod(shape, dtype=int)).astype(dtype).reshape(shape).T
+    uncached = array.view(type("Subclass", (numpy.ndarray,), {}))
+    assert encode_value(array) == encode_value(uncached)
+    assert encode_value({"nested": array}) == encode_value({"nested": uncached})
+
+
 def test_numpy_scalars_become_python_numbers_where_possible() -> None:
     assert decode_value(*encode_value([numpy.float32(1.5), numpy.int8(1)])) == [1.5, 1]
     for scalar in (numpy.complex64(1 + 2j), numpy.datetime64(5, "ns")):
