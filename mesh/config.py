@@ -322,7 +322,8 @@ def checked_sealed_group(group: str, trust: Trust | None) -> str:
 
 def checked_service(name: str) -> str:
     """Return a service's name. Raises OptionError if it is empty or too long."""
-    if not is_short_string("service", name) or not name:
+    is_usual = type(name) is str and name.isascii() and 0 < len(name) <= MAX_STRING  # Every call is checked.
+    if not is_usual and not (is_short_string("service", name) and name):
         raise OptionError("name", f"a service name must have 1 to 255 bytes of UTF-8; got {name[:40]!r}")
     return name
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import threading
 from functools import cache
+from mmap import ACCESS_COPY, mmap
 
 _MAX_KEPT_SIZE = 8 << 20
 _MAX_BUFFER_SIZE = 1 << 20
@@ -39,7 +40,8 @@ def receive_buffer() -> memoryview:
     view = _thread_buffers.receive
     if view is None:
         keep_freed_memory()
-        view = _thread_buffers.receive = memoryview(bytearray(_RECEIVE_BUFFER_SIZE))
+        # Unlike those of a bytearray, the pages of a mapping take memory only when they are used.
+        view = _thread_buffers.receive = memoryview(mmap(-1, _RECEIVE_BUFFER_SIZE, access=ACCESS_COPY))
     return view
 
 

@@ -9,6 +9,7 @@ from uuid import UUID
 
 import msgspec
 
+from covey.suggestions import closest
 from covey.values import Value
 
 from ..headers import HEADER_HOST, MAX_STRING
@@ -72,10 +73,8 @@ def why_not_found(peers: Sequence[Peer], name: str, found: Sequence[Peer]) -> st
         names = sorted({peer.name for peer in found})
         choices = names if len(names) == len(found) else [str(peer.uuid) for peer in found]
         return f"{len(found)} nodes have the name {name!r}; choose one of {', '.join(choices)}"
-    import difflib
-
-    close = difflib.get_close_matches(name, [peer.name for peer in peers], 1, 0.5)
-    return f"no node has the name {name!r}" + (f"; did you mean {close[0]!r}?" if close else "")
+    close = closest(name, [peer.name for peer in peers])
+    return f"no node has the name {name!r}" + (f"; did you mean {close!r}?" if close else "")
 
 
 def _is_id_of(uuid: UUID, text: str) -> bool:

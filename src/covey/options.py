@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, cast, overload
 
 from covey.errors import OptionError
+from covey.suggestions import closest
 
 T = TypeVar("T")
 
@@ -188,10 +189,7 @@ class OptionHolder:
     @classmethod
     def _nearest(cls, name: str, cutoff: float = 0.5) -> str:
         """Return the option with the name most similar to `name`; empty if none is similar."""
-        import difflib
-
-        names = [option.name for option in cls.declared_options()]
-        return next(iter(difflib.get_close_matches(name.lower(), names, n=1, cutoff=cutoff)), "")
+        return closest(name.lower(), [option.name for option in cls.declared_options()], cutoff)
 
     def option_changed(self, name: str) -> None:
         """Apply an option that was set after construction; the default does nothing."""

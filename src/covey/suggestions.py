@@ -1,0 +1,14 @@
+"""Finds the name that a user probably meant."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+
+def closest(name: str, names: Sequence[str], cutoff: float = 0.5) -> str:
+    """Return the most similar of `names`; empty if none reaches the similarity `cutoff`."""
+    try:
+        import difflib
+    except (ImportError, OSError):  # It is too large to preload, and an error message can do without a hint.
+        return ""
+    return next(iter(difflib.get_close_matches(name, names, 1, cutoff)), "")
