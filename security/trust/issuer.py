@@ -63,6 +63,7 @@ class Issuer:
         self.mesh = mesh
         self._signer = signer
         self._secret = secret
+        self._epoch: EpochSecret | None = None
         self.rotation = rotation
         """The chain of key rotations to send to members, or None."""
         self.has_withdrawn = False
@@ -409,8 +410,10 @@ class Issuer:
             return self.revocations()
 
     def _secret_of(self, number: int) -> bytes:
-        """Return the announcement secret for list `number`."""
-        return EpochSecret(MAX_LISTS, self._secret).at(number).value
+        """Return the announcement secret for list `number`. The last one is kept, because it takes 65,536 hashes."""
+        if self._epoch is None or self._epoch.number != number:
+            self._epoch = EpochSecret(MAX_LISTS, self._secret).at(number)
+        return self._epoch.value
 
 
 def check_name(mesh: str) -> None:
