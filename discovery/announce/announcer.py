@@ -19,7 +19,6 @@ reports a verified one to the `AnnouncementListener`, and `_handle_known` handle
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from math import inf
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -34,16 +33,17 @@ from . import wire
 from .census import CensusExchange
 from .listener import AnnouncementListener
 from .precautions import Challenge, DepartedNodes, ProvenNode, Quorum, Tokens
+from .retry_schedule import RetrySchedule
 from .wire import NO_TOKEN, WANTS_REPLY, Advertisement, AnnouncementSealing, MemberStatus, Notice, Suspicion
 
-_MIN_SCAN_INTERVAL = 0.02
-"""Minimum seconds between scans for queries to retry, however many are outstanding."""
 _MAX_CHALLENGES = 1024
 _MAX_KNOWN = 20_000
 _MOVED = 1.0
 """Seconds of silence at a node's address before another of its addresses is considered."""
 _FORWARDED_DELAY = 4.0
 """Extra seconds before a forwarded query is retried. It travels over TCP, so it is far more often late than lost."""
+_UNANSWERED = 10.0
+"""Seconds during which an unresponsive node is queried again only if it announces itself."""
 _FOREIGN = 30.0
 """Seconds for which a node of another open mesh is ignored."""
 _HANDSHAKE_TIME = 5.0
@@ -85,6 +85,7 @@ class Announcer:
         self.discarded = 0
         self.census = CensusExchange()
         self.rtt = RttEstimator()
+        self.retries = RetrySchedule()
         self.replayed: Callable[[Place], None] | None = None
         self.on_heal: Callable[[float], None] = lambda _now: None
         self.on_off_ring: Callable[[float], None] = lambda _now: None
@@ -112,7 +113,6 @@ class Announcer:
         self._content = b""
         self._flags = 0
         self._room = wire.MAX_BODY
-        self._due = inf
         self._transmit: Callable[[], None] | None = None
         self._repeat: Callable[[], None] | None = None
 
@@ -294,15 +294,13 @@ class Announcer:
 
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`, in monotonic seconds; infinite for never."""
-        return self._due
+        return self.retries.challenge.wake_at
 
     def handle_timeout(self, now: float) -> None:
         """Retry unanswered queries."""
-        for uuid, challenge in list(self._challenges.items()):
-            if now >= challenge.due:
+        for uuid in self.retries.challenge.finish_due(now):
+            if (challenge := self._challenges.get(uuid)) is not None:
                 self._retry_challenge(uuid, challenge, now)
-        earliest = min((challenge.due for challenge in self._challenges.values()), default=inf)
-        self._due = max(earliest, now + _MIN_SCAN_INTERVAL)
 
     def forget(self, uuid: UUID, until: float) -> None:
         """Treat a node as gone, and ignore it until `until` (monotonic seconds); then it must prove itself again."""
@@ -558,14 +556,17 @@ class Announcer:
             place, echo, now, self._retry_delay(place, now), is_off_link=uuid in self._off_link
         )
         self._challenges[uuid] = challenge
-        self._due = min(self._due, challenge.due)
+        self.retries.challenge.plan(uuid, challenge.due)
         self._send_advertisement(uuid, place, WANTS_REPLY, echo, now)
 
     def _retry_challenge(self, uuid: UUID, challenge: Challenge, now: float) -> None:
         # The caller of `query` repeats a forwarded query, because it knows whether a hub has delivered it.
         if challenge.is_exhausted or challenge.is_left_to_hub:
             del self._challenges[uuid]
-        elif challenge.retry(now, self._retry_delay(challenge.place, now)) and self._query_limit.take(now):
+            return
+        is_retried = challenge.retry(now, self._retry_delay(challenge.place, now))
+        self.retries.challenge.plan(uuid, challenge.due if is_retried else now + _UNANSWERED)
+        if is_retried and self._query_limit.take(now):
             if not challenge.is_promising:
                 # The address may be forged, and a census would amplify the retries.
                 self.census.drop_request(uuid)

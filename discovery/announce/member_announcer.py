@@ -222,7 +222,7 @@ class MemberAnnouncer(Announcer):
 
     def _retry_challenge(self, uuid: UUID, challenge: Challenge, now: float) -> None:
         if challenge.place.relay is None and not challenge.has_failed and self._is_queued(challenge, now):
-            challenge.due = self._progress_at + _PROGRESS_TIME
+            self.retries.challenge.plan(uuid, self._progress_at + _PROGRESS_TIME)
         else:
             super()._retry_challenge(uuid, challenge, now)
 

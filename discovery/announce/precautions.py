@@ -7,9 +7,6 @@ from math import inf
 from uuid import UUID
 
 from covey.bounded import BoundedTable
-from covey.rate_limits import RateLimits as RateLimits
-from covey.rate_limits import TokenBucket as TokenBucket
-from covey.rtt import RttEstimator as RttEstimator
 
 from ..sighting import Place
 from .wire import NO_TOKEN, TOKEN_SIZE, WANTS_REPLY, Notice
@@ -22,8 +19,6 @@ _ANNOUNCED = 12
 """Queries sent to a node whose own datagram arrived. Its next announcement may be a minute away."""
 _PROMPT_TRIES = 2
 """Timeouts after which a queried node is no longer expected to become a peer soon."""
-_UNANSWERED = 10.0
-"""Seconds during which an unresponsive node is queried again only if it announces itself."""
 _CROSSING_TIME = 0.04
 """Seconds within which a node's query may have crossed ours in transit, and so does not imply a loss."""
 _REORDER_TIME = 5.0
@@ -140,7 +135,7 @@ class Challenge:
     Attributes:
         is_off_link: whether it is off-link: a third node introduced us, so it does not receive our broadcasts.
         is_introduced: whether a member with long-term keys was sent our full advertisement.
-        sent_at: the monotonic time of the last query.
+        sent_at, due: the monotonic times of the last query, and of its timeout.
     """
 
     def __init__(self, place: Place, echo: bytes, now: float, delay: float, *, is_off_link: bool) -> None:
@@ -148,7 +143,7 @@ class Challenge:
         self.echo = echo
         self.tries = 0
         self.sent_at = now
-        self.due = self._quiet_until = now + RETRIES[0] + delay
+        self.due = now + RETRIES[0] + delay
         self.has_failed = self.is_introduced = False
         self.is_off_link = is_off_link
 
@@ -174,15 +169,14 @@ class Challenge:
         self.tries += 1
         self.has_failed = self.has_failed or self.is_exhausted or self.tries >= len(RETRIES)
         if self.is_exhausted:
-            self.due = now + _UNANSWERED
             return False
         self.sent_at = now
-        self.due = self._quiet_until = now + RETRIES[min(self.tries, len(RETRIES) - 1)] + delay
+        self.due = now + RETRIES[min(self.tries, len(RETRIES) - 1)] + delay
         return True
 
     def was_just_sent(self, notice: Notice, now: float) -> bool:
         """Whether it is too early to retry. If the node queries us itself, it has missed our earlier query."""
-        earliest = self.sent_at + _CROSSING_TIME if notice.flags & WANTS_REPLY else self._quiet_until
+        earliest = self.sent_at + _CROSSING_TIME if notice.flags & WANTS_REPLY else self.due
         return self.echo != NO_TOKEN and now < earliest
 
 

@@ -6,46 +6,27 @@ same number, unless that is in use. If it is, or if a firewall blocks it, only a
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Iterator
-from itertools import takewhile
 from math import inf
 from uuid import UUID
 
+from msgspec import Struct
+
 from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
-from covey.rate_limits import TokenBucket
 
 from ..sighting import Place, Sighting, announces
 from .announcer import Announcer
 
-_QUERY_LIMIT = (200.0, 100.0)
-"""Query rate and burst. Thousands of nodes may be reported at once, and the announcer has other work."""
-_STAGGER_ABOVE = 100
-"""A node with at most this many peers queries immediately. In larger meshes the queries are staggered, so
-that a newcomer is not flooded; usually the newcomer queries first."""
-_REPLY_TIMEOUT = 1.6
-"""Seconds from the first query until covey connects to a silent node; the announcer retries meanwhile."""
-_PORT_CHECK_DELAY = 0.1
-"""Seconds from the first query until a silent node's TCP port is checked, to detect NAT early."""
+_STAGGER_ABOVE, _STAGGER = 100, 0.005
+"""A node with at most this many peers queries immediately. With each further one, it waits up to this many seconds
+longer, so that a newcomer is not flooded; usually the newcomer queries first."""
 _MIN_SCAN_INTERVAL = 0.05
-"""Seconds between checks of the waiting nodes."""
-_MAX_WAITING = 20_000
-"""Maximum waiting nodes; any more are ignored until they are reported again."""
 
 
-class _Referral:
-    """A reported node that is waiting for its query, or for the reply."""
-
-    __slots__ = ("accepts_connections", "due", "place", "rounds", "sighting")
-
-    def __init__(self, sighting: Sighting, place: Place, due: float) -> None:
-        self.sighting = sighting
-        self.place = place
-        self.accepts_connections = False
-        self.rounds = 0
-        self.due = due
-        """When to send the query, or to check for the reply."""
+class _Referral(Struct):
+    sighting: Sighting
+    place: Place
+    accepts_connections: bool = False
 
 
 class Referrals:
@@ -58,10 +39,9 @@ class Referrals:
     def __init__(self, announcer: Announcer, phase: float) -> None:
         self._announcer = announcer
         self._phase = phase
-        self._query_limit = TokenBucket(*_QUERY_LIMIT)
-        self._waiting: OrderedDict[UUID, _Referral] = OrderedDict()
-        self._asked: OrderedDict[UUID, _Referral] = OrderedDict()
-        self._unchecked: OrderedDict[UUID, _Referral] = OrderedDict()
+        self._waiting = announcer.retries.referral
+        self._unchecked = announcer.retries.referral_port
+        self._queried = announcer.retries.referral_reply
 
     def take(self, sighting: Sighting, now: float) -> bool:
         """Handle the report of an unknown node; return False if we must connect to it."""
@@ -70,90 +50,65 @@ class Referrals:
             return False
         if self._announcer.knows(uuid, now) or uuid in self._waiting:
             return True
-        if uuid in self._asked:  # It may have a new address, or a hub may know it by now.
-            self._plan_check(sighting, place, now)
-            return True
-        turn = self._phase * max(0, self._announcer.met - _STAGGER_ABOVE) / _QUERY_LIMIT[0]
-        referral = _Referral(sighting, place, now + turn)
-        if not turn and not self._waiting and self._query_limit.take(now):
-            return self._ask(referral, now)
-        if len(self._waiting) < _MAX_WAITING:
-            self._waiting[uuid] = referral
+        referral = _Referral(sighting, place)
+        delay = self._phase * max(0, self._announcer.met - _STAGGER_ABOVE) * _STAGGER
+        if uuid in self._queried:  # It may have a new address, or a hub may know it by now.
+            self._plan_check(referral, now)
+        elif not delay and self._waiting.wake_at == inf and self._waiting.budget.take(now):
+            return self._query(referral, now)
+        else:
+            self._waiting.add(uuid, now, delay, referral)
         return True
 
     def reported_by(self, uuid: UUID) -> str | None:
         """Return the backend that reported a node that is waiting or was recently queried."""
-        referral = self._asked.get(uuid) or self._waiting.get(uuid)
+        referral: _Referral | None = self._queried.subject(uuid) or self._waiting.subject(uuid)
         return referral.sighting.via if referral is not None else None
 
     def to_check(self, now: float) -> list[tuple[Sighting, Place]]:
         """Return the nodes that have not answered promptly, each once, so that their TCP ports are checked."""
-        due = list(self._due(self._unchecked, now))
-        for referral in due:
-            del self._unchecked[referral.sighting.uuid]
-        return [
-            (referral.sighting, referral.place)
-            for referral in due
-            if not self._announcer.knows(referral.sighting.uuid, now)
-        ]
+        due: list[_Referral] = self._unchecked.finish_due(now)
+        return [(one.sighting, one.place) for one in due if not self._announcer.knows(one.sighting.uuid, now)]
 
     def accepts_connections(self, sighting: Sighting) -> None:
-        """Record that the TCP port of a node which is being asked is open."""
-        if (referral := self._asked.get(sighting.uuid)) is not None:
+        """Record that the TCP port of a node which is being queried is open."""
+        if (referral := self._queried.subject(sighting.uuid)) is not None:
             referral.sighting, referral.accepts_connections = sighting, True
-
-    def _plan_check(self, sighting: Sighting, place: Place, now: float) -> None:
-        if sighting.uuid not in self._unchecked:
-            due = now + _PORT_CHECK_DELAY + self._announcer.rtt.delay(now)
-            self._unchecked[sighting.uuid] = _Referral(sighting, place, due)
 
     def handle_timeout(self, now: float) -> list[Sighting]:
         """Query the nodes that are due; return the sightings of those that we must connect to."""
-        due, silent = [], []
-        for referral in list(self._due(self._asked, now)):
-            uuid = referral.sighting.uuid
-            if not self._announcer.has_met(uuid) or (referral.accepts_connections and referral.rounds == 1):
-                due.append(referral)
-                continue
+        silent = []
+        for uuid, rounds in self._queried.pop_due(now):
+            referral, is_known = self._queried.subject(uuid), self._announcer.knows(uuid, now)
             # After a network failure, every node that replied before is silent. Only an open TCP port shows
             # that this one is alive. If it misses a second round, too, it is not just busy: UDP is blocked.
-            del self._asked[uuid]
-            if referral.accepts_connections and not self._announcer.knows(uuid, now):
-                silent.append(referral.sighting)
-        for referral in self._due(self._waiting, now):
-            if not self._query_limit.take(now):
-                break
-            due.append(referral)
-        for referral in due:
-            uuid = referral.sighting.uuid
-            self._asked.pop(uuid, None)
-            self._waiting.pop(uuid, None)
-            if not self._announcer.knows(uuid, now) and not self._ask(referral, now):
-                silent.append(referral.sighting)
-        return silent
+            may_live = referral.accepts_connections or not self._announcer.has_met(uuid)
+            may_answer = may_live and (rounds == 1 or not self._announcer.has_met(uuid))
+            if is_known or not may_answer or not self._query(referral, now):
+                self._queried.cancel(uuid)
+                if may_live and not is_known:
+                    silent.append(referral.sighting)
+        waiting = self._waiting.finish_due(now)
+        return silent + [referral.sighting for referral in waiting if not self._query(referral, now)]
 
     def next_timeout(self, now: float) -> float:
         """Return when to call `handle_timeout`; infinite for never."""
-        firsts = [
-            next(iter(nodes.values())).due for nodes in (self._asked, self._waiting, self._unchecked) if nodes
-        ]
-        return max(min(firsts), now + _MIN_SCAN_INTERVAL) if firsts else inf
+        earliest = min(self._waiting.wake_at, self._unchecked.wake_at, self._queried.wake_at)
+        return max(earliest, now + _MIN_SCAN_INTERVAL)
 
-    def _due(self, nodes: OrderedDict[UUID, _Referral], now: float) -> Iterator[_Referral]:
-        """Yield the nodes that are due; `nodes` is sorted by time."""
-        return takewhile(lambda referral: referral.due <= now, nodes.values())
-
-    def _ask(self, referral: _Referral, now: float) -> bool:
+    def _query(self, referral: _Referral, now: float) -> bool:
         """Start or continue querying a node; return False if it has failed to reply."""
-        sighting = referral.sighting
-        if not self._announcer.beacon_heard(sighting.uuid, referral.place, now, sighting.public_key):
+        uuid = referral.sighting.uuid
+        if not self._announcer.beacon_heard(uuid, referral.place, now, referral.sighting.public_key):
             return False
-        if not referral.rounds:
-            self._plan_check(sighting, referral.place, now)
-        referral.due = now + _REPLY_TIMEOUT
-        referral.rounds += 1
-        self._asked[sighting.uuid] = referral
+        if uuid not in self._queried:
+            self._queried.add(uuid, now, subject=referral)
+            self._plan_check(referral, now)
         return True
+
+    def _plan_check(self, referral: _Referral, now: float) -> None:
+        delay = self._unchecked.first + self._announcer.rtt.delay(now)
+        self._unchecked.add(referral.sighting.uuid, now, delay, referral)
 
 
 def udp_place(endpoint: str | None) -> Place | None:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from math import inf
+from typing import Any
 from uuid import UUID
+
+from msgspec import Struct
 
 from covey.bounded import BoundedTable
 from covey.rate_limits import TokenBucket
@@ -20,6 +22,14 @@ class RetrySchedule:
     """A node's attempts, by kind. Its announcer and its membership share this schedule."""
 
     def __init__(self) -> None:
+        self.challenge = Retries(inf)
+        """Repeat the announcer's query to a node that has yet to prove its presence. `Challenge` has the delays."""
+        self.referral = Retries(0.0, budget=(200.0, 100.0))
+        """Query a reported node. Thousands may be reported at once, and the announcer has other work."""
+        self.referral_port = Retries(0.1)
+        """Check the TCP port of a reported node that has not answered yet, to detect NAT early."""
+        self.referral_reply = Retries(1.6)
+        """Connect to a reported node that has stayed silent, unless the announcer is still challenging it."""
         self.find = Retries(2.0, 60.0, backoff=1.25, budget=(1.0, 5.0))
         """Query a lost node. After a partition, any one that answers shows that it has healed."""
         self.meet = Retries(4.0)
@@ -36,16 +46,16 @@ class RetrySchedule:
         """Ask a reported node that has never answered for a connection. A seed may list a dead one for a minute."""
 
     def forget(self, uuid: UUID, *, but: tuple[Retries, ...] = ()) -> None:
-        """Cancel the attempts for a node."""
+        """Cancel the attempts for a node. A challenge goes on, because the node may be about to answer it."""
         for retries in vars(self).values():
-            if retries not in but:
+            if retries not in (self.challenge, *but):
                 retries.cancel(uuid)
 
 
-@dataclass(slots=True)
-class _Entry:
+class _Entry(Struct):
     due: float
     delay: float
+    subject: Any = None
     count: int = 0
 
 
@@ -73,7 +83,7 @@ class Retries:
         self.first, self._longest, self._backoff = first, longest or first, backoff
         self.wake_at = inf
         self._entries: BoundedTable[UUID, _Entry] = BoundedTable(_MAX_NODES)
-        self._rate, self._budget = budget[0], TokenBucket(*budget)
+        self._rate, self.budget = budget[0], TokenBucket(*budget)
         self._scanned_at = self._unlimited_until = -inf
 
     def __contains__(self, uuid: UUID) -> bool:
@@ -82,20 +92,31 @@ class Retries:
     def __iter__(self) -> Iterator[UUID]:
         return iter(list(self._entries))
 
-    def add(self, uuid: UUID, now: float, delay: float | None = None) -> None:
+    def add(self, uuid: UUID, now: float, delay: float | None = None, subject: object = None) -> None:
         """Start retrying, unless that has started. With an infinite `delay`, only `retry_all` causes an attempt."""
         if uuid not in self._entries:
-            self._entries[uuid] = entry = _Entry(inf, self.first if delay is None else delay)
+            self._entries[uuid] = entry = _Entry(inf, self.first if delay is None else delay, subject)
             self.hasten(uuid, now + entry.delay)
+
+    def subject(self, uuid: UUID) -> Any:
+        """Return what was passed to `add` with a planned attempt; None if there is none."""
+        return self._entries[uuid].subject if uuid in self._entries else None
 
     def hasten(self, uuid: UUID, due: float) -> None:
         """Make a planned attempt no later than `due`."""
         if (entry := self._entries.get(uuid)) is not None:
             entry.due, self.wake_at = min(entry.due, due), min(self.wake_at, due)
 
+    def plan(self, uuid: UUID, due: float) -> None:
+        """Make the next attempt at `due`, in place of a planned one. Its subject is the node."""
+        self._entries[uuid] = _Entry(inf, inf, uuid)
+        self.hasten(uuid, due)
+
     def cancel(self, uuid: UUID) -> bool:
         """Stop retrying, and reset the backoff; return whether an attempt was planned."""
-        return self._entries.pop(uuid, None) is not None
+        entry = self._entries.pop(uuid, None)
+        self.wake_at = self.wake_at if self._entries else inf
+        return entry is not None
 
     def take(self, uuid: UUID, now: float) -> bool:
         """Return whether an attempt is allowed now, and count it if so."""
@@ -122,7 +143,7 @@ class Retries:
         entries, ready = self._entries, []
         overdue = sorted((entry.due, uuid) for uuid, entry in entries.items() if entry.due <= now)
         for _, uuid in overdue:
-            if self._scanned_at >= self._unlimited_until and not self._budget.take(now):
+            if self._scanned_at >= self._unlimited_until and not self.budget.take(now):
                 break
             self._advance(entries[uuid], now)
             ready.append((uuid, entries[uuid].count))
@@ -130,6 +151,12 @@ class Retries:
         self.wake_at = max(min((entry.due for entry in entries.values()), default=inf), now + pause)
         self._scanned_at = now
         return ready
+
+    def finish_due(self, now: float) -> list[Any]:
+        """Return the subjects of the attempts to make now, and plan no further ones."""
+        subjects = [self._entries.pop(uuid).subject for uuid, _ in self.pop_due(now)]
+        self.wake_at = self.wake_at if self._entries else inf
+        return subjects
 
     def _advance(self, entry: _Entry, now: float) -> None:
         if entry.delay < inf:
