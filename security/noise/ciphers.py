@@ -312,10 +312,11 @@ def _features() -> frozenset[str] | None:
     """Return the CPU's features, or None if the kernel does not list them."""
     try:
         with open("/proc/cpuinfo", encoding="ascii", errors="replace") as file:
-            lines = [line for line in file if line.lower().startswith(("flags", "features"))]
+            # The kernel generates the file as it is read, which is slow with many cores.
+            line = next((line for line in file if line.lower().startswith(("flags", "features"))), "")
     except OSError:
         return None
-    return frozenset(lines[0].split()) if lines else frozenset()
+    return frozenset(line.split())
 
 
 class Cipher(Value):

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import ClassVar
+
+import msgspec
 
 from covey.errors import HandshakeFailed, StateError
 
@@ -106,8 +107,12 @@ KeyCheck = Callable[[bytes], bool]
 """Returns whether to accept a server with this public key, 32 bytes."""
 
 
-@dataclass(slots=True, frozen=True, repr=False)
-class ClientPlan:
+class _Plan(msgspec.Struct, frozen=True):
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}(...)"  # Its fields include keys.
+
+
+class ClientPlan(_Plan, frozen=True):
     """The settings for all connections of one NoiseClient."""
 
     pattern: Pattern
@@ -201,8 +206,7 @@ class NoiseClientMechanism(NoiseMechanism):
         raise AssertionError("a NOISE client has no authenticator")  # pragma: no cover
 
 
-@dataclass(slots=True, frozen=True, repr=False)
-class ServerPlan:
+class ServerPlan(_Plan, frozen=True):
     """The settings for all connections of one NoiseServer."""
 
     static: StaticKey
@@ -211,7 +215,7 @@ class ServerPlan:
     """The pre-shared key; empty to use patterns without one."""
     psks: Callable[[], Sequence[bytes]] | None = None
     """Returns the pre-shared keys that are valid now, if they can change."""
-    pending: PendingHandshakes = field(default_factory=PendingHandshakes)
+    pending: PendingHandshakes = msgspec.field(default_factory=PendingHandshakes)
     """Counts the handshakes that clients did not complete."""
 
 

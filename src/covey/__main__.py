@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 import sys
 
 _SHORT_COMMANDS = frozenset({"call", "find", "get", "peers", "pub"})
@@ -22,8 +23,18 @@ def main() -> int:
 
         expect_short_life()
     status = run(sys.argv[1:])
-    gc.freeze()  # otherwise the final collection at exit would traverse everything that the imports created
+    if is_short and _is_finished():
+        # The node has left and the streams are flushed. Unloading 500 modules would only delay the shell.
+        os._exit(status)
+    gc.freeze()  # Otherwise the final collection at exit would traverse everything that the imports created.
     return status
+
+
+def _is_finished() -> bool:
+    """Whether the exit of the interpreter would neither wait for a thread nor write a profile."""
+    import threading
+
+    return sum(not thread.daemon for thread in threading.enumerate()) == 1 and not sys.getprofile()
 
 
 if __name__ == "__main__":
