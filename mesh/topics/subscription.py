@@ -10,7 +10,6 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
-from operator import attrgetter
 from types import TracebackType
 from typing import Any, Generic, Self
 from uuid import UUID
@@ -23,7 +22,7 @@ from covey.unexpected import note
 
 from .ledger import Ledger
 from .losses import Losses
-from .message import Messages, T, TopicMessage, overhead_of, size_of, with_values
+from .message import Messages, T, TopicMessage, overhead_of, size_of
 from .pattern import PrefixWarnings, TopicPattern
 from .values import MSGPACK, decode_value, decoder
 from .wire import WANTS_HISTORY, WANTS_KEPT
@@ -48,7 +47,6 @@ _TIME_SLICE = 0.01
 _WAKE_RETRY_DELAY = 0.1
 """Seconds after which waiting tasks are woken if an error prevented it."""
 _numbers = count(1)
-_encoding_of = attrgetter("encoding")
 
 
 class Subscription(Generic[T]):
@@ -413,9 +411,11 @@ class Subscription(Generic[T]):
 
     def _read_all(self, messages: list[TopicMessage[T]]) -> list[TopicMessage[T]]:
         """Return the messages whose values have the expected type, with those values."""
-        if {*map(_encoding_of, messages)} == {MSGPACK}:
-            with suppress(Exception):  # `_read` finds the message, and reports why.
-                return with_values(messages, decoder(self._kind).decode)
+        decode, replace = decoder(self._kind).decode, msgspec.structs.replace
+        with suppress(Exception):  # `_read` finds the message, and reports why.
+            typed = [replace(one, _value=decode(one.data)) for one in messages if one.encoding == MSGPACK]
+            if len(typed) == len(messages):
+                return typed
         return [read for message in messages if (read := self._read(message)) is not None]
 
     def _read(self, message: TopicMessage[T]) -> TopicMessage[T] | None:

@@ -31,6 +31,7 @@ _ELEMENTS = re.compile(r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,
 """Accepted array element types: numbers, strings, times and bytes of a fixed size, no Python objects.
 
 A time unit of length zero would crash the process, because numpy divides by it."""
+ENCODING_ERRORS: Final = (ValueError, OverflowError, RecursionError)
 DECODING_ERRORS: Final = (
     msgspec.MsgspecError,
     ValueError,
@@ -41,7 +42,6 @@ DECODING_ERRORS: Final = (
 )
 _CACHE_SIZE = 256
 _Codec: TypeAlias = tuple[int, Callable[[Any], bytes]]
-_codecs: dict[type, _Codec] = {}
 _PLAIN = (bool, int, float, str, bytes)
 _CONVERSIONS: tuple[tuple[type, Callable[[Any], object]], ...] = (
     *((kind, kind) for kind in _PLAIN),
@@ -85,25 +85,35 @@ def encode_value(value: object, encoding: str | None = None) -> tuple[int, bytes
         if number is None:
             raise OptionError("encoding", f"must be bytes, text, json, msgpack or any, not {encoding!r}")
         return number, value.encode() if isinstance(value, str) else cast("bytes", value)
-    number, encode = _codecs.get(type(value)) or _choose_codec(type(value))
+    number, encode = CODECS[type(value)]
     try:
         return number, encode(value)
-    except (ValueError, OverflowError, RecursionError) as error:
-        raise TypeError(f"this {type(value).__name__} cannot be published: {error}") from error
+    except ENCODING_ERRORS as error:
+        raise unencodable(value, error) from error
 
 
-def _choose_codec(kind: type) -> _Codec:
-    """Return the encoding and the encoder for a type, and remember them."""
-    codec: _Codec = MSGPACK, _encoder.encode
-    if issubclass(kind, (bytes, bytearray, memoryview)):
-        codec = Encoding.BYTES.value, bytes
-    elif kind is str:
-        codec = Encoding.TEXT.value, str.encode
-    elif hasattr(kind, "__array__"):
-        codec = MSGPACK, _encode_ndarray if _is_ndarray(kind) else _encode_array
-    if len(_codecs) < _CACHE_SIZE:
-        _codecs[kind] = codec
-    return codec
+def unencodable(value: object, error: Exception) -> TypeError:
+    """Return the error for a value that its encoder has refused."""
+    return TypeError(f"this {type(value).__name__} cannot be published: {error}")
+
+
+class _Codecs(dict[type, _Codec]):
+    """The encoding and the encoder for each type."""
+
+    def __missing__(self, kind: type) -> _Codec:
+        codec: _Codec = MSGPACK, _encoder.encode
+        if issubclass(kind, (bytes, bytearray, memoryview)):
+            codec = Encoding.BYTES.value, bytes
+        elif kind is str:
+            codec = Encoding.TEXT.value, str.encode
+        elif hasattr(kind, "__array__"):
+            codec = MSGPACK, _encode_ndarray if _is_ndarray(kind) else _encode_array
+        if len(self) < _CACHE_SIZE:
+            self[kind] = codec
+        return codec
+
+
+CODECS: Final = _Codecs()
 
 
 def _is_ndarray(kind: type) -> bool:
