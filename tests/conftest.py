@@ -90,7 +90,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.stash[_stderr] = os.dup(2)  # pytest captures descriptor 2 while tests run.
     # Shells make background jobs ignore Ctrl-C.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    settings.load_profile("covey-quick" if _runs_unit_tier(config) else "covey")
+    usual_profile = "covey-quick" if _runs_unit_tier(config) else "covey"
+    settings.load_profile(config.getoption("hypothesis_profile") or usual_profile)
     guard = config.stash[_guard] = NetworkGuard()
     guard.install()
     try:

@@ -1,16 +1,16 @@
-"""A program to freeze. It uses everything that covey imports lazily, and prints a line for each part."""
+"""A program to freeze. It uses everything that covey imports lazily, and prints a line for each part.
+
+Without the argument `program`, it does nothing, and the next script of the executable runs.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import sys
 
 import covey
 import covey.blocking
 import covey.pyzmq
-
-covey.pyzmq.install()
-
-import zmq  # noqa: E402
 
 ENDPOINTS = (
     "tcp://127.0.0.1:*",
@@ -37,11 +37,16 @@ async def main() -> None:
             print("bound", (await socket.bind(endpoint)).partition(":")[0])
 
 
-asyncio.run(main())
-with covey.blocking.Pair() as pair:
-    pair.bind("tcp://127.0.0.1:*")
-    print("blocking")
-with zmq.Context() as context, context.socket(zmq.PULL) as pull, context.socket(zmq.PUSH) as push:
-    push.connect(f"tcp://127.0.0.1:{pull.bind_to_random_port('tcp://127.0.0.1')}")
-    push.send(b"by pyzmq")
-    print(pull.recv().decode())
+if sys.argv[1:] == ["program"]:
+    covey.pyzmq.install()
+    import zmq
+
+    asyncio.run(main())
+    with covey.blocking.Pair() as pair:
+        pair.bind("tcp://127.0.0.1:*")
+        print("blocking")
+    with zmq.Context() as context, context.socket(zmq.PULL) as pull, context.socket(zmq.PUSH) as push:
+        push.connect(f"tcp://127.0.0.1:{pull.bind_to_random_port('tcp://127.0.0.1')}")
+        push.send(b"by pyzmq")
+        print(pull.recv().decode())
+    sys.exit()

@@ -18,19 +18,11 @@ from tests.conftest import missing
 
 PROGRAM = Path(__file__).with_name("frozen_program.py")
 COMMAND = Path(covey.__file__).with_name("__main__.py")
-UNUSED = (
-    "IPython",
-    "aiohttp",
-    "gevent",
-    "lxml",
-    "matplotlib",
-    "numpy",
-    "pytest",
-    "sphinx",
-    "tkinter",
-    "tornado",
-)
-"""Packages that other tests need, and that PyInstaller would only copy."""
+UNUSED = """
+    IPython aiohttp dns gevent keyring lcm lxml matplotlib mcap numpy paho pkg_resources prometheus_client pydoc
+    pygments pytest segno setuptools sphinx tkinter tornado unittest uvloop yaml zenoh
+"""
+"""Packages that these tests do not need. PyInstaller would spend most of its time on them."""
 FREEZE_TIMEOUT = 1200
 """Seconds. PyInstaller's analysis is CPU-bound, so it takes several minutes on a busy machine."""
 
@@ -42,14 +34,14 @@ def test_each_module_is_named_once() -> None:
     assert sorted(found) == sorted(set(module_names()) - set(hooks))
 
 
-def freeze(program: Path, place: Path) -> str:
-    """Freeze a script, and return the path of the executable."""
+def freeze(*scripts: Path, place: Path) -> str:
+    """Freeze scripts, and return the path of an executable that runs one after the other."""
     if find_spec("PyInstaller") is None:
         missing("needs PyInstaller")
-    options = [word for name in UNUSED for word in ("--exclude-module", name)]
+    options = [word for name in UNUSED.split() for word in ("--exclude-module", name)]
     places = [f"--{name}path={place / name}" for name in ("dist", "work", "spec")]
     command = [sys.executable, "-m", "PyInstaller", "--log-level=WARN", "--name=frozen", *places, *options]
-    built = subprocess.run([*command, str(program)], capture_output=True, text=True, check=False)
+    built = subprocess.run([*command, *scripts], capture_output=True, text=True, check=False)
     assert built.returncode == 0, built.stderr
     return str(place / "dist" / "frozen" / "frozen")
 
@@ -72,18 +64,12 @@ def run(*command: str) -> str:
 @pytest.mark.slow
 @pytest.mark.interop
 @pytest.mark.timeout(FREEZE_TIMEOUT)
-def test_a_frozen_command_starts_its_helpers(tmp_path: Path) -> None:
-    command = freeze(COMMAND, tmp_path)
+def test_a_frozen_program_has_all_its_modules_and_a_frozen_command_starts_its_helpers(tmp_path: Path) -> None:
+    command = freeze(PROGRAM, COMMAND, place=tmp_path)  # Freezing is slow, so both share an executable.
     assert "0 lost" in run(command, "demo", "--nodes", "2", "--seconds", "0.5")
     measured = json.loads(run(command, "bench", "push-pull", "--rounds", "1", "--seconds", "0.1", "--json"))
     assert measured["results"]["covey"]["median"] > 0
-
-
-@pytest.mark.slow
-@pytest.mark.interop
-@pytest.mark.timeout(FREEZE_TIMEOUT)
-def test_a_frozen_program_has_all_its_modules(tmp_path: Path) -> None:
-    assert run(freeze(PROGRAM, tmp_path)).splitlines() == [
+    assert run(command, "program").splitlines() == [
         "received 21.5",
         *(f"bound {scheme}" for scheme in ("tcp", "ipc", "inproc", "udp", "epgm")),
         "blocking",

@@ -17,12 +17,17 @@ from tests.lan.host import environment
 
 pytestmark = pytest.mark.integration
 
-# Common dependencies are imported first, because they take most of the time.
+_LAYERS = ("security", "transports", "messaging", "discovery", "mesh", "mqtt", "tools")
+
+# Dependencies and lower layers are imported first, because they take most of the time. No cycle can pass through them.
 _IMPORT_EACH_ALONE = """
 import asyncio, importlib, json, os, sys
 import aiohttp, click, cryptography.x509, msgspec, nacl.bindings, rich.console, zeroconf.asyncio
+lower, names = json.load(sys.stdin)
+for name in lower:
+    importlib.import_module(name)
 failed = {}
-for name in json.load(sys.stdin):
+for name in names:
     reader, writer = os.pipe()
     if os.fork() == 0:
         try:
@@ -60,10 +65,17 @@ def _python(code: str, given: str = "") -> str:
     return done.stdout
 
 
-@pytest.mark.parametrize("part", sorted({name.split(".")[1] for name in module_names() if "." in name}))
+def _part_of(module: str) -> str:
+    part = module.partition(".")[2].partition(".")[0]
+    return part if part in _LAYERS else "others"
+
+
+@pytest.mark.parametrize("part", [*_LAYERS, "others"])
 def test_every_module_imports_alone_in_a_fresh_process(part: str) -> None:
-    names = [name for name in module_names() if name.split(".")[1:2] == [part]]
-    assert json.loads(_python(_IMPORT_EACH_ALONE, json.dumps(names))) == {}
+    below = _LAYERS[: _LAYERS.index(part)] if part in _LAYERS else ()
+    names = [name for name in module_names() if _part_of(name) == part]
+    lower = [name for name in module_names() if _part_of(name) in below]
+    assert json.loads(_python(_IMPORT_EACH_ALONE, json.dumps([lower, names]))) == {}
 
 
 def test_a_quoted_annotation_is_a_single_string() -> None:
