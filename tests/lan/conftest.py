@@ -12,9 +12,15 @@ __all__: list[str] = []
 
 
 @pytest.fixture(params=["open", "secret"])
-def options(request: pytest.FixtureRequest, tmp_path: Path) -> list[str]:
+def security_mode(request: pytest.FixtureRequest) -> str:
+    """A module overrides this with one mode if the simulator tries its kind of fault in all of them."""
+    return request.param
+
+
+@pytest.fixture
+def options(security_mode: str, tmp_path: Path) -> list[str]:
     """Node arguments for one mesh."""
-    if request.param == "open":
+    if security_mode == "open":
         return ["mesh=lab"]
     Secret.generate().save(tmp_path / "secret")
     return ["mesh=lab", f"secret={tmp_path / 'secret'}"]

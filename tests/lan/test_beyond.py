@@ -25,6 +25,11 @@ pytestmark = pytest.mark.lan
 RIGHT = "10.78.0.2"
 
 
+@pytest.fixture
+def security_mode() -> str:
+    return "secret"
+
+
 @pytest.fixture(params=["open", "secret", "pinned", "authority"])
 def trust(request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, list[str]]:
     """Options of the nodes a, b, c and d."""

@@ -16,6 +16,11 @@ __all__ = ["remote"]
 pytestmark = pytest.mark.lan
 
 
+@pytest.fixture
+def security_mode() -> str:
+    return "secret"
+
+
 async def talk(one: RemoteNode, other: RemoteNode, word: str) -> None:
     """Make each node whisper to the other."""
     for speaker, listener in ((one, other), (other, one)):

@@ -20,6 +20,11 @@ __all__ = ["remote"]
 pytestmark = pytest.mark.lan
 
 
+@pytest.fixture
+def security_mode() -> str:
+    return "open"
+
+
 def exits(node: RemoteNode) -> list[str]:
     queue = node.driver.events
     events = [queue.get_nowait() for _ in range(queue.qsize())]

@@ -19,6 +19,11 @@ pytestmark = pytest.mark.lan
 SEED = "tcp://*:5670"
 
 
+@pytest.fixture
+def security_mode() -> str:
+    return "secret"
+
+
 async def meet(remote, server, others, options=(), more=()):
     """Start a member on each host, the first as the seed of the others, and wait until all know each other."""
     nodes = [await remote("seed", server, *options, f"gossip_bind={SEED}", *more)]
@@ -189,18 +194,6 @@ async def test_a_member_behind_nat_keeps_its_public_peers_when_the_only_seed_fai
     await public.wait_alive("m0", "m1")
     await until(lambda: not connections(laptop), interval=0.1)  # Queries about lost nodes connect briefly.
     await talk([private, public])
-
-
-async def test_members_behind_nat_stay_together_while_their_only_seed_restarts(remote, lan):
-    server, *hosts = two_sites(lan)
-    seed, *members = await meet(remote, server, hosts)
-    seed.driver.program.terminate()
-    await members[0].wait_event("Evasive", name="m1")
-    await asyncio.sleep(7.0)  # A peer that no hub knows would have been removed by now.
-    assert [peer["name"] for peer in await members[0].ask("peers")] == ["m1"]
-    await remote("restarted", server, f"gossip_bind={SEED}")
-    await members[0].wait_alive("restarted", "m1")
-    await talk(members)
 
 
 async def test_a_member_that_leaves_at_once_delivers_its_whisper_through_the_seed(remote, lan, options):

@@ -11,13 +11,17 @@ from tests.conftest import LanFactory
 from tests.lan import Host
 from tests.lan.event_log import EventLog, all_met
 from tests.mesh.conftest import RemoteFactory, remote
-from tests.waiting import until
 
 __all__ = ["remote"]
 
 pytestmark = pytest.mark.lan
 
 Crowd = Callable[[Sequence[Host]], Awaitable[list[EventLog]]]
+
+
+@pytest.fixture
+def security_mode() -> str:
+    return "open"
 
 
 @pytest.fixture
@@ -64,24 +68,6 @@ async def test_nodes_killed_at_once_on_several_hosts_are_gone(lan: LanFactory, c
         assert survivor.contradictions() == []
 
 
-async def test_a_partition_heals(lan: LanFactory, crowd: Crowd) -> None:
-    hosts = lan(4).hosts
-    nodes = await crowd(hosts)
-    addresses = [host.shell("cat /sys/class/net/eth0/address").strip() for host in hosts]
-    for number, host in enumerate(hosts):
-        for other in (2, 3) if number < 2 else (0, 1):
-            host.drop(100, match=f"ether saddr {addresses[other]}", direction="received")
-    await all_met(*nodes[:2])
-    await all_met(*nodes[2:])
-    for host in hosts:
-        host.heal()
-    await all_met(*nodes)
-    await talk(nodes, "one again")
-    for node, lost in zip(nodes, (["n2", "n3"], ["n2", "n3"], ["n0", "n1"], ["n0", "n1"]), strict=True):
-        assert sorted(node.exits()) == lost
-        assert node.contradictions() == []
-
-
 async def test_the_only_interface_may_be_replaced_by_one_with_another_name(
     lan: LanFactory, crowd: Crowd
 ) -> None:
@@ -118,25 +104,4 @@ async def test_either_of_two_networks_may_fail(lan: LanFactory, crowd: Crowd) ->
         for host in hosts:
             host.heal(interface=cut)
         await all_met(*nodes)
-    assert_calm(nodes)
-
-
-async def test_groups_that_changed_during_an_outage_are_known_afterwards(
-    lan: LanFactory, crowd: Crowd
-) -> None:
-    hosts = lan(3).hosts
-    nodes = await crowd(hosts)
-    outage = asyncio.create_task(hosts[1].interrupt(1.5))
-    await asyncio.sleep(0)
-    await nodes[1].node.ask("leave", group="g")
-    await nodes[1].node.ask("join", group="new")
-    await nodes[0].node.ask("join", group="also new")
-    await outage
-    wanted = {"n0": ["also new", "g"], "n1": ["new"], "n2": ["g"]}
-
-    async def groups_are_known() -> bool:
-        peers = [peer for node in nodes for peer in await node.node.ask("peers")]
-        return all(peer["groups"] == wanted[peer["name"]] for peer in peers)
-
-    await until(groups_are_known, interval=0.05)
     assert_calm(nodes)

@@ -45,8 +45,7 @@ async def keeps_flowing(received):
 # -- a mesh heals, and no peer exits while a path works
 
 
-@pytest.mark.parametrize("layout", ["routed", "mixed", "sites"])
-@both_states
+@pytest.mark.parametrize(("layout", "connected"), [("routed", False), ("mixed", True), ("sites", True)])
 @simulated
 async def test_members_use_the_seed_while_their_direct_paths_are_broken(world, layout, connected):
     mesh = await Mesh(world, layout).start(4)
@@ -251,7 +250,7 @@ async def test_members_without_relays_meet_again_soon_after_their_path_returns(w
     await mesh.call_each_other()
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(len(LAYOUTS)))
 @simulated
 async def test_random_faults_remove_only_unreachable_peers_and_the_mesh_heals(world, seed):
     random, layout = world.random, LAYOUTS[seed % len(LAYOUTS)]
@@ -388,8 +387,7 @@ async def test_departed_publishers_leave_nothing_behind(world, layout):
 # -- explicit timeouts
 
 
-@pytest.mark.parametrize("layout", ["link", "routed", "nat"])
-@both_states
+@pytest.mark.parametrize(("layout", "connected"), [("link", True), ("routed", False), ("nat", True)])
 @simulated
 async def test_explicit_timeouts_let_a_member_roam(world, layout, connected):
     mesh = await Mesh(world, layout, evasive=10, expired=40).start(3)

@@ -26,6 +26,7 @@ def fill(path: Path, times: range) -> None:
     store.close()
 
 
+@pytest.mark.parametrize("secret", [None], ids=["open"])
 async def test_stored_messages_arrive_in_order_and_once(enter: Factory, tmp_path: Path) -> None:
     now = time.time_ns()
     times = range(now - 110_000, now)
