@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from .curve.keys import CurveKeys
 from .mechanism import AuthenticationReply, AuthenticationRequest, MechanismState
 from .noise.security import NoiseClient, NoiseServer
@@ -79,8 +81,6 @@ class MeshClient(NoiseClient):
             self._tries += 1
         psk = psks[self._tries % len(psks)]
         if psk != self._plan.psk:
-            from dataclasses import replace  # rarely needed, and slow to import
-
             self._plan = replace(self._plan, psk=psk)
         self._last = super().new_mechanism(metadata)
         return self._last

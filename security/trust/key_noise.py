@@ -7,8 +7,9 @@ confer membership, which requires an accepted key, and a certificate if there is
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from typing import TYPE_CHECKING, TypeAlias
+
+from msgspec.structs import replace
 
 from ..curve.keys import CurveKeys
 from ..mechanism import Authenticator
