@@ -281,7 +281,8 @@ class Invariants:
         }
         await asyncio.sleep(self.CLEANUP_TIME)
         lasting = {run: set(references_to(run.process, departed)) for run in survivors}
-        for _ in range(5):
+        # Without UDP, an attempt keeps a connection pending for 30 s. Gaps begin when the backoff exceeds that.
+        for _ in range(20):
             if any(lasting.values()):
                 await asyncio.sleep(13)
             for run, found in lasting.items():
