@@ -10,11 +10,9 @@ from itertools import chain, islice
 from typing import Any
 from uuid import UUID
 
-from covey.errors import WouldBlock
 from covey.messaging import Dealer
 from covey.messaging.pipe import Pipe
 from covey.security.mechanism import Security
-from covey.transports.link import message_size
 from covey.transports.stream import StreamLink
 from covey.transports.transport import StreamTransport
 from covey.unexpected import keep_running
@@ -51,6 +49,8 @@ class _PeerDealer(Dealer):
 
     warns_of_unsent = False  # `Node.statistics` counts what a lost peer did not get
     plain_attributes = Dealer.plain_attributes | {"pipe"}
+    push = Dealer._push
+    """Queues a message whose frames are known to be bytes; returns False if there is no room."""
 
     def __init__(self, owner: OutgoingConnection, on_event: OnEvent | None, **options: Any) -> None:
         super().__init__(**options)
@@ -150,11 +150,11 @@ class OutgoingConnection:
         Args:
             at_once: whether to write it now, instead of with the other messages of this iteration of the event loop.
         """
-        size = message_size(frames)
+        size = sum(map(len, frames))
         if len(frames) > 1:  # single frames are protocol messages
             self.messages += 1
             self.bytes_sent += size - len(frames[0])
-        if not self._queue and self._send(frames, at_once=at_once):
+        if not self._queue and self._send(frames, size, at_once=at_once):
             return True
         self._queue.append(frames)
         self._queued_bytes += size
@@ -165,43 +165,32 @@ class OutgoingConnection:
     def flush(self) -> None:
         """Send the queued messages."""
         queue = self._queue
-        while queue and self._send(queue[0]):
-            self._queued_bytes -= message_size(queue.popleft())
+        while queue and self._send(queue[0], size := sum(map(len, queue[0]))):
+            queue.popleft()
+            self._queued_bytes -= size
             self._retransmissions = max(0, self._retransmissions - 1)
         if self.has_room:
             self._writable.set()
 
-    def _send(self, frames: list[bytes], *, at_once: bool = False) -> bool:
+    def _send(self, frames: list[bytes], size: int, *, at_once: bool = False) -> bool:
         """Pass a message to the DEALER, but only after it has connected; until then the endpoint may change."""
-        if self._dealer is None or not self._was_up:
+        if (dealer := self._dealer) is None or not self._was_up or (pipe := dealer.pipe) is None:
             return False
-        pipe = self._dealer.pipe
-        assert pipe is not None
         pipe.flushes_immediately = at_once
-        try:
-            self._dealer.send_multipart_nowait(frames)
-        except WouldBlock:
+        if not dealer.push(frames if len(frames) > 1 else frames[0]):
             return False
         if at_once and pipe.outbox:  # Earlier messages had scheduled a flush.
             pipe.flush()
-        self._retain(frames)
-        return True
-
-    def _retain(self, frames: list[bytes]) -> None:
-        """Retain a message for retransmission. The buffer holds all unsent messages and the latest sent ones."""
+        # The retransmission buffer holds all unsent messages and the latest sent ones.
         retained = self._sent
         if frames[0][_ID_FIELD] == _HELLO_ID:
             self._clear_retained()
         retained.append(frames)
-        self._sent_bytes += sum(map(len, frames))
-        if len(retained) <= _MAX_RETAINED and self._sent_bytes <= _MAX_RETAINED_BYTES:
-            return
-        pipe = self._dealer.pipe if self._dealer is not None else None
-        unsent = pipe.unsent if pipe is not None else 0
-        while len(retained) > unsent and (
-            len(retained) > unsent + _MAX_RETAINED or self._sent_bytes > _MAX_RETAINED_BYTES
-        ):
+        self._sent_bytes += size
+        unsent = pipe.unsent
+        while len(retained) > unsent + (_MAX_RETAINED if self._sent_bytes <= _MAX_RETAINED_BYTES else 0):
             self._sent_bytes -= sum(map(len, retained.popleft()))
+        return True
 
     def _clear_retained(self) -> None:
         self._sent.clear()
