@@ -192,7 +192,6 @@ class Directory:
         return Change(ChangeKind.FORGOTTEN, record)
 
     def _add(self, sighting: Sighting, endpoint: str, now: float) -> list[Change]:
-        """Create a record; evict another if the directory is full."""
         changes: list[Change] = []
         if len(self) >= self._limit:
             if not self._others:

@@ -20,8 +20,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 from uuid import UUID
+
+from covey.values import Value
 
 from .connections.addresses import is_local_address
 from .events import Entered, Event, Exited
@@ -52,7 +54,7 @@ _POLL_INTERVAL, _SLOW_POLL_INTERVAL = 0.05, 0.5
 """Seconds between checks for the changes that cause no event, while callers are delayed and afterwards."""
 
 
-class _Gap(NamedTuple):
+class _Gap(Value):
     """A reason why peers may be missing. Times are those of the event loop."""
 
     reason: str
@@ -210,10 +212,10 @@ class Completeness:
             yield _Gap(f"no member has answered on {', '.join(silent)}", quiet_at, quiet_at)
         if (mdns := self._sources.mdns) is None:
             return
-        if absent or not (peers or self._sources.has_list) or (mdns.is_urgent and not census.senders):
+        if absent or not (peers or self._sources.has_list) or (mdns.urgent.is_set() and not census.senders):
             if start + _MDNS_AFTER <= now < limit:
-                mdns.hurry()
-            if now < (end := min(mdns.round_end, limit + _MAX_WAIT * mdns.is_urgent)):
+                mdns.urgent.set()
+            if now < (end := min(mdns.round_end, limit + _MAX_WAIT * mdns.urgent.is_set())):
                 yield _Gap("mDNS is still searching", end, end)
 
     def _arrival_gaps(self, now: float) -> Iterator[_Gap]:

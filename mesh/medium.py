@@ -92,9 +92,7 @@ class DiscoveryContext(Value):
     replayed: Callable[[str], None] | None = None
     """Called with the source of a replayed announcement."""
     peer_count: Callable[[], int] = lambda: 0
-    """Returns the current number of peers."""
     peer: Callable[[UUID], Peer | None] = lambda _: None
-    """Returns the current description of a peer."""
     listen: Callable[[Sequence[Medium]], Awaitable[None]] | None = None
     """Makes the node listen at the endpoints of a further `ListeningMedium`."""
     overheard: Callable[[Datagram, Place], None] | None = None

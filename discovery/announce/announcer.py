@@ -131,7 +131,8 @@ class Announcer:
 
     def repeat(self) -> None:
         """Broadcast a changed advertisement now, and again shortly after. Off-link nodes have to be pinged."""
-        self._tokens.next_version()
+        self._tokens.version += 1
+        self._tokens.rotate()
         if self._repeat is not None:
             self._repeat()
 
@@ -215,8 +216,7 @@ class Announcer:
 
     def ping(self, uuid: UUID, now: float) -> None:
         """Ping a known node."""
-        known = self._known.get(uuid)
-        if known is not None:
+        if (known := self._known.get(uuid)) is not None:
             self._send_advertisement(uuid, known.place, WANTS_REPLY, NO_TOKEN, now)
 
     def time_round_trip(self, uuid: UUID, now: float) -> None:

@@ -179,7 +179,6 @@ class MemberAnnouncer(Announcer):
     def _examine(
         self, notice: Notice, sender: bytes | None, certificate: bytes | None, place: Place, now: float
     ) -> None:
-        """Check the sender's identity, then handle the content."""
         key = sender
         if notice.kind == KIND_ADVERTISEMENT:
             key = wire.decode_advertisement(notice.content).public_key

@@ -57,11 +57,6 @@ class Tokens:
                 self._issued.popitem(last=False)
         return self._current
 
-    def next_version(self) -> None:
-        """Start a new version, with a new token."""
-        self.version += 1
-        self.rotate()
-
     def rotate(self) -> None:
         """Use a new token from now on."""
         self._rotate_at = -inf

@@ -138,8 +138,7 @@ class BeaconCore:
         self._count_nodes()
         if not self._pace.is_due(now):
             return
-        modes = self._unanswered
-        self._unanswered = set()
+        modes, self._unanswered = self._unanswered, set()
         if self._pace.last_was_answer:
             self._counts["answered"] += 1
         else:
@@ -206,7 +205,6 @@ class BeaconCore:
         return BeaconStatistics(known=self.node_count, interval=self._pace.interval, **self._counts)
 
     def _introduce(self, routes: Iterable[Route], now: float) -> None:
-        """Queue one announcement per route."""
         announcer = self._announcer
         if announcer is None or announcer.advertisement is None:
             return
@@ -214,11 +212,9 @@ class BeaconCore:
         self._outgoing += [(route, announcer.announcement(now)) for route in routes]
 
     def _advertise_intervals(self) -> None:
-        if self._announcer is not None and (current := self._announcer.advertisement) is not None:
+        if (announcer := self._announcer) is not None and (current := announcer.advertisement) is not None:
             probe_interval = self._settings.interval if current.probe_interval else 0.0
-            self._announcer.update(
-                replace(current, interval=self._pace.interval, probe_interval=probe_interval)
-            )
+            announcer.update(replace(current, interval=self._pace.interval, probe_interval=probe_interval))
 
     def _healed(self, now: float) -> None:
         self._count_nodes()
@@ -273,9 +269,8 @@ class BeaconCore:
         if self._announcer is not None and not self._announcer.is_open:
             # Waiting for the handshakes would keep the interval short just while the link is busiest.
             met += len(self._announcer.being_verified())
-        self._pace.nodes_known(
-            self._audience.regular + met, self._audience.total + met, on_ring=self.is_all_on_ring
-        )
+        audience = self._audience
+        self._pace.nodes_known(audience.regular + met, audience.total + met, on_ring=self.is_all_on_ring)
 
 
 def _sighting(beacon: Beacon, place: Place) -> Sighting:

@@ -26,7 +26,6 @@ _WINDOW = 1.0
 _BLOCK_TIME = 5.0
 """Seconds for which most datagrams from a flooding address are dropped before it is measured again."""
 _MAX_BLOCKED = 8
-"""Maximum number of addresses that are filtered at the same time."""
 
 _INSTRUCTION = Struct("@HBBI")
 _LOAD, _EQUAL, _ANY_BIT, _RETURN = 0x20, 0x15, 0x45, 0x06

@@ -84,10 +84,8 @@ class Pace:
         self._backoff = inf
         """The next pause, in rounds. A round is the time that it takes all nodes to answer once."""
         self.nodes_known(0, 0)
-        self._last_sent = -inf
-        self._last_answer = -inf
-        self._regular = inf
-        self._answer = inf
+        self._last_sent = self._last_answer = -inf
+        self._regular = self._answer = inf
         self._burst: list[float] = []
 
     def start(self, now: float) -> None:

@@ -30,7 +30,6 @@ class Route(Value):
     interface: Interface
     """The interface, with the source address."""
     destination: str
-    """Broadcast or group address."""
 
 
 def plan_routes(interfaces: Iterable[Interface], modes: Collection[Mode]) -> tuple[Route, ...]:

@@ -70,7 +70,7 @@ _MIN_BATCHED_RATE = 10.0
 _BRIDGE_QUERY_INTERVAL = 0.1
 """Seconds between the two announcements of a new node on container bridges. Then it only listens."""
 _CHANGE_DEBOUNCE = 0.01
-"""Debounce time in seconds for changes to the advertisement."""
+"""Seconds for which changes to the advertisement are collected."""
 
 _logger = logging.getLogger(__name__)
 
@@ -227,7 +227,6 @@ class BeaconService:
         return routes
 
     def _use_routes(self, routes: tuple[Route, ...]) -> None:
-        """Announce and receive on these routes from now on."""
         self._sockets.use(routes, self._listen_routes)
         self._routes = routes
         self.announce()
@@ -283,11 +282,7 @@ class BeaconService:
             _logger.info("beacon: cannot find nodes that have only IPv6: %s", error)
 
     def _plan_or_wait(self, *, may_raise: bool = False) -> tuple[Route, ...]:
-        """Return the current routes. Having none, or only the loopback's, is not an error, since others may appear.
-
-        Raises:
-            InterfaceError: an interface is unknown or unusable, and `may_raise` is set.
-        """
+        """Return the current routes. Having none, or only the loopback's, is not an error, since others may appear."""
         routes: tuple[Route, ...] = ()
         reason = ""
         try:
@@ -318,11 +313,8 @@ class BeaconService:
         sighting = self._core.receive_datagram(datagram.data, place, now, datagram.mode)
         if sighting is None:
             return
-        if (
-            announcer is None
-            or sighting.is_departure
-            or not announcer.beacon_heard(sighting.uuid, place, now, sighting.public_key)
-        ):
+        uuid, key = sighting.uuid, sighting.public_key
+        if announcer is None or sighting.is_departure or not announcer.beacon_heard(uuid, place, now, key):
             self._sink(sighting)
 
     def _read_delay(self) -> float:
@@ -350,7 +342,6 @@ class BeaconService:
             self._wake_at(now + _ERROR_RETRY_DELAY)
 
     def _transmit(self) -> None:
-        """Send the queued datagrams and set the timer."""
         self._core.broadcast_reports(_now())
         for route, datagram in self._core.datagrams_to_send():
             if not self._sockets.send(datagram, route):

@@ -257,7 +257,6 @@ class BeaconSockets:
             self._block_flooders()
 
     def _block_flooders(self) -> None:
-        """Block the flooding addresses until the next check."""
         for udp, flood_filter in self._flood_filters.items():
             flood_filter.expire(asyncio.get_running_loop().time())
             udp.block_sources(list(flood_filter.blocked))

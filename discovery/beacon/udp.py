@@ -19,7 +19,6 @@ from .routes import Mode, Route
 _REASONS = dict.fromkeys(
     (errno.EACCES, errno.EPERM), ("not permitted to this user", "choose a port above 1023")
 )
-"""Reason and advice for each error of a failed bind."""
 _RECEIVE_BUFFER = 1 << 20
 """Size of the receive buffer in bytes. It is large because hundreds of nodes that start together send beacons within
 milliseconds.

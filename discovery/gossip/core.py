@@ -27,7 +27,6 @@ from math import inf
 
 from covey.bounded import BoundedTable
 from covey.errors import ProtocolError
-from covey.values import Value
 
 from . import wire
 from .clients import ClientTable
@@ -43,15 +42,9 @@ _CATCH_UP_TIMEOUT = 1.0
 """Maximum seconds that PONGs are delayed while this node fetches all tuples for its first client."""
 _REFRESH_AFTER = 1 / 3
 """Fraction of the TTL after which our own tuples are refreshed."""
+Outgoing = tuple[bytes | int, bytes]
+"""The routing ID of a client or the number of a hub, and a frame for it."""
 _HELLO, _PING, _PONG, _INVALID = map(encode, ControlMessage)
-
-
-class Outgoing(Value):
-    """A frame to send."""
-
-    to: bytes | int
-    """The routing ID of a client, or the number of a hub."""
-    frame: bytes
 
 
 class GossipCore:
@@ -79,15 +72,9 @@ class GossipCore:
         self.malformed = 0
 
     def publish(self, key: str, value: str, now: float, ttl: float = 0.0) -> None:
-        """Publish a tuple of our own, and refresh it before it expires.
+        """Publish a tuple of our own, and refresh it before it expires. Raises ValueError if it is too long.
 
-        Args:
-            key: at most 255 bytes.
-            value: at most 4096 bytes.
-            ttl: in seconds; 0 means forever, as in zgossip.
-
-        Raises:
-            ValueError: key or value is too long.
+        `ttl` is in seconds; 0 means forever, as in zgossip.
         """
         message = Publish(key, value, int(ttl * 1000))
         encode(message)
@@ -103,7 +90,7 @@ class GossipCore:
         """Send a withheld tuple to the clients, because the newest ones lack it; return whether it was withheld."""
         if (message := self.store.release(key, now)) is not None:
             frame = encode(message)
-            self._outgoing.extend(Outgoing(client, frame) for client in self.clients)
+            self._outgoing.extend((client, frame) for client in self.clients)
         return message is not None
 
     def watch(self, keys: Iterable[str]) -> None:
@@ -286,10 +273,9 @@ class GossipCore:
             return None
 
     def _enqueue(self, to: bytes | int, frames: Iterable[bytes]) -> None:
-        self._outgoing.extend(Outgoing(to, frame) for frame in frames)
+        self._outgoing.extend((to, frame) for frame in frames)
 
     def _accept(self, message: Publish, origin: bytes | int, now: float) -> None:
-        """Handle a tuple from a client or hub."""
         if message.key in self._own:
             return
         if message.ttl:
@@ -311,4 +297,4 @@ class GossipCore:
             clients = self.clients.recipients_of_refresh(message.key, origin, hubs)
         recipients: list[bytes | int] = [*clients, *remotes]
         frame = encode(message)
-        self._outgoing.extend(Outgoing(to, frame) for to in recipients if to != origin)
+        self._outgoing.extend((to, frame) for to in recipients if to != origin)

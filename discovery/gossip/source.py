@@ -44,7 +44,6 @@ _BACKLOG = 4096
 """Connections that the kernel queues for a busy hub. All of its clients reconnect at once after a partition."""
 _MAX_TUPLES = 20_000
 _MAX_SHARED = 4096
-"""Maximum number of other nodes that this one publishes."""
 _BIND_RETRY_INTERVAL = 10.0
 """Seconds between attempts to bind the hub's port while another program uses it."""
 _MAX_ADDRESSES = 64
@@ -167,12 +166,9 @@ class GossipSource:
         return f"no seed or hub has answered at {names}"
 
     def share(self, uuid: UUID, endpoint: str, public_key: bytes | None = None) -> None:
-        """Publish another node whose identity is verified.
+        """Publish another node whose identity is verified. Raises EndpointError if the endpoint is invalid.
 
         Nodes publish the members that they are connected to, so a newcomer finds all through one contact.
-
-        Raises:
-            EndpointError: the endpoint is invalid.
         """
         address = parse_tcp(endpoint, for_bind=False)
         node = Announcement(uuid, address.port, public_key), address.host
@@ -324,7 +320,7 @@ class GossipSource:
                     self._core.client_gone(client)
                 elif self._relay is not None and frames[0].startswith(RELAYED):
                     with self._contained:
-                        self._handle_request(client, frames[0])
+                        self._handle_request(self._router, self._relay, client, frames[0])
                 elif frames[0].startswith(hubs.ECHO):
                     self._echo(client, frames[0])
                 elif len(frames) == 1:
@@ -337,11 +333,9 @@ class GossipSource:
             self._echoed[client] = None
             self._send(client, frame)
 
-    def _handle_request(self, client: bytes, data: bytes) -> None:
-        assert self._router is not None
-        assert self._relay is not None
+    def _handle_request(self, router: Router, relay: RelayHub, client: bytes, data: bytes) -> None:
         try:
-            self._relay.handle_message(client, data, self._router.peer_address(client))
+            relay.handle_message(client, data, router.peer_address(client))
         except CoveyError as error:  # It is invalid, or the client has disconnected since.
             _logger.debug("gossip: %s", error)
 
@@ -379,9 +373,8 @@ class GossipSource:
             self.synced.set_result(None)
 
     def _transmit(self) -> None:
-        """Send the queued frames and set the timer."""
-        for outgoing in self._core.frames_to_send():
-            self._send(outgoing.to, outgoing.frame)
+        for to, frame in self._core.frames_to_send():
+            self._send(to, frame)
         self._timer.set(self._core.next_timeout())
 
     def _send(self, to: bytes | int, frame: bytes) -> None:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import enum
 from collections import OrderedDict
 from collections.abc import Iterator
-from dataclasses import dataclass
 from math import ceil, inf
+
+from msgspec import Struct
 
 from .wire import Publish, encode
 
@@ -30,8 +31,7 @@ class TupleChange(enum.Enum):
     """No change."""
 
 
-@dataclass(slots=True)
-class _Tuple:
+class _Tuple(Struct):
     value: str
     expires: float
     frame: bytes = b""

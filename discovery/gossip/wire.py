@@ -43,7 +43,6 @@ MAX_TTL = 0xFFFFFFFF
 """In milliseconds; czmq sends zero, which means forever."""
 HUB_ID_SIZE = 16
 MAX_HUBS = 16
-"""Maximum number of hubs in an INTEREST."""
 MAX_WATCHED = 1024
 """Maximum number of keys in an INTEREST."""
 
@@ -225,7 +224,6 @@ class SealedTuples:
 
 
 def _key(text: str) -> bytes | None:
-    """Return the public key in a tuple, or None if it is invalid."""
     try:
         key = decode_z85(text)
     except ValueError:

@@ -7,9 +7,10 @@ import logging
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from math import inf
 from uuid import UUID
+
+from msgspec import Struct
 
 from covey.bounded import BoundedTable
 from covey.transports.lookup import SocketAddress, lookup
@@ -32,14 +33,12 @@ _CONNECT_TIMEOUT = 3.0
 _CALL_TIMEOUT = ANSWER_TIMEOUT + 1.0
 """Longer than the hub waits, so that its verdict arrives."""
 _MAX_ANSWERS = 64
-"""Maximum number of calls answered concurrently."""
 _OUT_OF_REACH, _MAX_OUT_OF_REACH = 10.0, 1024
 """Seconds for which a failed direct connection is remembered, and the maximum number remembered."""
 _MAX_HUBS = 1024
 
 
-@dataclass(eq=False, slots=True)
-class Hub:
+class Hub(Struct, eq=False):
     """A hub through which members can be called.
 
     Attributes:
@@ -110,7 +109,7 @@ class RelayClient:
     @property
     def relayed(self) -> int:
         """Bytes that the hubs of this node have forwarded between other members."""
-        return sum(relay.forwarded for relay in self._own_hubs)
+        return sum(relay.share.forwarded for relay in self._own_hubs)
 
     def add_hub(
         self, address: SocketAddress, nonce: bytes, send: Callable[[bytes], None] | None = None

@@ -7,8 +7,9 @@ they have messages to exchange. The datagrams are sealed end to end. Nothing her
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from uuid import UUID
+
+from msgspec import Struct
 
 from covey.bounded import BoundedTable
 from covey.rate_limits import TokenBucket
@@ -72,12 +73,11 @@ class SwitchListener:
         """Handle the end of a member's last connection to the hub."""
 
 
-@dataclass(eq=False, slots=True)
-class _Connection:
+class _Connection(Struct, eq=False):
     routing_id: bytes
     member: UUID
     is_member: Callable[[], bool]
-    limit: TokenBucket = field(default_factory=lambda: TokenBucket(*_FORWARD_LIMIT))
+    limit: TokenBucket
 
 
 class DatagramSwitch:
@@ -102,7 +102,7 @@ class DatagramSwitch:
     def register(self, member: UUID, routing_id: bytes, place: str, is_member: Callable[[], bool]) -> None:
         """Record which member has authenticated on a connection; `is_member` returns False once it is revoked."""
         self._remove(place)
-        self._connections[place] = _Connection(routing_id, member, is_member)
+        self._connections[place] = _Connection(routing_id, member, is_member, TokenBucket(*_FORWARD_LIMIT))
 
     def unregister(self, place: str) -> None:
         """Handle the end of a connection."""

@@ -42,7 +42,7 @@ _Partner = asyncio.Future[socket.socket | None]
 """The second connection of a pair; None if the callee has left the hub."""
 
 
-class RelayHub:
+class RelayHub(Reception):
     """Relays between members that cannot reach each other.
 
     Args:
@@ -59,6 +59,7 @@ class RelayHub:
     Attributes:
         datagrams: forwards announcements between members.
         nonce: identifies this run of the hub in requests.
+        share: limits and counts the work of forwarding.
     """
 
     def __init__(
@@ -74,6 +75,7 @@ class RelayHub:
         backlog: Callable[[bytes], int] = lambda _client: 0,
         node: DatagramClient | None = None,
     ) -> None:
+        super().__init__(self._handle_connection)
         self.datagrams = DatagramSwitch(own, self._send_datagram, node or DatagramClient())
         self.nonce = os.urandom(wire.NONCE_SIZE)
         self._own = own
@@ -88,17 +90,11 @@ class RelayHub:
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
         self._board = Switchboard(self.nonce)
-        self._share = WorkShare()
-        self._reception = Reception(self._handle_connection)
+        self.share = WorkShare()
         self._pending: dict[bytes, tuple[CallMember, str, _Partner]] = {}
         """The calls that wait for their callee by ticket, with the caller's address."""
         self._invitations: Invitations[_Partner] = Invitations()
         self._verified_at: BoundedTable[UUID, float] = BoundedTable(MAX_PAIRS)
-
-    @property
-    def forwarded(self) -> int:
-        """The number of bytes that were forwarded."""
-        return self._share.forwarded
 
     def is_registered(self, member: UUID) -> bool:
         """Whether a member can be called here."""
@@ -121,10 +117,6 @@ class RelayHub:
             if any(self._silence(client) < waited for client in self._board.clients_of(member)):
                 return True
         return False
-
-    def close(self) -> None:
-        """Close all connections."""
-        self._reception.close()
 
     # -- gossip connections
 
@@ -189,15 +181,11 @@ class RelayHub:
 
     # -- connections to be joined
 
-    def accept(self, sock: socket.socket) -> None:
-        """Take a connection that begins with a relay message."""
-        self._reception.accept(sock)
-
     async def _handle_connection(self, sock: socket.socket, data: bytes) -> None:
         request = decode(data, self._sealing)
         if isinstance(request, CallMember | Invite) and request.nonce not in (None, self.nonce):
             await self._loop.sock_sendall(sock, bytes((CallAnswer.WRONG_NONCE,)) + self.nonce)
-            data = await self._reception.read(sock)
+            data = await self.read(sock)
             request = decode(data, self._sealing)
         if isinstance(request, CallMember | Invite):
             await self._handle_request(sock, request, data[HEAD_SIZE:])
@@ -278,7 +266,7 @@ class RelayHub:
         self, ends: tuple[socket.socket, socket.socket], member: UUID, proof: bytes, max_bytes: float = inf
     ) -> None:
         """Forward between two connections until they end, or the member that asked for it is revoked."""
-        splice = Splice(ends, self._share, max_bytes)
+        splice = Splice(ends, self.share, max_bytes)
         try:
             for end in ends:
                 end.send(bytes((CallAnswer.JOINED,)))  # Nothing was forwarded yet, so there is room.

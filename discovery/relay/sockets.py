@@ -125,11 +125,7 @@ async def read_exactly(sock: socket.socket, size: int) -> bytes:
 async def first_connected(
     attempts: Sequence[Coroutine[Any, Any, tuple[socket.socket, T]]],
 ) -> tuple[socket.socket, T]:
-    """Return the result of the first attempt that succeeds, and cancel the others.
-
-    Raises:
-        OSError: all have failed; this is the error of the first one.
-    """
+    """Return the result of the first attempt that succeeds, and cancel the others; else raise the first one's error."""
     tasks = [asyncio.create_task(attempt) for attempt in attempts]
     pending = set(tasks)
     try:

@@ -22,11 +22,7 @@ _MAX_REGISTRATIONS = 4
 
 
 class Switchboard:
-    """The members that can be called through a hub, the replay check for their requests, and their quotas.
-
-    Attributes:
-        nonce: identifies this run of the hub; requests must name it.
-    """
+    """The members that can be called through a hub, their quotas, and the replay check, which needs its `nonce`."""
 
     def __init__(self, nonce: bytes) -> None:
         self.nonce = nonce

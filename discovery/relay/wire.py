@@ -90,7 +90,6 @@ class Sealed(Value):
     """A message whose sender is authenticated."""
 
     uuid: UUID
-    """The sender."""
     sequence: int
     """The sender's wall clock in microseconds, and unique among its messages."""
 

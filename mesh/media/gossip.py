@@ -183,7 +183,6 @@ class PeerExchange:
             task.add_done_callback(self._tasks.discard)
 
     async def _query(self, address: str, *, is_on_link: bool) -> None:
-        """Query a hub until cancelled."""
         try:
             async with single_seed(self._context, address)(self._announcement, self._sighted) as source:
                 assert isinstance(source, GossipSource)

@@ -37,7 +37,6 @@ _MDNS_DELAY = 5.0
 _MDNS_ROUND = 1.4
 """Seconds for two queries and their answers. The answer to the first is a unicast, which another process may get."""
 _MDNS_GOODBYE_TIME = 0.3
-"""Seconds that mDNS takes for its goodbye."""
 _JITTER, _MAX_JITTER = 0.05, 1800.0
 """mDNS starts after a random delay of up to `_JITTER` seconds times the number of peers squared, because
 every node answers every other. `_MAX_JITTER` caps the delay."""
@@ -112,11 +111,7 @@ class Sources:
                 await source.source.reseal()
 
     async def ask(self, stack: AsyncExitStack, announcement: Announcement, address: str) -> None:
-        """Start querying a hub or seed for other nodes. Calling this again for the same one does nothing.
-
-        Raises:
-            EndpointError: its address is invalid.
-        """
+        """Start querying a hub or seed, unless that has started. Raises EndpointError if its address is invalid."""
         from .gossip import single_seed
 
         if address not in self._added_seeds:
@@ -196,11 +191,7 @@ class Sources:
 
 
 async def configured_media(discover: Discover, context: DiscoveryContext) -> tuple[Medium, ...]:
-    """Return the configured backends that this machine supports.
-
-    Raises:
-        ResourceError: only TIPC was chosen, and the kernel does not support it.
-    """
+    """Return the configured backends that this machine supports. Raises ResourceError if it lacks the only one."""
     media: list[Medium] = []
     if "beacon" in discover.media:
         media.append(beacons(context, is_only_backend=not discover.uses_servers))
@@ -224,11 +215,7 @@ async def configured_media(discover: Discover, context: DiscoveryContext) -> tup
 
 
 async def _tipc_media(discover: Discover, context: DiscoveryContext) -> list[Medium]:
-    """Return the TIPC backend if this machine is in a cluster, or if it was explicitly selected and works.
-
-    Raises:
-        ResourceError: it is the only backend, and the kernel does not support it.
-    """
+    """Return the TIPC backend if this machine is in a cluster, or if it was explicitly selected and works."""
     if discover.has_explicit_media:
         from covey.transports.tipc.availability import probe
 
@@ -254,6 +241,7 @@ class DelayedMdns:
     a caller is waiting for nodes that beacons have not found.
 
     Attributes:
+        urgent: set it to start now.
         round_end: the loop time by which running nodes have answered; infinite until mDNS has started.
     """
 
@@ -261,19 +249,10 @@ class DelayedMdns:
         self._announcement = announcement
         self._sink = sink
         self._context = context
-        self._urgent = asyncio.Event()
+        self.urgent = asyncio.Event()
         self.has_started = False
         self.round_end = inf
         self.source: MdnsSource | None = None
-
-    @property
-    def is_urgent(self) -> bool:
-        """Whether `hurry` was called."""
-        return self._urgent.is_set()
-
-    def hurry(self) -> None:
-        """Start now."""
-        self._urgent.set()
 
     async def __aenter__(self) -> Self:
         self._task = asyncio.create_task(self._run(), name="mdns")
@@ -291,7 +270,7 @@ class DelayedMdns:
     async def _run(self) -> None:
         try:
             async with asyncio.timeout(_MDNS_DELAY):
-                await self._urgent.wait()
+                await self.urgent.wait()
         except TimeoutError:
             await self._wait_jitter()
         await preload.load_modules(preload.MDNS)
@@ -301,9 +280,8 @@ class DelayedMdns:
         codec = SealedText(context.sealing.beacons()) if context.sealing else OpenText(context.mesh)
         ours, names = self._announcement, context.interfaces
         self.has_started = True
-        async with MdnsSource(
-            ours, self._sink, codec=codec, name=context.name, interfaces=names
-        ) as self.source:
+        source = MdnsSource(ours, self._sink, codec=codec, name=context.name, interfaces=names)
+        async with source as self.source:
             self.round_end = asyncio.get_running_loop().time() + _MDNS_ROUND
             await asyncio.Event().wait()
 
@@ -347,11 +325,7 @@ def is_in_cluster() -> bool:
 
 
 def beacons(context: DiscoveryContext, *, is_only_backend: bool = True) -> Medium:
-    """Return the UDP beacon backend: ZRE's own beacons, or sealed ones in a protected mesh.
-
-    Args:
-        is_only_backend: whether no seeds, hubs or etcd are configured as well.
-    """
+    """Return the UDP beacon backend: ZRE's own beacons, or sealed ones in a protected mesh."""
 
     def make(announcement: Announcement, sink: SightingSink) -> DiscoverySource:
         codec = context.sealing.beacons() if context.sealing is not None else None

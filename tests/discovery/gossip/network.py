@@ -55,15 +55,15 @@ class Network:
             core = self.cores[node := busy.pop()]
             self.reported[node] += [key for key, _ in iter(core.next_news, None)]
             self.reported[node] += iter(core.next_refreshed, None)
-            for outgoing in core.frames_to_send():
-                is_hub = isinstance(outgoing.to, int)
-                to = outgoing.to if is_hub else int.from_bytes(outgoing.to)
+            for recipient, frame in core.frames_to_send():
+                is_hub = isinstance(recipient, int)
+                to = recipient if is_hub else int.from_bytes(recipient)
                 if is_hub:
-                    self.cores[to].client_message(node.to_bytes(4), outgoing.frame, self.now)
+                    self.cores[to].client_message(node.to_bytes(4), frame, self.now)
                 else:
-                    self.cores[to].remote_message(node, outgoing.frame, self.now)
-                self.traffic[node] += len(outgoing.frame)
-                self.traffic[to] += len(outgoing.frame)
+                    self.cores[to].remote_message(node, frame, self.now)
+                self.traffic[node] += len(frame)
+                self.traffic[to] += len(frame)
                 busy.add(to)
 
     def found_through(self, hub: int) -> set[int]:

@@ -12,7 +12,7 @@ ANN, BOB = b"ann", b"bob"
 
 
 def sent(core: GossipCore) -> list[tuple[bytes | int, Message]]:
-    return [(outgoing.to, decode(outgoing.frame)) for outgoing in core.frames_to_send()]
+    return [(recipient, decode(frame)) for recipient, frame in core.frames_to_send()]
 
 
 def news(core: GossipCore) -> list[tuple[str, str]]:
@@ -201,12 +201,12 @@ def test_refreshes_do_not_loop_in_a_ring_of_hubs() -> None:
     for turn in range(40):
         now = 20.0 + turn / 100
         for number, core in enumerate(ring):
-            for outgoing in core.frames_to_send():
+            for recipient, frame in core.frames_to_send():
                 frames += 1
-                if outgoing.to == 0:
-                    ring[(number + 1) % 4].client_message(b"before", outgoing.frame, now)
+                if recipient == 0:
+                    ring[(number + 1) % 4].client_message(b"before", frame, now)
                 else:
-                    ring[number - 1].remote_message(0, outgoing.frame, now)
+                    ring[number - 1].remote_message(0, frame, now)
     assert frames <= 24
     assert all(len(core.store) == 1 for core in ring)
 
@@ -237,7 +237,7 @@ def test_clients_that_do_not_read_share_what_waits_for_them() -> None:
     core.frames_to_send()
     for number in range(100):
         core.client_message(b"c%d" % number, encode(ControlMessage.HELLO), 10.0 + number / 50)
-    frames = [outgoing.frame for outgoing in core.frames_to_send()]
+    frames = [frame for recipient, frame in core.frames_to_send()]
     assert len(frames) == 200
     assert len(set(map(id, frames))) <= 3
 

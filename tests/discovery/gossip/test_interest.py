@@ -99,7 +99,7 @@ def test_a_member_stops_receiving_refreshes_when_its_last_client_has_left() -> N
 
 
 def messages_to(core: GossipCore, to: bytes) -> list[object]:
-    return [decode(outgoing.frame) for outgoing in core.frames_to_send() if outgoing.to == to]
+    return [decode(frame) for recipient, frame in core.frames_to_send() if recipient == to]
 
 
 @pytest.mark.parametrize("hub_answers", [True, False])

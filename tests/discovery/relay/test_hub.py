@@ -107,7 +107,7 @@ async def test_what_one_end_sends_the_other_gets_both_ways(hub):
         sending = asyncio.create_task(loop.sock_sendall(source, data))
         assert await read_exactly(target, len(data)) == data
         await sending
-    assert hub.relay.forwarded == 2 * len(data)
+    assert hub.relay.share.forwarded == 2 * len(data)
 
 
 async def test_when_one_end_closes_so_does_the_other(hub):
