@@ -31,6 +31,12 @@ def test_no_subscriber_does_worse_in_a_generated_scenario(seed):
     assert not compare(generate(seed, max_bytes=2_000_000))[1]
 
 
+@pytest.mark.parametrize("size", [70_000, 300_000])
+def test_no_frame_waits_for_a_publisher_that_computes_for_a_second(size, log):
+    check([Stream(size=size, interval=1, count=4, computes=True)], [FAST] * 4, uplink=1000)
+    assert "this program blocks its event loop" in log.text
+
+
 def test_a_burst_is_sent_once_and_completely():
     assert check([Stream(size=65_536, count=1, burst=40)], [FAST] * 4, uplink=20).copies < 1.2
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
+from math import inf
 from typing import Final
 
 from covey.system.datagrams import enable_runs
@@ -25,6 +26,9 @@ class DatagramSender:
         sock: the socket.
         on_drained: called when `send` may be called again after it returned False.
         batches: whether to try segmentation offload.
+
+    Attributes:
+        idle_at: the event loop's time when waiting datagrams last found the kernel's queue empty.
     """
 
     def __init__(self, sock: socket.socket, on_drained: Callable[[], None], *, batches: bool = True) -> None:
@@ -34,6 +38,7 @@ class DatagramSender:
         self._loop = asyncio.get_running_loop()
         self._watcher = socket_watcher(self._loop)
         self._retry: asyncio.TimerHandle | None = None
+        self.idle_at = -inf
 
     @property
     def is_blocked(self) -> bool:
@@ -43,7 +48,9 @@ class DatagramSender:
     @property
     def is_busy(self) -> bool:
         """Whether more than a datagram or two are waiting for the link, here or in the kernel."""
-        return self.is_blocked or (COUNTS_UNACKNOWLEDGED and unacknowledged(self._sock) > _FEW_BYTES)
+        if not COUNTS_UNACKNOWLEDGED or (self.is_blocked and self._output.is_queue_full):
+            return self.is_blocked
+        return unacknowledged(self._sock) > _FEW_BYTES
 
     @property
     def waiting(self) -> int:
@@ -92,6 +99,8 @@ class DatagramSender:
 
     def _flush(self) -> None:
         self._stop_waiting()
+        if not self.is_busy:
+            self.idle_at = self._loop.time()
         if self._output.flush():
             self._on_drained()
         else:

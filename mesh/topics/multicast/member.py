@@ -53,12 +53,20 @@ class Failure(enum.Enum):
         "multicast was slower than TCP, because this program blocks its event loop; move long calls to a thread. "
         "If net.core.rmem_max is below 4194304 on the subscribers' machines, raising it also helps"
     )
+    LINK_SHARED = (
+        "multicast was slower than TCP, because other connections took most of this machine's link; "
+        "publish less, or let their subscribers use multicast too"
+    )
     LOSSY = "it loses too many datagrams"
     CANNOT_JOIN = "it cannot join the multicast group"
     FORGED = "it received forged datagrams"
     OVERFLOW = "its other topics had to wait too long for multicast"
 
 
+SLOWNESS: Final = (Failure.SLOW, Failure.LOSSY)
+"""The failures that a slow port causes."""
+OF_WHOLE_FEED: Final = (Failure.FEED_SLOW, Failure.LOOP_BLOCKED, Failure.LINK_SHARED)
+"""The failures of a feed that gives up."""
 _REQUESTED: Final = {
     Status.CANNOT_JOIN: Failure.CANNOT_JOIN,
     Status.FORGED: Failure.FORGED,
@@ -126,7 +134,7 @@ class Member:
         Args:
             report: from this member.
             sent: the number of the next datagram.
-            age: the ticks since the last datagram that it has heard was sent.
+            age: the ticks that the last datagram that it has heard took to reach it.
         """
         if report.status in _REQUESTED or report.heard > sent or report.received > sent:
             self.failure = _REQUESTED.get(report.status, Failure.FORGED)

@@ -2,12 +2,14 @@
 
 Connections would go on sending while a feed waits for a report, or for the publisher's event loop. So the feed falls
 behind whenever it has frames queued and its link is idle. While it keeps the link busy it gains, because connections
-would have to share the link among their copies.
+would have to share the link among their copies, unless other traffic leaves it less than one of those would get.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Mapping
+from math import exp
+from typing import Final, NamedTuple
 
 MAX_DELAY: Final = 0.35
 """Seconds by which a feed may fall behind. The rest of the promised half second is for the change of transport."""
@@ -21,6 +23,47 @@ _MIN_CPU_RATE: Final = 50e6
 """Bytes per second. If sending took longer, the process was preempted, which would have delayed connections alike."""
 _PAUSE: Final = 0.06
 """A feed that is waiting gets a turn more often than this, unless the event loop is blocked."""
+_SHARE_MEMORY: Final = 0.5
+"""The time constant, in seconds, of the average that gives a feed's share of its link."""
+
+
+class Flow(NamedTuple):
+    """A connection or a feed: the bytes that it has sent so far, and the number of subscribers that it serves."""
+
+    sent: int
+    subscribers: int
+
+
+class LinkShare:
+    """Measures how a feed with a queue shares its link with the publisher's other traffic.
+
+    Attributes:
+        fraction: the feed's part of the bytes.
+        rivals: the number of other subscribers that compete for the link. Light traffic counts in part.
+        sampled_at: the time of the last sample.
+    """
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Start again, because a feed without a queue takes less than it could get."""
+        self.fraction, self.rivals, self.sampled_at = 1.0, 0.0, 0.0
+        self._flows: Mapping[object, Flow] = {}
+        self._recent: dict[object, float] = {}
+
+    def record(self, now: float, flows: Mapping[object, Flow], own: object) -> None:
+        """Add a sample of all flows on the link, including the feed's `own`."""
+        weight, before = exp(min(0.0, self.sampled_at - now) / _SHARE_MEMORY), self._flows
+        self.sampled_at, self._flows = now, flows
+        self._recent = recent = {
+            key: weight * self._recent.get(key, 0.0) + max(0, flow.sent - before.get(key, flow).sent)
+            for key, flow in flows.items()
+        }
+        if (sent := recent.get(own, 0.0)) > 0:
+            self.fraction = sent / sum(recent.values())
+            others = (key for key in flows if key is not own)
+            self.rivals = sum(flows[key].subscribers * min(1.0, recent[key] / sent) for key in others)
 
 
 class Pace:
@@ -31,12 +74,15 @@ class Pace:
     Attributes:
         delay: the estimate in seconds; negative if the feed is ahead.
         is_too_slow: whether the feed must give up.
+        is_waiting: whether the last attempt to send left frames in its queue.
+        share: the owner updates this while the feed has a queue.
     """
 
     def __init__(self, now: float) -> None:
         self.delay = self._paused = 0.0
-        self.is_too_slow = self._is_waiting = self._is_recovering = False
+        self.is_too_slow = self.is_waiting = self._is_recovering = False
         self._at, self._gain = now, 1.0
+        self.share = LinkShare()
 
     @property
     def is_ahead(self) -> bool:
@@ -48,25 +94,32 @@ class Pace:
         """Whether the publisher itself caused most of the delay."""
         return 2 * self._paused > self.delay
 
+    @property
+    def is_outpaced(self) -> bool:
+        """Whether the feed gets less of a busy link than each of its members' connections would."""
+        return self._gain < 1
+
     def begin_recovery(self) -> None:
         """Note that the cause of the delay is gone. This counts once until the feed has caught up."""
         if not self._is_recovering:
             self.delay, self._is_recovering = min(self.delay, MAX_DELAY - _RECOVERY_TIME), True
 
-    def resume(self, now: float, members: int, *, is_link_busy: bool) -> None:
+    def resume(self, now: float, members: int, *, is_link_busy: bool, idle_at: float) -> None:
         """Account for the time since `suspend`.
 
         Args:
             now: monotonic seconds.
             members: the number of connections that the feed replaces.
             is_link_busy: whether datagrams from before `suspend` are still waiting for the link.
+            idle_at: when the kernel was last found to have run out of datagrams before it was given more.
         """
+        is_link_busy &= idle_at < self._at + _PAUSE
         elapsed, self._at = now - self._at, now
         # Slow members would leave part of their share to the others, so only about half of the copies count.
-        self._gain = (members + 1) / 2
+        self._gain = min(members + 1, self.share.fraction * (members + 1 + self.share.rivals)) / 2
         self._advance(elapsed, self._gain if is_link_busy else 0.0)
-        is_losing = self._is_waiting and not is_link_busy
-        if is_losing and elapsed > _PAUSE:
+        is_losing = self.is_waiting and (self.is_outpaced or not is_link_busy)
+        if is_losing and not is_link_busy and elapsed > _PAUSE:
             self._paused += elapsed
         # The next chance to give up may be as far away as the last one was.
         self.is_too_slow = is_losing and self.delay + min(elapsed, MAX_DELAY / 2) > MAX_DELAY
@@ -79,10 +132,10 @@ class Pace:
             sent: the bytes that were sent meanwhile.
             is_waiting: whether the feed holds frames that a member could use.
         """
-        elapsed, self._at, self._is_waiting = now - self._at, now, is_waiting
+        elapsed, self._at, self.is_waiting = now - self._at, now, is_waiting
         self._advance(min(elapsed, sent / _MIN_CPU_RATE), min(self._gain, _MAX_CPU_GAIN))
 
     def _advance(self, elapsed: float, gain: float) -> None:
         self.delay = max(self.delay + elapsed * (1 - gain), -_MAX_LEAD)
-        if not self._is_waiting:
+        if not self.is_waiting:
             self.delay, self._paused, self._is_recovering = min(self.delay, 0.0), 0.0, False

@@ -177,31 +177,31 @@ class FeedSender:
         for member in members:
             self._send_urgent(member, wire.MOVE.pack(Kind.MOVE, group))
 
-    def handle_report(self, member: Member, report: Report) -> bool:
+    def handle_report(self, member: Member, report: Report, *, is_link_busy: bool = False) -> bool:
         """Retransmit what a member is missing, and return whether the next record was waiting only for this report.
 
-        Acknowledged records are released later, once per round of reports.
+        Acknowledged records are released later, once per round of reports. If `is_link_busy`, datagrams also wait in
+        the publisher's own interface, so a member's delay is counted from the fastest one's report.
         """
         had_joined = member.has_joined
-        for begin, end in member.handle_report(report, self._next, self._age_of(report.heard - 1)):
+        age = self._lag_at(report.heard) if is_link_busy else self._age_of(report.heard - 1)
+        for begin, end in member.handle_report(report, self._next, age):
             self._repair(member, begin, end)
         self._wants_probe |= not (had_joined or member.is_reached)
         self._has_new_reports = True
         if member.is_started and member.failure is None and report.heard and report.status is Status.OK:
             member.check_lag(self._lag_at(member.heard))
+            if not self._first_heard or self._first_heard[-1][0] < member.heard:
+                self._first_heard.append((member.heard, self._ticks))
         if member not in self._full or member.limit < self._record_end:
             return False
         self._full.remove(member)
         return not self._full
 
     def _lag_at(self, heard: int) -> int:
-        """Note a member's progress, and return the ticks since another one reported more."""
+        """Return the ticks since a member first reported more than `heard`."""
         index = bisect_right(self._first_heard, heard, key=_HEARD_OF)
-        if index < len(self._first_heard):
-            return self._ticks - self._first_heard[index][1]
-        if not index or self._first_heard[-1][0] < heard:
-            self._first_heard.append((heard, self._ticks))
-        return 0
+        return self._ticks - self._first_heard[index][1] if index < len(self._first_heard) else 0
 
     def _age_of(self, number: int) -> int:
         """Return the ticks since a datagram was sent; 0 if it is not held."""
@@ -377,19 +377,20 @@ class FeedSender:
             return 1
         return _BURST_TAIL_TICKS if self._next - self._burst_start >= _BURST else _TAIL_TICKS
 
-    def tick(self, elapsed: int = 1, *, blame: float = 1.0) -> list[Member]:
+    def tick(self, elapsed: int = 1, *, blame: float = 1.0, is_link_busy: bool = False) -> list[Member]:
         """Advance all timeouts, and return the members that have failed. Members' timers advance by only one tick.
 
         Args:
             elapsed: the ticks since the last call.
-            blame: how much this tick counts against members that hold up the others; 0 if the link is busy anyway.
+            blame: how much this tick counts against members that hold up the others; 0 if the feed cannot send anyway.
+            is_link_busy: whether datagrams are waiting for the link, so that no member can have heard them.
         """
         if self._has_new_reports:
             self._release()
         self._ticks += elapsed
         if self._ticks >= self._key_ticks:
             self._key_end = 0
-        holding, lagging = self._holding_others() if blame else set(), self.lagging()
+        holding, lagging = self._holding_others(is_link_busy=is_link_busy) if blame else set(), self.lagging()
         self.is_held = bool(holding)
         for member in lagging:
             if not self.queue:
@@ -421,10 +422,16 @@ class FeedSender:
         elif self._announced < self._next and (is_burst or self._idle_ticks >= _TAIL_TICKS):
             self._wants_heartbeat = True
 
-    def _holding_others(self) -> set[Member]:
-        """Return the members that have no room for the next record, if any other has."""
+    def _holding_others(self, *, is_link_busy: bool) -> set[Member]:
+        """Return the members that have no room for the next record, if any other has.
+
+        On a busy link, only those count that have heard less than another. They cost the feed its share of the link.
+        """
         full = self._members_without_room() if self.queue else set()
-        return full if len(full) < len(self._started) else set()
+        if len(full) == len(self._started):
+            return set()
+        fastest = max(member.heard for member in self._started)
+        return {member for member in full if member.heard < fastest or not is_link_busy}
 
 
 def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) -> bytes:

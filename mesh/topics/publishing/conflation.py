@@ -59,6 +59,7 @@ class Conflator:
         """The unanswered tokens, each with the bytes sent before it."""
         self._min_round_trip = inf
         self.replaced, self.round_trip = 0, 0.0
+        self._is_paused = False
 
     def offer(self, topic: bytes, frame: Message, skipped: int) -> None:
         """Send a message, or hold it back. `skipped` counts the skipped messages immediately before it."""
@@ -89,9 +90,28 @@ class Conflator:
             self._window = max(_MIN_WINDOW, self._window // 2)
         elif self._held and round_trip < self._min_round_trip + _LOW_DELAY:
             self._window = min(_MAX_WINDOW, self._window + min(self._window, self._acknowledged - before))
+        self._release_into_window()
+
+    def _release_into_window(self) -> None:
         while self._held and self._has_room():
             self._release_oldest()
         self._sync()
+
+    def set_paused(self, *, is_paused: bool) -> None:
+        """Hold back all messages, or stop doing so."""
+        was_paused, self._is_paused = self._is_paused, is_paused
+        if was_paused and not is_paused:
+            self._release_into_window()
+
+    def take_over(self, feed: Conflator, in_flight: int) -> None:
+        """Continue for a subscriber that has left a feed, whose last `in_flight` bytes are now on the connection."""
+        self._held.update(feed._held)
+        self._sent += in_flight
+        self._release_into_window()
+
+    def clear(self) -> None:
+        """Forget the held messages, because all recipients have taken them over."""
+        self._held.clear()
 
     def release_all(self) -> None:
         """Send all held messages, because a frame follows that must not overtake them."""
@@ -99,14 +119,13 @@ class Conflator:
             self._release_oldest()
         self._sync()
 
-    def release(self, topic: bytes) -> None:
-        """Send the held message of a topic, if any, because a newer one bypasses conflation."""
-        if topic in self._held:
-            self._held.move_to_end(topic, last=False)
-            self._release_oldest()
+    def skip(self, topic: bytes) -> None:
+        """Skip the held message of a topic, if any, because a feed carries a newer one."""
+        if (held := self._held.pop(topic, None)) is not None:
+            self._connection.send_control(SKIPPED_HEAD.pack(Kind.SKIPPED, 0, held[1] + 1) + topic)
 
     def _has_room(self) -> bool:
-        return self._sent - self._acknowledged < self._window
+        return self._sent - self._acknowledged < self._window and not self._is_paused
 
     def _release_oldest(self) -> None:
         topic, (frame, skipped) = self._held.popitem(last=False)

@@ -13,7 +13,8 @@ from covey.system.interfaces import interface_addresses, is_wireless
 
 from ..host import TopicHost
 from ..multicast import network
-from ..multicast.member import Failure
+from ..multicast.member import OF_WHOLE_FEED, SLOWNESS, Failure
+from ..multicast.pace import MAX_DELAY
 from .lag import ConnectionLag, keeps_up
 from .subscriber import TopicSubscriber
 
@@ -64,9 +65,10 @@ class Eligibility:
                 lags[subscriber] = self._lag_of(subscriber).seconds()
                 best[link] = min(best.get(link, inf), lags[subscriber])
         for subscriber, lag in lags.items():
-            if now < self._candidates[subscriber].retry_at:
+            candidate = self._candidates[subscriber]
+            if now < candidate.retry_at:
                 del links[subscriber]
-            elif not keeps_up(lag, best[links[subscriber]]):
+            elif not keeps_up(lag, best[links[subscriber]], was_slow=candidate.failure in SLOWNESS):
                 del links[subscriber]
                 if not self.has_failed(subscriber):
                     self.explain(subscriber, Failure.SLOW.value)
@@ -83,11 +85,15 @@ class Eligibility:
             if candidate.lag is not None:
                 candidate.lag.measure()
 
-    def note_blocked_loop(self, now: float) -> None:
-        """Postpone new offers to those whose feed gave up because of the event loop, which is still being blocked."""
-        for candidate in self._candidates.values():
-            if candidate.failure is Failure.LOOP_BLOCKED and candidate.lag is not None:
+    def note_blocked_loop(self, now: float, seconds: float) -> None:
+        """Postpone offers while the program blocks its event loop for longer than a feed can tolerate."""
+        for subscriber, candidate in self._candidates.items():
+            if candidate.lag is None:
+                continue
+            if candidate.failure is Failure.LOOP_BLOCKED:
                 candidate.failed_at, candidate.retry_at = now, now + candidate.retry_delay
+            elif seconds > MAX_DELAY and not self.has_failed(subscriber):
+                self.record_failure(subscriber, Failure.LOOP_BLOCKED, now)
 
     def _permitted(
         self, subscribers: Iterable[TopicSubscriber], now: float
@@ -111,13 +117,13 @@ class Eligibility:
 
     def _link_to(self, subscriber: TopicSubscriber) -> Interface | None:
         candidate = self._candidates[subscriber]
-        if not subscriber.takes_multicast:
-            self.explain(subscriber, "it has multicast turned off, or is an older version")
-            return None
         if subscriber.pipe is None:
             return None
         if candidate.link not in self._interfaces:
             candidate.link = network.shared_link(subscriber.pipe, self._interfaces)
+        if not subscriber.takes_multicast:
+            self.explain(subscriber, "it has multicast turned off, or is an older version")
+            return None
         if candidate.link is None:
             self.explain(subscriber, "it is on this machine, or not on a multicast-capable link")
         return candidate.link
@@ -135,6 +141,10 @@ class Eligibility:
                 return f"{name!r} at {address} may use Wi-Fi"
         return ""
 
+    def subscribers_on(self, link: Interface) -> list[TopicSubscriber]:
+        """Return the subscribers of busy topics on a link, whether they are eligible or not."""
+        return [subscriber for subscriber, candidate in self._candidates.items() if candidate.link == link]
+
     def has_failed(self, subscriber: TopicSubscriber) -> bool:
         """Return whether multicast has ever failed for a subscriber's connection."""
         return self._candidates[subscriber].retry_delay > 0
@@ -142,7 +152,7 @@ class Eligibility:
     def has_lost_feed(self, subscriber: TopicSubscriber) -> bool:
         """Return whether a subscriber is on its connection because its whole feed gave up."""
         candidate = self._candidates[subscriber]
-        return candidate.lag is not None and candidate.failure in (Failure.FEED_SLOW, Failure.LOOP_BLOCKED)
+        return candidate.lag is not None and candidate.failure in OF_WHOLE_FEED
 
     def record_failure(self, subscriber: TopicSubscriber, failure: Failure | str, now: float) -> None:
         """Log why multicast failed for a subscriber, and make it ineligible for a while."""

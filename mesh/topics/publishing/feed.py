@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
 from time import monotonic_ns
@@ -17,13 +17,13 @@ from covey.transports.link import Message, message_size
 from covey.transports.stream import StreamLink
 
 from ..multicast import network
-from ..multicast.member import TICK, Failure, Member
-from ..multicast.pace import Pace
+from ..multicast.member import SLOWNESS, TICK, Failure, Member
+from ..multicast.pace import Flow, Pace
 from ..multicast.sender import FeedSender
 from ..multicast.wire import MIN_DATAGRAM_SIZE, Report
 from ..wire import MULTICAST_PROPERTY, Kind
 from .conflation import Conflator
-from .lag import LagMeter, backlog_of, delivered_by
+from .lag import SMALL_BACKLOG, UNFAIRNESS, LagMeter, backlog_of, delivered_by
 from .subscriber import TopicSubscriber
 
 _MAX_FRAMES, _MAX_BYTES = 10_000, 256 << 20
@@ -44,6 +44,10 @@ _FULL_FOR, _CONTENDED_FOR = 0.2, 30.0
 time. Such a loss may have happened in the interface's own queue, which reports it only for single datagrams."""
 _SATURATED_AFTER = 0.5
 """A link is saturated if datagrams have been waiting for it for this many seconds without a break."""
+_QUEUEING_AFTER = 0.1
+"""After this many seconds of that, the interface's queue may be what delays the members' reports."""
+_DRAIN_GRACE = 0.1
+"""Seconds for which a new feed waits for the other connections, after the first has delivered its backlog."""
 _JOIN_TIME = 0.03
 """Seconds that members get to join a new group, and switches to learn of it."""
 
@@ -72,12 +76,22 @@ class FeedSlot:
         """The number of messages that the feed had carried when the subscriber was admitted."""
         self.drained_at = 0
         """The position of the last byte that was written to its connection before it was admitted."""
+        self.was_idle = backlog_of(pipe) <= SMALL_BACKLOG
+        """Whether its connection had no backlog when the offer was made."""
+        self.trusted_until = -inf
+        """Until then, an answer to the offer admits it without a probe."""
         self._urgent_bytes = 0
+        self._offered_at, self._delivered_before = asyncio.get_running_loop().time(), delivered_by(pipe)
+
+    def rate(self, now: float) -> float:
+        """Return the bytes per second that its connection has delivered since the offer."""
+        return (delivered_by(self.pipe) - self._delivered_before) / max(now - self._offered_at, TICK)
 
     @property
     def is_drained(self) -> bool:
         """Whether its connection has delivered what precedes its first frame of the feed."""
-        remaining = self.drained_at - delivered_by(self.pipe)
+        pipe = self.pipe
+        remaining = self.drained_at - delivered_by(pipe) if self.is_admitted else backlog_of(pipe)
         return remaining <= _CONGESTED_BYTES or not _is_congested(self.pipe)
 
     @property
@@ -136,8 +150,10 @@ class MulticastFeed:
         is_protected: whether records are encrypted.
         on_change: called with the slot of a member that was admitted or has left.
         on_room: called when the queue has become shorter.
+        traffic: returns the publisher's feeds and connections on the link.
 
     Attributes:
+        sent: the bytes in its datagrams so far.
         is_leaving: set by the owner when little time is left, so that the feed tolerates slow members for less time.
 
     Raises:
@@ -151,8 +167,10 @@ class MulticastFeed:
         is_protected: bool,
         on_change: Callable[[FeedSlot], None],
         on_room: Callable[[MulticastFeed], None],
+        traffic: Callable[[], Mapping[object, Flow]],
     ) -> None:
         self.link, self._on_change, self._on_room = link, on_change, on_room
+        self._traffic, self.sent = traffic, 0
         sealer = None
         if is_protected:
             from ..multicast.sealing import Sealer
@@ -174,13 +192,16 @@ class MulticastFeed:
         self.opened_at = self._loop.time()
         self.pace = Pace(self.opened_at)
         self._meter = LagMeter(self.conflator)
-        self._idle_at = self.opened_at
-        """When the link was last seen without a queue."""
+        self._checked_at = self._idle_at = self.opened_at
+        """When the connections' backlogs were last looked at, and when the link was last seen without a queue."""
         self._timer: asyncio.TimerHandle | None = None
         self._yields = True
-        """Whether all members still have earlier messages on their connections. The feed leaves the link to those."""
+        """Whether the members still have earlier messages on their connections. The feed leaves the link to those."""
+        self._yields_until, self._best_rate = inf, 0.0
+        """When it stops yielding because one of those connections has finished, and that one's bytes per second."""
+        self.conflator.set_paused(is_paused=True)
         self._is_scheduled = self._is_closed = self._is_waited_for = self._must_move = False
-        self._is_full = self._is_contended = self._is_loaded = self.is_leaving = False
+        self._is_full = self._is_contended = self._is_loaded = self._is_queueing = self.is_leaving = False
         self._blocked_at = self._contended_at = self._moving_until = -inf
         self._overdraft = self._overdraft_since = 0
         """The weight of the `wait=True` messages admitted to a long queue, and the frame at which that count began."""
@@ -225,47 +246,86 @@ class MulticastFeed:
         if self._group != self.sender.feed:
             self.sender.move([slot.member], self._group)
         self.write_output()
+        slot.pipe.flush()  # A message that follows in this iteration would otherwise not be sent at once.
 
     def admit(self, slot: FeedSlot) -> None:
         """Send a subscriber's messages through the feed from now on. If it has not answered yet, they wait for that."""
-        slot.subscriber.release_held()
+        self.conflator.release_all()  # It has these messages, or newer ones.
         slot.published_before = self.sender.queue.published
         slot.drained_at = delivered_by(slot.pipe) + backlog_of(slot.pipe)
         self.sender.admit(slot.member)
-        self._yields = self._yields and not slot.is_drained
         self._on_change(slot)
+        self._check_yielding()
+
+    def _start_yielding(self) -> None:
+        self._yields, self._yields_until = True, inf
+        self.conflator.set_paused(is_paused=True)
+
+    def _check_yielding(self) -> None:
+        """Begin to send when the connections have delivered their backlogs, or soon after the first one has.
+
+        A connection that is far slower than that one has a slow port, which the feed would flood.
+        """
+        if not self._yields:
+            return
+        now = self._loop.time()
+        checked_at, self._checked_at = self._checked_at, now
+        if self._yields_until == inf:
+            if not (drained := [slot for slot in self.admitted if slot.is_drained]):
+                return
+            self._yields_until, self._best_rate = (
+                checked_at + _DRAIN_GRACE,
+                max(slot.rate(now) for slot in drained),
+            )
+        behind = [slot for slot in self.slots.values() if not slot.is_drained]
+        if behind and now < self._yields_until:
+            return
+        self._yields = False
+        for slot in behind:
+            if slot.rate(now) * UNFAIRNESS < self._best_rate:
+                slot.member.failure = Failure.SLOW
+                self.dismiss(slot)
+        self.conflator.set_paused(is_paused=self._yields)
 
     def dismiss(self, slot: FeedSlot) -> None:
         """Move a subscriber back to its connection, and resend all frames that it has not acknowledged."""
-        self.conflator.release_all()
+        if not slot.is_connected:
+            self.conflator.release_all()
         if slot.member not in self.sender.members:  # Its connection broke while frames were written.
             return
         member, subscriber = slot.member, slot.subscriber
         if subscriber.was_cut_off and not slot.is_connected:
             subscriber.in_transit += sum(entry.messages for entry in self.sender.unacknowledged(member))
-        is_slow = member.is_reached and member.failure in (Failure.SLOW, Failure.LOSSY)
+        is_slow = member.is_reached and member.failure in SLOWNESS
         self._must_move |= member.has_joined and slot.is_connected
         if member.holding:
             self.pace.begin_recovery()
         skips = subscriber.conflates if is_slow and subscriber.latest else None
         self.sender.dismiss(member, is_connected=slot.is_connected, skips=skips)
+        rest = sum(message_size(output.frame) for output in self.sender.output if output.member is member)
         self.write_output()
         del self.slots[slot.member]
         slot.subscriber.feed_slot = None
         if slot.is_admitted:
             slot.subscriber.written += self.sender.queue.published - slot.published_before
-        self._yields = not any(other.is_drained for other in self.admitted)
+            if slot.is_connected and subscriber.latest:
+                subscriber.conflator.take_over(self.conflator, rest)
+        if not (admitted := self.admitted):
+            self.conflator.clear()
+        if not any(other.is_drained for other in admitted):
+            self._start_yielding()
         self._on_change(slot)
         self._send_soon()
 
     def handle_report(self, slot: FeedSlot, report: Report) -> None:
         """Handle a member's report."""
-        if report.gaps and (now := self._loop.time()) < self._blocked_at + _FULL_FOR:
+        now = self._loop.time()
+        if report.gaps and now < self._blocked_at + _FULL_FOR:
             self._is_contended, self._contended_at = True, now
-        is_unblocked = self.sender.handle_report(slot.member, report)
+        is_unblocked = self.sender.handle_report(slot.member, report, is_link_busy=self._is_queueing)
         if slot.member.failure is not None:
             self.dismiss(slot)
-        elif slot.member.is_reached and not slot.is_admitted:
+        elif not slot.is_admitted and (slot.member.is_reached or now < slot.trusted_until):
             self.admit(slot)
         self._acknowledge(is_held=False)
         if is_unblocked:
@@ -354,11 +414,24 @@ class MulticastFeed:
         self._is_scheduled = False
         if self._is_closed:
             return
+        self._check_yielding()
         sender, now, taken, sent = self.sender, self._loop.time(), self.sender.queue.taken, 0
         # Asking the kernel about the link is not worth a system call for each small message.
         is_link_busy = self._is_loaded and self._socket.is_busy
-        self.pace.resume(now, len(self.slots), is_link_busy=is_link_busy)
+        if self.pace.is_waiting and now >= self.pace.share.sampled_at + TICK:
+            if self._yields:
+                self.pace.share.reset()
+            self.pace.share.record(now, self._traffic(), self)
+        # Until a connection has finished, they all do just what they would do without the feed.
+        is_neutral = self._yields and self._yields_until == inf
+        self.pace.resume(
+            now,
+            1 if is_neutral else len(self.slots),
+            is_link_busy=is_link_busy or is_neutral,
+            idle_at=self._socket.idle_at,
+        )
         self._idle_at = self._idle_at if is_link_busy else now
+        self._is_queueing = now > self._idle_at + _QUEUEING_AFTER
         if self._must_move:
             # A switch would go on flooding the port of a former member for seconds, or for as long as it is stopped.
             self._move(int.from_bytes(os.urandom(4)))
@@ -368,10 +441,13 @@ class MulticastFeed:
             if not socket.send(datagrams, sender.size, singly=self._is_contended):
                 self._blocked_at = self._loop.time()
         self.write_output()
+        self.sent += sent
+        if not sender.queue:
+            self.pace.share.reset()
         self._is_loaded = is_link_busy or sent > (sender.size if sender.queue else _CONGESTED_BYTES)
         if self.pace.is_too_slow and sender.queue:
             self._give_up()
-        self.pace.suspend(self._loop.time(), sent, is_waiting=bool(sender.queue) and not self._yields)
+        self.pace.suspend(self._loop.time(), sent, is_waiting=bool(sender.queue))
         if self._timer is None and sender.needs_ticks:
             ticks = sender.ticks_to_sleep
             self._timer = self._loop.call_later(ticks * TICK, self._tick, ticks)
@@ -396,21 +472,24 @@ class MulticastFeed:
         self.send()
 
     def _give_up(self) -> None:
-        failure = Failure.LOOP_BLOCKED if self.pace.blames_event_loop else Failure.FEED_SLOW
-        for slot in self.admitted:
+        failure = Failure.LINK_SHARED if self.pace.is_outpaced else Failure.FEED_SLOW
+        failure = Failure.LOOP_BLOCKED if self.pace.blames_event_loop else failure
+        for slot in (slots := self.admitted):
             slot.member.fail(failure)
             self.dismiss(slot)
+        for slot in slots:
+            slot.pipe.flush()  # The program may block the event loop before its next iteration.
 
     def _tick(self, ticks: int) -> None:
         self._timer, now, sender = None, self._loop.time(), self.sender
         self._is_contended &= now < self._contended_at + _CONTENDED_FOR
-        self._yields = self._yields and not any(slot.is_drained for slot in self.admitted)
         is_link_busy = self._is_loaded and self._socket.is_busy
         is_link_full = is_link_busy or now < self._blocked_at + _FULL_FOR
         for member in sender.lagging():
             member.is_congested = is_link_full or _is_congested(self.slots[member].pipe)
         blame = _LEAVING_BLAME if self.is_leaving else _AHEAD_BLAME if self.pace.is_ahead else 1.0
-        for member in sender.tick(ticks, blame=0.0 if is_link_busy or self._yields else blame):
+        can_send = not (self._socket.is_blocked or self._yields)
+        for member in sender.tick(ticks, blame=blame * can_send, is_link_busy=is_link_busy):
             if member in self.slots:
                 self.dismiss(self.slots[member])
         self._acknowledge(is_held=sender.is_held)
@@ -419,6 +498,7 @@ class MulticastFeed:
     def close(self) -> None:
         """Move all members back to their connections, and close the socket."""
         self._is_closed = True
+        self.conflator.release_all()
         self._socket.close()
         if self._timer is not None:
             self._timer.cancel()

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from heapq import nlargest
 from itertools import count
 from math import inf
@@ -19,10 +20,11 @@ from covey.transports.link import Message, message_size
 from ..host import TopicHost
 from ..multicast.grouping import group
 from ..multicast.member import Failure
+from ..multicast.pace import Flow
 from ..properties import WAITED
 from .eligibility import Eligibility
 from .feed import FeedSlot, MulticastFeed, can_be_offered
-from .lag import SMALL_BACKLOG, backlog_of
+from .lag import delivered_by
 from .subscriber import TopicSubscriber
 from .table import TopicTable
 from .topic import Topic
@@ -41,6 +43,9 @@ _BUSY_FOR = 10.0
 _HEAVY_WRITE, _NEW_FOR = 128 << 10, 0.1
 """If this many bytes are published within so many seconds after a feed was opened, their copies could fill the link. So
 they wait for the subscribers' answers instead."""
+_MAX_FIRST_COPIES = 4 << 20
+"""The bytes that the copies of each topic's first message may add up to, before these wait as well. Waiting needs the
+event loop, and only the time after a message shows whether the program blocks it."""
 _MIN_REMAINING = 2
 """Minimum number of members for a feed to continue, or to resume after it gave up."""
 _MAX_FEEDS, _MAX_AUDIENCES = 16, 64
@@ -121,6 +126,8 @@ class Feeds:
         self._explained: set[str] = set()
         """The busy topics for which the log has said why they bypass the feeds."""
         self._sent_all_at: dict[MulticastFeed, float] = {}
+        self._first_copies: dict[str, int] = {}
+        """By topic, the bytes in the copies of its first message after the newest feed was opened."""
 
     # -- messages
 
@@ -140,7 +147,7 @@ class Feeds:
         for feed, members, is_conflated in route.feeds:
             if is_conflated:
                 for member in members:
-                    member.subscriber.conflator.release(topic.encoded)
+                    member.subscriber.conflator.skip(topic.encoded)
                 feed.conflator.offer(topic.encoded, topic.newest_in(frames[-1]), len(frames) * messages - 1)
             elif flags < WAITED and feed.is_full:
                 self._miss(topic, members, len(frames) * messages)
@@ -195,16 +202,18 @@ class Feeds:
     # -- grouping
 
     def _add_load(self, topic: Topic, audience: _Audience, size: int) -> None:
-        before = self._loads.get(audience, 0)
-        self._loads[audience] = load = before + size + _COST_OF_WRITE
+        self._loads[audience] = load = self._loads.get(audience, 0) + size + _COST_OF_WRITE
         if load >= _BUSY_LOAD and not self._is_leaving:
             is_new = audience not in self._busy
             if is_new:
                 self._busy[audience] = _Load(topic, load, self._loop.time() + _BUSY_FOR)
                 if len(self._busy) <= _MAX_AUDIENCES:
                     self._regroup()
-            if before <= _HEAVY_WRITE < load:
-                self._admit_early()
+            if self._feeds and self._loop.time() < self._feeds[-1].opened_at + _NEW_FOR:
+                copies, is_repeated = self._first_copies, topic.name in self._first_copies
+                copies.setdefault(topic.name, size * len(topic.pipes))
+                if load > _HEAVY_WRITE:
+                    self._admit_early(is_burst=is_repeated, is_large=sum(copies.values()) > _MAX_FIRST_COPIES)
             if self._wants_measurement:
                 self._wants_measurement = False
                 self._loop.call_soon(self._eligibility.measure)
@@ -213,18 +222,22 @@ class Feeds:
         if self._timer is None:
             self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review)
 
-    def _admit_early(self) -> None:
+    def _admit_early(self, *, is_burst: bool, is_large: bool) -> None:
+        """Admit the subscribers of new feeds when they answer the offer, or at once if the load cannot wait."""
         for feed in self._feeds:
-            if self._loop.time() >= feed.opened_at + _NEW_FOR:
+            if self._loop.time() >= (until := feed.opened_at + _NEW_FOR):
                 continue
+            # If others have answered already, one that has not is probably stopped.
+            must_wait = is_large or (is_burst and not any(member.has_joined for member in feed.slots))
             for slot in list(feed.slots.values()):
-                is_new = not (slot.is_admitted or self._eligibility.has_failed(slot.subscriber))
-                if is_new and backlog_of(slot.pipe) <= SMALL_BACKLOG:
-                    feed.admit(slot)
+                if slot.was_idle and not (slot.is_admitted or self._eligibility.has_failed(slot.subscriber)):
+                    slot.trusted_until = until
+                    if must_wait or slot.member.has_joined:
+                        feed.admit(slot)
 
     def _check_loop(self, due: float) -> None:
         if (now := self._loop.time()) > due + _MAX_TIMER_DELAY:
-            self._eligibility.note_blocked_loop(now)
+            self._eligibility.note_blocked_loop(now, now - due)
 
     def _review(self) -> None:
         now, busy = self._loop.time(), dict[_Audience, _Load]()
@@ -339,6 +352,7 @@ class Feeds:
                 is_protected=self._host.is_protected,
                 on_change=self._on_change,
                 on_room=self._on_feed_room,
+                traffic=partial(self._traffic_on, link),
             )
         except ResourceError as error:
             for subscriber in subscribers:
@@ -347,7 +361,14 @@ class Feeds:
                 )
             return None
         self._feeds.append(feed)
+        self._first_copies, self._wants_measurement = {}, True
         return feed
+
+    def _traffic_on(self, link: Interface) -> dict[object, Flow]:
+        """Return the feeds on a link, and the connections that carry busy topics over it."""
+        pipes = (subscriber.pipe for subscriber in self._eligibility.subscribers_on(link))
+        flows: dict[object, Flow] = {pipe: Flow(delivered_by(pipe), 1) for pipe in pipes if pipe is not None}
+        return flows | {feed: Flow(feed.sent, len(feed.slots)) for feed in self._feeds if feed.link == link}
 
     def _close(self, feed: MulticastFeed) -> None:
         feed.close()

@@ -17,15 +17,17 @@ SMALL_BACKLOG = 256 << 10
 """Undelivered bytes that say nothing about a connection's speed."""
 _TOLERANCE = 0.1
 """Seconds by which a subscriber may be further behind than the best one."""
-_BEHIND, _UNFAIRNESS = 0.25, 3
+_BEHIND, UNFAIRNESS, _UNFAIRNESS_IF_SLOW = 0.25, 3, 1.5
 """If even the best is this many seconds behind, the publisher's link is the bottleneck. Connections share it so
-unevenly that their lags may differ by this factor."""
+unevenly that their lags may differ by the first factor. The second applies to one that was too slow for a feed,
+because an offer would flood its port."""
 _SAMPLES = 3
 
 
-def keeps_up(lag: float, best: float) -> bool:
+def keeps_up(lag: float, best: float, *, was_slow: bool = False) -> bool:
     """Return whether a subscriber keeps up with the best connection or feed on its link. Both lags are in seconds."""
-    return lag < inf and lag <= (best + _TOLERANCE if best < _BEHIND else best * _UNFAIRNESS)
+    factor = _UNFAIRNESS_IF_SLOW if was_slow else UNFAIRNESS
+    return lag < inf and lag <= (best + _TOLERANCE if best < _BEHIND else best * factor)
 
 
 def delivered_by(pipe: Pipe) -> int:
