@@ -129,7 +129,7 @@ async def publish(pipe: Connection, program: Program, loads: tuple[Load, ...]) -
 
 
 async def _stream(send: Publish, load: Load, seconds: float, first: int) -> Sent:
-    padding, count, wire_bytes = bytes(load.size - _HEADER.size), 0, _wire_bytes()
+    padding, count, wire_bytes = bytes(load.size - _HEADER.size), 0, await _wire_bytes()
     began, cpu_time = time.monotonic(), time.process_time()
     while (now := time.monotonic()) < began + seconds:
         due = began + count / load.rate if load.rate else now
@@ -138,14 +138,16 @@ async def _stream(send: Publish, load: Load, seconds: float, first: int) -> Sent
         if load.rate:
             await asyncio.sleep(began + count / load.rate - time.monotonic())
     cpu_time = time.process_time() - cpu_time
-    return Sent(range(first, first + count), began, now, cpu_time, _wire_bytes() - wire_bytes)
+    return Sent(range(first, first + count), began, now, cpu_time, await _wire_bytes() - wire_bytes)
 
 
-def _wire_bytes() -> int:
+async def _wire_bytes() -> int:
     """Return the bytes sent so far. Unlike the interface, its queue counts the headers of offloaded segments."""
-    return int(
-        json.loads(subprocess.check_output(["tc", "-s", "-j", "qdisc", "show", "dev", "eth0"]))[0]["bytes"]
+    # A publisher that blocked its event loop here would lose its feed.
+    output = await asyncio.to_thread(
+        subprocess.check_output, ["tc", "-s", "-j", "qdisc", "show", "dev", "eth0"]
     )
+    return int(json.loads(output)[0]["bytes"])
 
 
 async def subscribe(pipe: Connection, program: Program, publisher: str) -> None:

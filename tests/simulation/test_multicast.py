@@ -31,6 +31,11 @@ def test_no_subscriber_does_worse_in_a_generated_scenario(seed):
     assert not compare(generate(seed, max_bytes=2_000_000))[1]
 
 
+@pytest.mark.parametrize("seed", [305, 402, 423, 430])
+def test_no_subscriber_does_worse_in_a_scenario_that_has_failed_before(seed):
+    assert not compare(generate(seed))[1]
+
+
 @pytest.mark.parametrize("size", [70_000, 300_000])
 def test_no_frame_waits_for_a_publisher_that_computes_for_a_second(size, log):
     check([Stream(size=size, interval=1, count=4, computes=True)], [FAST] * 4, uplink=1000)

@@ -21,8 +21,10 @@ _MAX_CPU_GAIN: Final = 4.0
 """Copies cost the publisher's processor less than they cost the link."""
 _MIN_CPU_RATE: Final = 50e6
 """Bytes per second. If sending took longer, the process was preempted, which would have delayed connections alike."""
-_PAUSE: Final = 0.06
+PAUSE: Final = 0.06
 """A feed that is waiting gets a turn more often than this, unless the event loop is blocked."""
+_MINOR_SHARE, _SHARED_RESERVE = 0.5, 0.1
+"""A feed with a smaller share of its link gives up this many seconds earlier, because the rest will be slow too."""
 _SHARE_MEMORY: Final = 0.5
 """The time constant, in seconds, of the average that gives a feed's share of its link."""
 
@@ -113,16 +115,17 @@ class Pace:
             is_link_busy: whether datagrams from before `suspend` are still waiting for the link.
             idle_at: when the kernel was last found to have run out of datagrams before it was given more.
         """
-        is_link_busy &= idle_at < self._at + _PAUSE
+        is_link_busy &= idle_at < self._at + PAUSE
         elapsed, self._at = now - self._at, now
         # Slow members would leave part of their share to the others, so only about half of the copies count.
         self._gain = min(members + 1, self.share.fraction * (members + 1 + self.share.rivals)) / 2
         self._advance(elapsed, self._gain if is_link_busy else 0.0)
         is_losing = self.is_waiting and (self.is_outpaced or not is_link_busy)
-        if is_losing and not is_link_busy and elapsed > _PAUSE:
+        if is_losing and not is_link_busy and elapsed > PAUSE:
             self._paused += elapsed
         # The next chance to give up may be as far away as the last one was.
-        self.is_too_slow = is_losing and self.delay + min(elapsed, MAX_DELAY / 2) > MAX_DELAY
+        reserve = min(elapsed, MAX_DELAY / 2) + _SHARED_RESERVE * (self.share.fraction < _MINOR_SHARE)
+        self.is_too_slow = is_losing and self.delay + reserve > MAX_DELAY
 
     def suspend(self, now: float, sent: int, *, is_waiting: bool) -> None:
         """Account for the time since `resume`.

@@ -18,12 +18,12 @@ from covey.transports.stream import StreamLink
 
 from ..multicast import network
 from ..multicast.member import SLOWNESS, TICK, Failure, Member
-from ..multicast.pace import Flow, Pace
+from ..multicast.pace import PAUSE, Flow, Pace
 from ..multicast.sender import FeedSender
 from ..multicast.wire import MIN_DATAGRAM_SIZE, Report
 from ..wire import MULTICAST_PROPERTY, Kind
 from .conflation import Conflator
-from .lag import SMALL_BACKLOG, UNFAIRNESS, LagMeter, backlog_of, delivered_by
+from .lag import SMALL_BACKLOG, LagMeter, backlog_of, delivered_by
 from .subscriber import TopicSubscriber
 
 _MAX_FRAMES, _MAX_BYTES = 10_000, 256 << 20
@@ -78,6 +78,8 @@ class FeedSlot:
         """The position of the last byte that was written to its connection before it was admitted."""
         self.was_idle = backlog_of(pipe) <= SMALL_BACKLOG
         """Whether its connection had no backlog when the offer was made."""
+        self.was_drained = False
+        """Whether it had none before the latest message. This is only updated while the feed is postponed."""
         self.trusted_until = -inf
         """Until then, an answer to the offer admits it without a probe."""
         self._urgent_bytes = 0
@@ -200,6 +202,7 @@ class MulticastFeed:
         self._yields_until, self._best_rate = inf, 0.0
         """When it stops yielding because one of those connections has finished, and that one's bytes per second."""
         self.conflator.set_paused(is_paused=True)
+        self._is_loop_slow = False
         self._is_scheduled = self._is_closed = self._is_waited_for = self._must_move = False
         self._is_full = self._is_contended = self._is_loaded = self._is_queueing = self.is_leaving = False
         self._blocked_at = self._contended_at = self._moving_until = -inf
@@ -257,6 +260,30 @@ class MulticastFeed:
         self._on_change(slot)
         self._check_yielding()
 
+    def _admit_if_ready(self, slot: FeedSlot, now: float) -> None:
+        # A loop that is often blocked would notice too late when the backlogs end, and leave the link idle.
+        if slot.is_admitted or (self.is_postponed and not (slot.was_drained or slot.is_drained)):
+            return
+        if slot.member.is_reached or (slot.member.has_joined and now < slot.trusted_until):
+            self.admit(slot)
+
+    @property
+    def is_postponed(self) -> bool:
+        """Whether it can start only with subscribers whose connections keep up."""
+        return self._yields and self._is_loop_slow
+
+    def note_backlogs(self) -> None:
+        """Note which connections have delivered everything, just before the next message is written."""
+        for slot in self.slots.values():
+            slot.was_drained = slot.is_drained
+
+    def note_loop_delay(self, seconds: float) -> None:
+        """Note for how long the program has blocked its event loop after a message."""
+        self._is_loop_slow = seconds > PAUSE
+        for slot in list(self.slots.values()):
+            if slot.member in self.slots:
+                self._admit_if_ready(slot, self._loop.time())
+
     def _start_yielding(self) -> None:
         self._yields, self._yields_until = True, inf
         self.conflator.set_paused(is_paused=True)
@@ -264,7 +291,7 @@ class MulticastFeed:
     def _check_yielding(self) -> None:
         """Begin to send when the connections have delivered their backlogs, or soon after the first one has.
 
-        A connection that is far slower than that one has a slow port, which the feed would flood.
+        A connection with less than half of that one's rate probably has a slow port, which the feed would flood.
         """
         if not self._yields:
             return
@@ -282,7 +309,7 @@ class MulticastFeed:
             return
         self._yields = False
         for slot in behind:
-            if slot.rate(now) * UNFAIRNESS < self._best_rate:
+            if 2 * slot.rate(now) < self._best_rate:
                 slot.member.failure = Failure.SLOW
                 self.dismiss(slot)
         self.conflator.set_paused(is_paused=self._yields)
@@ -325,8 +352,8 @@ class MulticastFeed:
         is_unblocked = self.sender.handle_report(slot.member, report, is_link_busy=self._is_queueing)
         if slot.member.failure is not None:
             self.dismiss(slot)
-        elif not slot.is_admitted and (slot.member.is_reached or now < slot.trusted_until):
-            self.admit(slot)
+        else:
+            self._admit_if_ready(slot, now)
         self._acknowledge(is_held=False)
         if is_unblocked:
             self.send()  # The program may block the event loop before its next iteration.
@@ -418,18 +445,7 @@ class MulticastFeed:
         sender, now, taken, sent = self.sender, self._loop.time(), self.sender.queue.taken, 0
         # Asking the kernel about the link is not worth a system call for each small message.
         is_link_busy = self._is_loaded and self._socket.is_busy
-        if self.pace.is_waiting and now >= self.pace.share.sampled_at + TICK:
-            if self._yields:
-                self.pace.share.reset()
-            self.pace.share.record(now, self._traffic(), self)
-        # Until a connection has finished, they all do just what they would do without the feed.
-        is_neutral = self._yields and self._yields_until == inf
-        self.pace.resume(
-            now,
-            1 if is_neutral else len(self.slots),
-            is_link_busy=is_link_busy or is_neutral,
-            idle_at=self._socket.idle_at,
-        )
+        self._resume_pace(now, is_link_busy=is_link_busy)
         self._idle_at = self._idle_at if is_link_busy else now
         self._is_queueing = now > self._idle_at + _QUEUEING_AFTER
         if self._must_move:
@@ -454,6 +470,20 @@ class MulticastFeed:
         if self._is_waited_for and sender.queue.taken > taken:
             self._is_waited_for = False
             self._on_room(self)
+
+    def _resume_pace(self, now: float, *, is_link_busy: bool) -> None:
+        if self.pace.is_waiting and now >= self.pace.share.sampled_at + TICK:
+            if self._yields:
+                self.pace.share.reset()
+            self.pace.share.record(now, self._traffic(), self)
+        # Until a connection has finished, they all do just what they would do without the feed.
+        is_neutral = self._yields and self._yields_until == inf
+        self.pace.resume(
+            now,
+            1 if is_neutral else len(self.slots),
+            is_link_busy=is_link_busy or is_neutral,
+            idle_at=self._socket.idle_at,
+        )
 
     def _move(self, group: int) -> None:
         """Change the multicast group, if all members can follow."""

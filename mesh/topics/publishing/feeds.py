@@ -51,6 +51,9 @@ _MIN_REMAINING = 2
 _MAX_FEEDS, _MAX_AUDIENCES = 16, 64
 _LEAVING_GRACE = 0.1
 """Seconds for which a leaving node waits for the last reports, before it sends the rest over the connections."""
+_POSTPONED = (
+    "its connection has a backlog, and this program blocks its event loop; move long calls to a thread"
+)
 
 _Audience = tuple[tuple[Pipe, ...], tuple[Pipe, ...]]
 """The connections that get a topic, and the subset that wants only its newest message."""
@@ -214,11 +217,14 @@ class Feeds:
                 copies.setdefault(topic.name, size * len(topic.pipes))
                 if load > _HEAVY_WRITE:
                     self._admit_early(is_burst=is_repeated, is_large=sum(copies.values()) > _MAX_FIRST_COPIES)
+            for feed in self._feeds:
+                if feed.is_postponed:
+                    feed.note_backlogs()
             if self._wants_measurement:
                 self._wants_measurement = False
                 self._loop.call_soon(self._eligibility.measure)
                 due = self._loop.time() + _LOOP_CHECK_AFTER
-                self._loop.call_at(due, self._check_loop, due)
+                self._loop.call_at(due, self._check_loop_after_write, due)
         if self._timer is None:
             self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review)
 
@@ -234,6 +240,11 @@ class Feeds:
                     slot.trusted_until = until
                     if must_wait or slot.member.has_joined:
                         feed.admit(slot)
+
+    def _check_loop_after_write(self, due: float) -> None:
+        self._check_loop(due)
+        for feed in self._feeds.copy():
+            feed.note_loop_delay(self._loop.time() - due)
 
     def _check_loop(self, due: float) -> None:
         if (now := self._loop.time()) > due + _MAX_TIMER_DELAY:
@@ -263,6 +274,8 @@ class Feeds:
             for slot in feed.slots.values():
                 if slot.member.seems_unreached:
                     self._eligibility.explain(slot.subscriber, Failure.UNREACHED.value)
+                elif feed.is_postponed and slot.member.is_reached and not slot.is_admitted:
+                    self._eligibility.explain(slot.subscriber, _POSTPONED)
         self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review) if busy else None
         if not self._is_leaving:
             self._regroup()

@@ -17,7 +17,7 @@ SMALL_BACKLOG = 256 << 10
 """Undelivered bytes that say nothing about a connection's speed."""
 _TOLERANCE = 0.1
 """Seconds by which a subscriber may be further behind than the best one."""
-_BEHIND, UNFAIRNESS, _UNFAIRNESS_IF_SLOW = 0.25, 3, 1.5
+_BEHIND, _UNFAIRNESS, _UNFAIRNESS_IF_SLOW = 0.25, 3, 1.5
 """If even the best is this many seconds behind, the publisher's link is the bottleneck. Connections share it so
 unevenly that their lags may differ by the first factor. The second applies to one that was too slow for a feed,
 because an offer would flood its port."""
@@ -26,7 +26,7 @@ _SAMPLES = 3
 
 def keeps_up(lag: float, best: float, *, was_slow: bool = False) -> bool:
     """Return whether a subscriber keeps up with the best connection or feed on its link. Both lags are in seconds."""
-    factor = _UNFAIRNESS_IF_SLOW if was_slow else UNFAIRNESS
+    factor = _UNFAIRNESS_IF_SLOW if was_slow else _UNFAIRNESS
     return lag < inf and lag <= (best + _TOLERANCE if best < _BEHIND else best * factor)
 
 
