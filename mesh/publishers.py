@@ -55,7 +55,7 @@ class Publishers:
         """Connect to a peer that has started to publish, or whose announcements may no longer arrive."""
         record = self._table.records.get(uuid)
         if record is not None and record.is_silent:
-            record.is_silent = False
+            self._table.mark_publishing(record)
             if (peer := self._table.peer(uuid)) is not None:
                 self.connect(peer)
 

@@ -66,7 +66,7 @@ class Shutdown:
             if connections.is_open:
                 await self._finish_connections(connections, farewell)
         finally:
-            await connections.hubs.say_goodbye()
+            await connections.leave_hubs()
 
     async def _finish_connections(self, connections: Connections, farewell: Callable[[], float]) -> None:
         clock = self._loop.time
@@ -97,7 +97,7 @@ class Shutdown:
         if has_published:
             await connections.arrivals.wait()
         if any(
-            record.is_remote or record.path.is_indirect or record.path.hub
+            record.connection.is_remote or record.path.is_indirect or record.path.hub
             for record in connections.table.ready()
         ):
             if has_published:

@@ -95,10 +95,10 @@ class NodeTopicHost(TopicHost):
         return self._config.client_security(public_key)
 
     def local_address(self, endpoint: str) -> str:
-        return self._connections.local_address(endpoint)
+        return self._connections.core.outbound.own.source_address(endpoint)
 
     def transport_to(self, peer: UUID, direct: StreamTransport) -> StreamTransport:
-        return self._connections.routes.transport(peer, Target.TOPICS, direct)
+        return self._connections.dialer.transport(peer, Target.TOPICS, direct)
 
     def on_connection_event(self, event: SocketEvent) -> None:
         if (on_event := self._connections.outgoing.on_event) is not None:

@@ -31,7 +31,7 @@ _decode = lru_cache(maxsize=4096)(wire.decode)
 def route_to(connections: Connections, record: PeerRecord, networks: Networks) -> Route:
     """Return how the mesh reaches a peer."""
     (host, seen, port), is_on_link = _parse(record.endpoint), record.via == "beacon"
-    if connections.relays is None or connections.open().routes.is_direct(record.uuid):
+    if connections.relays is None or not record.path.is_indirect:
         is_local = (
             wire.is_loopback(seen) or networks.has(seen) if seen else bool(host) and is_local_address(host)
         )

@@ -1,4 +1,4 @@
-"""Reverse connections: a peer connects to this node when a firewall blocks the other direction.
+"""Dial-backs by datagram: a peer connects to this node when a firewall blocks the other direction.
 
 ::
 
@@ -50,7 +50,7 @@ class DialBacks:
         self._answers = answers
         self._answering: set[asyncio.Task[None]] = set()
 
-    async def call(self, callee: UUID, target: Target, timeout: float | None = None) -> socket.socket:
+    async def request(self, callee: UUID, target: Target, timeout: float | None = None) -> socket.socket:
         """Return a connection that a peer makes to this node. Raises OSError if it does not."""
         with self._answers.expect(confirm=False) as (ticket, answered):
             if not self._send_request(callee, ticket, target):
@@ -79,6 +79,6 @@ class DialBacks:
             self._adopt(sock, target, str(address))
 
     def close(self) -> None:
-        """Stop answering calls."""
+        """Stop answering requests."""
         for task in self._answering:
             task.cancel()

@@ -1,85 +1,130 @@
-"""Drives `Membership` and the ZRE core: runs their timer, and drains their actions and events."""
+"""Runs a node's `Membership` on the event loop, as far as that needs no connections to peers."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+import socket
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
+from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.listener import AnnouncementListener
+from covey.discovery.sighting import Place
+from covey.system.sockets import open_socket
 from covey.timers import EarliestTimer
 from covey.unexpected import contained, note
 
+from ..config import NodeConfig
 from ..events import AnyEvent, Entered, Whisper, is_application_message
-from ..peer import Timings
 from ..peers.actions import Action, Probe, SendIndirectProbe, SendPing, SendReport
+from ..peers.host import MembershipHost
 from ..peers.membership import Membership
+from .addresses import is_local_address
+from .arrivals import Arrivals
+from .ports import Ports
 
 if TYPE_CHECKING:
+    from covey.discovery.relay.answers import Answers
+    from covey.discovery.relay.client import RelayClient
+
     from ..zre.core import ZreCore
 
+NewAnnouncer = Callable[[AnnouncementListener], Announcer]
 _BACKLOG_TIME = 10.0
 """Seconds allowed for reading the datagrams that piled up while the process was stalled."""
+_GOODBYE_TIMEOUT = 0.2
+"""Seconds for the hubs to confirm the goodbyes, which would be lost if the connection were reset first."""
+_MAX_PORT_CHECKS = 64
+"""Maximum concurrent port checks, each of which needs a file descriptor; the rest are queued."""
 
 
-class PeerDriver:
-    """Performs what the peer table requests. An error in one action or event does not stop the others.
-
-    Args:
-        membership: queues the actions, events and datagrams.
-        timings: the node's timeouts.
-        perform: executes an action that needs a connection.
-        on_event: handles one event.
+class PeerDriver(MembershipHost, ABC):
+    """Runs the timer, and performs what the membership requests. An error in one action or event stops no other.
 
     Attributes:
-        core: the ZRE protocol, which wraps the table's actions and timeouts; None until the node has connections.
+        is_open: whether the node has its connection machinery, and with it `core`.
+        core: the ZRE protocol, which wraps the table's actions and timeouts.
+        arrivals: the nodes that are announced, but not reached yet.
+        relays: reaches peers through hubs; None until a hub is used.
     """
+
+    core: ZreCore
 
     def __init__(
         self,
-        membership: Membership,
-        timings: Timings,
-        perform: Callable[[Action], None],
+        config: NodeConfig,
+        ports: Ports,
+        new_announcer: NewAnnouncer,
         on_event: Callable[[AnyEvent], None],
     ) -> None:
-        self.core: ZreCore | None = None
-        self.timer = EarliestTimer(self._on_timer, timings.late)
-        self.membership = membership
-        self.table = membership.table
-        self.announcer = membership.announcer
-        self._is_stopped = False
-        self._timings = timings
-        self._perform = perform
-        self._on_event = on_event
-        self._loop = asyncio.get_running_loop()
+        self._config, self._ports, self._on_event = config, ports, on_event
+        self.clock = asyncio.get_running_loop().time
+        self.is_protected = config.trust is not None
+        self.is_open = self._is_stopped = False
+        self.arrivals = Arrivals()
+        self.relays: RelayClient | None = None
+        self.timer = EarliestTimer(self._on_timer, config.timings.late)
+        self.membership = Membership(config.uuid, config.mesh, config.timings, self, new_announcer)
+        self.table, self.announcer = self.membership.table, self.membership.announcer
+        self._background: set[asyncio.Task[None]] = set()
+        self._port_checks = asyncio.Semaphore(_MAX_PORT_CHECKS)
+
+    @abstractmethod
+    def _perform(self, action: Action) -> None:
+        """Perform an action that needs a connection."""
+
+    @abstractmethod
+    def adopt(self, sock: socket.socket, target: int, address: str) -> None:
+        """Take ownership of a peer's connection."""
+
+    def stop(self) -> None:
+        """Stop watching peers."""
+        self._is_stopped = True
+        self.timer.cancel()
+        self.arrivals.close()
+        for task in self._background:
+            task.cancel()
+        if self.relays is not None:
+            self.relays.close()
+        if self.membership.forwarding is not None:
+            self.membership.forwarding.close()
+
+    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        self._background.add(task := asyncio.create_task(work, name=name))
+        task.add_done_callback(self._background.discard)
+
+    # -- actions, events and time
 
     def process_actions(self) -> None:
-        """Perform all queued actions, report all queued events, and set the timer."""
+        """Perform all queued actions, report all queued events, and set the timer. Call this after every change."""
+        table = self.table
         while True:
-            while self.table.actions and (action := self._next_action()) is not None:
+            while table.actions and (
+                action := self.core.next_action() if self.is_open else table.actions.popleft()
+            ):
                 try:
                     if not self.membership.perform(action):
                         self._perform(action)
                 except Exception as error:
                     note("an action for a peer", error)
                     if not isinstance(action, SendPing | SendIndirectProbe | Probe | SendReport):
-                        self.drop_peer(action.uuid)
-            if self.table.changes:
+                        table.departures.abandon(action.uuid)
+            if table.changes:
                 self.membership.handle_changes()
-            elif self.table.events:
-                self._report(self.table.events.popleft())
+            elif table.events:
+                self._report(table.events.popleft())
             else:
                 break
         try:
             self.announcer.transmit()
         except Exception as error:
             note("queries to peers", error)
-        self.set_timer(self._loop.time())
-
-    def _next_action(self) -> Action | None:
-        if self.core is not None:
-            return self.core.next_action()
-        return self.table.actions.popleft() if self.table.actions else None
+        self.timer.set(max(self._next_timeout(), self.clock()))
 
     def _report(self, event: AnyEvent) -> None:
         try:
@@ -89,48 +134,142 @@ class PeerDriver:
             if isinstance(event, Entered) or (
                 isinstance(event, Whisper) and not is_application_message(event.frames)
             ):
-                self.drop_peer(event.peer.uuid)
-
-    def drop_peer(self, uuid: UUID) -> None:
-        """Remove a peer after an internal error left its state uncertain. Its next announcement adds it again."""
-        if (record := self.table.records.get(uuid)) is not None:
-            self.table.exit(record, "not responding")
-
-    def stop(self) -> None:
-        """Run no more timers."""
-        self._is_stopped = True
-        self.timer.cancel()
+                self.table.departures.abandon(event.peer.uuid)
 
     def is_late(self) -> bool:
         """Whether this process was recently busy or suspended, and so may still be reading stale datagrams."""
         return self.timer.was_late(_BACKLOG_TIME)
 
-    def set_timer(self, now: float) -> None:
-        """Schedule the next timeout of the membership or the ZRE core."""
-        self.timer.set(max(self._next_timeout(), now))
-
-    def flush(self) -> None:
-        """A cheaper `process_actions` for each datagram, which usually only postpones the timer."""
-        if self.table.events or self.table.actions or self.table.changes:
-            self.process_actions()
-        else:
-            self.announcer.transmit()
-            self.timer.postpone(due := self._next_timeout())
-            self.timer.set(max(due, self._loop.time()))
-
     def _next_timeout(self) -> float:
         due = self.membership.next_timeout()
-        return due if self.core is None else min(due, self.core.next_timeout() or due)
+        return min(due, self.core.connector.scan_at) if self.is_open else due
 
     def _on_timer(self) -> None:
         if self._is_stopped:  # The node's last messages may have set the timer again.
             return
-        now = self._loop.time()
+        now = self.clock()
         with contained("the peer timer"):
-            if self.core is not None:
+            if self.is_open:
                 self.core.handle_timeout(now)
             self.membership.handle_timeout(now)
         with contained("actions for peers"):
             self.process_actions()
         if self.timer.handle is None:
-            self.set_timer(now + self._timings.late)
+            self.timer.set(max(self._next_timeout(), now + self._config.timings.late))
+
+    # -- hubs
+
+    @cached_property
+    def answers(self) -> Answers:
+        """Matches incoming connections with the requests for a dial-back."""
+        from covey.discovery.relay.answers import Answers
+
+        return Answers()
+
+    def use_relays(self) -> RelayClient | None:
+        """Return the relay client, creating it on first use; None if relaying is disabled."""
+        if self.relays is None and self._config.relay:
+            from covey.discovery.relay.client import RelayClient
+            from covey.discovery.relay.wire import Unsealed
+
+            uuid, trust, datagrams = (
+                self._config.uuid,
+                self._config.trust,
+                self.membership.use_hubs().datagrams,
+            )
+            sealing, is_peer = Unsealed() if trust is None else trust.requests(), self.table.__contains__
+            self.relays = RelayClient(
+                uuid, sealing, lambda: self._ports.port, self.adopt, self.answers, is_peer, datagrams
+            )
+        return self.relays
+
+    async def leave_hubs(self) -> None:
+        """Say goodbye to the peers that are reached through hubs, and wait until those have forwarded it."""
+        if (forwarding := self.membership.forwarding) is not None and forwarding.close():
+            confirmed = asyncio.Event()
+            forwarding.await_confirmations(confirmed.set)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_GOODBYE_TIMEOUT):
+                    await confirmed.wait()
+
+    # -- `MembershipHost`, which documents these methods
+    # ruff: noqa: D102
+
+    def flush(self) -> None:
+        if self.table.events or self.table.actions or self.table.changes:
+            self.process_actions()
+        else:  # Most datagrams only postpone the timer.
+            self.announcer.transmit()
+            self.timer.postpone(due := self._next_timeout())
+            self.timer.set(max(due, self.clock()))
+
+    def set_timer(self) -> None:
+        self.timer.set(max(self._next_timeout(), self.clock()))
+
+    def wall_offset(self) -> float:
+        return time.time() - self.clock()  # It changes with each suspend, and each step of the clock.
+
+    def admits(self, uuid: UUID, public_key: bytes | None) -> bool:
+        if (trust := self._config.trust) is None:
+            return True
+        if public_key is None or (self.is_open and not self.core.may_claim(uuid, public_key)):
+            return False
+        return trust.sighted(uuid, public_key)
+
+    def is_local(self, host: str) -> bool:
+        return is_local_address(host)
+
+    def check_port(
+        self, place: Place, timeout: float, owner: UUID | None, report: Callable[[OSError | None], None]
+    ) -> None:
+        async def check() -> None:
+            async with self._port_checks:
+                report(await port_failure(place, timeout, owner))
+
+        self._spawn(check(), "check of a port")
+
+    def has_relays(self, besides: UUID | None = None) -> bool:
+        hubs = () if self.relays is None else self.relays.hubs
+        return any(besides is None or (hub.sees and hub.uuid != besides) for hub in hubs)
+
+    def is_hub_of(self, uuid: UUID) -> bool:
+        return self.relays is not None and self.relays.is_hub_of(uuid)
+
+    def expect(self, uuid: UUID) -> None:
+        self.arrivals.announced(uuid)
+
+    def stop_expecting(self, uuid: UUID) -> None:
+        self.arrivals.resolve(uuid)
+
+
+async def port_failure(place: Place, timeout: float, owner: UUID | None) -> OSError | None:
+    """Return why a port accepts no connections, or None. Firewalls and NATs often pass only datagrams.
+
+    The connection is closed at once, so idle nodes stay unconnected, and the other end keeps no state (`ports.py`).
+    """
+    is_ipv6 = ":" in place.host
+    address = (
+        (place.host.partition("%")[0], place.port, 0, place.index) if is_ipv6 else (place.host, place.port)
+    )
+    try:
+        with open_socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, socket.SOCK_STREAM) as sock:
+            try:
+                async with asyncio.timeout(timeout):
+                    await asyncio.get_running_loop().sock_connect(sock, address)
+            except TimeoutError:
+                if not _is_connected(sock):  # The timeout also wins if this process was stalled.
+                    raise
+    except OSError as error:
+        return error
+    if owner is None:
+        return None
+    from .port_owner import has_other_owner
+
+    is_taken = await has_other_owner(place.endpoint(place.port), owner, 2 * timeout)
+    return ConnectionRefusedError("another node has its port") if is_taken else None
+
+
+def _is_connected(sock: socket.socket) -> bool:
+    with suppress(OSError):
+        return bool(sock.getpeername())
+    return False

@@ -200,18 +200,14 @@ class Prober:
 
     Args:
         report: called with each result; a probe may report interim results before its final one.
-        route: chooses how to probe a peer; by default at its port.
+
+    Attributes:
+        route: probes a peer; by default at its port.
     """
 
-    def __init__(
-        self,
-        tasks: asyncio.TaskGroup,
-        report: Callable[[UUID, Evidence], None],
-        route: ProbeRoute = lambda _uuid, probe_port, _timeout, _interim: probe_port(),
-    ) -> None:
-        self._route = route
-        self._tasks = tasks
-        self._report = report
+    def __init__(self, tasks: asyncio.TaskGroup, report: Callable[[UUID, Evidence], None]) -> None:
+        self.route: ProbeRoute = lambda _uuid, probe_port, _timeout, _interim: probe_port()
+        self._tasks, self._report = tasks, report
         self._running: dict[UUID, asyncio.Task[None]] = {}
         self._accepted: set[UUID] = set()
         """Peers with an open connection on which nothing has arrived yet."""
@@ -220,11 +216,7 @@ class Prober:
         self._waiting: OrderedDict[UUID, tuple[str, float]] = OrderedDict()
 
     def probe(self, uuid: UUID, endpoint: str, timeout: float) -> None:
-        """Start probing a peer, or repeat the interim result of a running probe. TIPC endpoints are ignored.
-
-        Args:
-            timeout: the connect timeout in seconds.
-        """
+        """Start probing a peer, or repeat the interim result of a running probe. TIPC endpoints are ignored."""
         if not endpoint.startswith("tcp://"):
             return
         if uuid in self._running:
@@ -284,7 +276,7 @@ class Prober:
         with contained("a probe of a peer"):
             while True:
                 try:
-                    found = await self._route(uuid, probe_port, timeout, interim)
+                    found = await self.route(uuid, probe_port, timeout, interim)
                     break
                 except OSError:
                     await asyncio.sleep(_NO_DESCRIPTORS)

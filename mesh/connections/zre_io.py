@@ -4,30 +4,33 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
+
+from msgspec.structs import replace
 
 from covey.discovery.relay.wire import MAGIC, Target
 from covey.unexpected import note
 
 from ..config import NodeConfig
+from ..headers import HEADER_KEY
 from ..peers.actions import Action, Connect, Redial
+from ..wifi import wifi_headers
 from ..zre.core import ZreCore
+from ..zre.identity import OwnNode
+from .addresses import OwnAddresses
 from .dial_back import DialBacks
+from .dialer import Dialer
 from .outgoing import OutgoingConnections
-from .path_probe import PathProbe
 from .port_owner import answer_owner_query
-from .relayed import RelayRoutes
 
 if TYPE_CHECKING:
+    from ..medium import ClusterEndpoints
     from ..peers.record import PeerRecord
     from ..topics.manager import Topics
-    from ..zre.identity import OwnNode
-    from .arrivals import Arrivals
     from .driver import PeerDriver
-    from .hubs import HubAccess
     from .listener import PeerListener
     from .ports import Ports
 
@@ -35,65 +38,56 @@ _RECEIVE_BATCH = 256
 """Maximum number of messages read from the mailbox before other tasks get a turn."""
 
 
-class ZreIo:
-    """A node's connections to its peers, in both directions.
+def own_node(
+    config: NodeConfig,
+    ports: Ports,
+    cluster: ClusterEndpoints | None,
+    rank: Callable[[Sequence[str]], list[str]],
+) -> OwnNode:
+    """Return the identity that this node presents to its peers."""
+    headers = {**config.discover.announced(config.headers), **wifi_headers()}
+    if config.trust is not None:
+        headers[HEADER_KEY] = config.trust.keys.public
+    towards, is_protected = OwnAddresses(ports.addresses).towards, config.trust is not None
+    own = OwnNode(config.uuid, config.name, config.mesh, ports.port, towards, ports.topics_port, headers)
+    return replace(own, secret=is_protected, cluster=cluster, rank=rank)
 
-    Attributes:
-        core: the ZRE protocol.
-        outgoing: one connection to the mailbox of each connected peer.
-        dial_backs: requests reverse connections from peers that this node cannot connect to.
-        routes: the route to each peer, direct or through a hub.
-        path_probe: probes a silent peer by that route.
-    """
+
+class ZreIo:
+    """A node's connections to its peers, in both directions."""
 
     def __init__(
         self,
         config: NodeConfig,
         tasks: asyncio.TaskGroup,
         driver: PeerDriver,
-        hubs: HubAccess,
-        *,
         own: OwnNode,
         listener: PeerListener,
         topics: Topics,
-        arrivals: Arrivals,
     ) -> None:
-        self._driver = driver
-        self._hubs = hubs
-        self._table = driver.table
-        self._announcer = driver.announcer
-        self._listener = listener
-        self._topics = topics
-        self._arrivals = arrivals
+        self._driver, self._table, self._listener, self._topics = driver, driver.table, listener, topics
         self._has_backlog = False
-        self._loop = asyncio.get_running_loop()
-        self.core = core = ZreCore(
-            own, config.timings, table=self._table, groups=driver.membership.own_groups
-        )
+        self.core = core = ZreCore(own, config.timings, self._table, driver.membership.own_groups)
         if config.trust is not None:
             config.trust.may_claim = core.may_claim
         self.outgoing = outgoing = OutgoingConnections(
-            tasks, own.routing_id, config.client_security, self._on_link_change, core.abandon
+            tasks,
+            own.routing_id,
+            config.client_security,
+            self._on_link_change,
+            self._table.departures.abandon,
         )
         core.post = self._post
-        core.set_subscribing(subscribes=False)
-        self.dial_backs = DialBacks(self._request_dial_back, hubs.adopt, hubs.answers)
-        self.routes = routes = RelayRoutes(
-            lambda: hubs.client,
-            driver.membership,
-            arrivals,
-            topics.reconnect_peer,
-            self.dial_backs if config.relay else None,
-        )
-        self.path_probe = PathProbe(routes, lambda: hubs.client, self._table)
-        outgoing.transport_for = lambda uuid, direct: routes.transport(uuid, Target.MAILBOX, direct)
+        core.outbound.set_subscribing(subscribes=False)
+        self.dial_backs = DialBacks(self._request_dial_back, driver.adopt, driver.answers)
+        self.dialer = Dialer(driver, self.dial_backs if config.relay else None)
+        outgoing.transport_for = lambda uuid, direct: self.dialer.transport(uuid, Target.MAILBOX, direct)
         outgoing.silent_for = self._silent_for
-        self._uuid = config.uuid
         listener.router.shares_port = MAGIC, self._accept_relay_message
 
     def _accept_relay_message(self, sock: socket.socket) -> None:
-        if not answer_owner_query(sock, self._uuid):
-            self._hubs.answers.accept(sock)
+        if not answer_owner_query(sock, self._table.own):
+            self._driver.answers.accept(sock)
 
     async def read_mailbox(self, ports: Ports) -> None:
         """Listen on the node's ports, and feed the messages of peers to the core until cancelled."""
@@ -117,13 +111,9 @@ class ZreIo:
         return True
 
     def _receive(self, batch: Sequence[Sequence[bytes]]) -> None:
-        now = self._loop.time()
+        now = self._driver.clock()
         for frames in batch:
-            try:
-                self.core.receive(frames, now)
-            except Exception as error:
-                note("a message to the mailbox", error)
-                self.core.receive_failed(frames)
+            self.core.receive(frames, now)
             self._driver.process_actions()
 
     def perform(self, action: Action) -> None:
@@ -131,7 +121,7 @@ class ZreIo:
         if isinstance(action, Redial) and self._replace_stuck(action):
             return
         if isinstance(action, Connect) and action.uuid not in self._table:
-            self._arrivals.announced(action.uuid)
+            self._driver.arrivals.announced(action.uuid)
         self.outgoing.perform(action)
 
     def _replace_stuck(self, action: Redial) -> bool:
@@ -139,7 +129,7 @@ class ZreIo:
         uuid, record = action.uuid, self._table.records.get(action.uuid)
         if record is None or not record.is_connected:
             return False
-        if not record.had_outage and Target.MAILBOX not in record.path.relays:
+        if not record.connection.had_outage and Target.MAILBOX not in record.path.relays:
             return False
         if not self.outgoing.replace_unconfirmed(uuid, action.endpoint, record.session.in_flight):
             return False
@@ -153,19 +143,18 @@ class ZreIo:
             self.outgoing.post(uuid, frames)
         except Exception as error:
             note("a message to a peer", error)
-            self._driver.drop_peer(uuid)
+            self._table.departures.abandon(uuid)
 
     def _on_link_change(self, uuid: UUID, is_up: bool) -> None:  # noqa: FBT001 - the callback's signature
-        if is_up and (record := self._table.records.get(uuid)) is not None:
-            record.is_remote = self.routes.is_remote(uuid)
-            self._arrivals.progressed(uuid)
-        handle = self.core.link_up if is_up else self.core.link_lost
-        handle(uuid, self._loop.time())
+        if is_up and uuid in self._table.records:
+            self._driver.arrivals.progressed(uuid)
+        handle = self.core.connector.established if is_up else self.core.connector.lost
+        handle(uuid, self._driver.clock())
         self._driver.process_actions()
 
     def _silent_for(self, uuid: UUID) -> float:
         record = self._table.records.get(uuid)
-        return inf if record is None else self._loop.time() - record.heard_at
+        return inf if record is None else self._driver.clock() - record.health.heard_at
 
     def reroute(self, record: PeerRecord) -> None:
         """Replace the connections to a peer that take the direct path if it has failed, and a hub otherwise."""
@@ -179,14 +168,13 @@ class ZreIo:
 
     def _request_dial_back(self, uuid: UUID, ticket: bytes, target: int) -> bool:
         """Ask a peer by datagram to connect to this node; return False if no datagram reaches it."""
-        is_known = self._announcer.request_dial_back(uuid, ticket, target, self._loop.time())
-        self._announcer.transmit()
+        is_known = self._driver.announcer.request_dial_back(uuid, ticket, target, self._driver.clock())
+        self._driver.announcer.transmit()
         return is_known
 
     async def close(self, timeout: float) -> None:
         """Send the queued messages, for at most `timeout` seconds, and close all connections."""
-        self.routes.close()
         self.dial_backs.close()
-        self._hubs.answers.close()
+        self._driver.answers.close()
         await self._topics.close()
         await asyncio.gather(self.outgoing.close(timeout), self._listener.close(timeout))

@@ -1,12 +1,37 @@
 """Membership: who is a peer, by which path, why it exits, and when it is tried again.
 
-`Membership` (`membership.py`) takes sightings, announcements, results of connections and time, and does no I/O. It
-queues actions and events in its table, and asks its `MembershipHost` (`host.py`) for port checks and connections.
+`Membership` takes sightings, announcements, results of connections and time, and does no I/O. It queues actions and
+events in its table, and asks its `MembershipHost` for port checks and connections. This package logs each step below at
+debug level, in lines that start with the node's UUID.
 
-- `finder.py` finds and reaches a node. `path.py` has the states of the path to it, and `forwarding.py` follows hubs.
-- `failure_detector.py` or a message (`zre/core.py`) ends a peer, always by `PeerTable.exit`. `Membership._release` then
-  frees its state.
-- `Finder.lost` decides whether it is tried again, and `retry_schedule.py` has the delays and budgets.
+**The record of a node** has parts with one writer each::
 
-The logger of this package records each of these steps at debug level. Each line starts with the node's UUID.
+    state, name, groups ...   table.py              path         path.py, which has its transition table
+    health, silence           failure_detector.py   connection   zre/connector.py
+    leaving                   departures.py         session      session.py
+
+**Its state**::
+
+    SIGHTED  a backend has reported it, or it has contacted this node
+    ALIVE    it has introduced itself, by HELLO or an announcement, and can be connected to (`finder.py`)
+    EVASIVE  pings are unanswered, or its connection broke; any packet makes it ALIVE again (`failure_detector.py`)
+    GONE     `departures.py` has chosen a reason, and `Membership._release` has freed all but its path
+
+**Why it exits, and when it is tried again**::
+
+    goodbye          it said so, and has not refuted that               never; it is ignored for 3 s
+    withdrawn        TIPC reports that its process has ended            never
+    replaced         another node has its endpoint                      never
+    revoked ...      its key is no longer accepted (`ExpulsionReason`)  never
+    restarted        its HELLO cannot resume the session                at once, by that HELLO
+    link lost        its connection broke, or its port is closed        as a lost node
+    expired          pings and probes went unanswered on every path     as a lost node
+    out of reach     its machine has left the TIPC cluster              as a lost node
+    moved            a plain ZRE peer has another address               as a lost node
+    messages lost    its messages have a gap                            as a lost node
+    not responding   it reads nothing, or an internal error occurred    as a lost node
+
+A lost node that was found on the link returns with its next announcement. Any other is queried after 2 s and then with
+backoff up to 60 s, but every 6 s while it may well be alive (`Finder.lost`). When one returns, all are queried within
+2 s. After 300 s it is left to the backends, if those work. `RetrySchedule` has the delays of all kinds of attempts.
 """

@@ -16,7 +16,7 @@ from ..events import Entered, Event, Exited
 from ..headers import HEADER_MESH
 from ..peer import Liveness, Peer
 from ..streams import DropQueue
-from .membership import is_final
+from .departures import FINAL_REASONS
 
 _log = logging.getLogger(__name__)
 _MAX_CHANGES = 10_000
@@ -105,7 +105,7 @@ class PeerDirectory:
             hello = Sighting(peer.uuid, "hello", peer.endpoint, peer.public_key, headers=peer.headers)
             self.sighted(hello, now)
             self._report(self.directory.node_connected(peer.uuid, peer.name))
-        elif isinstance(event, Exited) and is_final(event.reason):
+        elif isinstance(event, Exited) and event.reason in FINAL_REASONS:
             self._report(self.directory.node_departed(event.peer.uuid))
         elif isinstance(event, Exited):
             self.directory.node_disconnected(event.peer.uuid, now)

@@ -1,11 +1,5 @@
 """The failure detector: decides when a peer is dead (`docs/liveness.md`).
 
-::
-
-    ALIVE ── pings unanswered, or connection broken ──► EVASIVE ── port closed, or probes unanswered ──► gone
-      ▲                                                    │
-      └────────────────────── heard ───────────────────────┘
-
 A silent peer is pinged, by datagram or over its connection (`ping_schedule.py`, `pinger.py`). If it stays silent, it
 becomes evasive (suspect). Its TCP port is then probed, and other members are asked whether they still hear it.
 The peer's kernel gives the strongest evidence: it refuses connections if the process is dead, and accepts them
@@ -17,7 +11,7 @@ independent reporters replaces one of the three probes that must fail (but see `
 members whose datagrams it forwards, on behalf of all that cannot reach them.
 
 Only unanswered pings remove a peer, never elapsed time alone, so a pause in this process causes no false
-positives. Plain ZRE nodes have fixed timeouts instead (`fixed_times.py`).
+positives. Plain ZRE nodes have fixed timeouts instead.
 """
 
 from __future__ import annotations
@@ -28,20 +22,26 @@ from math import inf
 from typing import Protocol
 from uuid import UUID
 
-from covey.bounded import BoundedTable
 from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.rate_limits import TokenBucket
 from covey.rtt import RttEstimator
 from covey.unexpected import note
 
-from ..peer import ExitReason, Timings
+from ..peer import Timings
 from .actions import Action, Evidence, Probe, SendPing
-from .fixed_times import fixed_times, has_fixed_times
-from .goodbyes import GoodbyeChecks
+from .departures import Departures
 from .mass_failure import MassFailure
-from .ping_schedule import PING_AFTER, RETRY, SUSPECT_AFTER, OwnIntervals, PingSchedule
+from .ping_schedule import (
+    PING_AFTER,
+    RETRY,
+    SUSPECT_AFTER,
+    OwnIntervals,
+    PingSchedule,
+    fixed_times,
+    has_fixed_times,
+)
 from .pinger import PROBE_TIMEOUT, REPORTED_RETRY, Pinger
-from .record import LinkState, PeerRecord, PeerState
+from .record import ConnectionState, PeerRecord, PeerState, Silence
 from .reporter import FailureReporter
 from .ring import Ring
 from .timer_heap import TimerHeap
@@ -63,7 +63,6 @@ _MOVE_GRACE = 0.3        # intervals    in which a connected peer that moved mus
 _SWEEP_LIMIT = (0.1, 1)  # rate, burst  of pings to all peers after a failure that nobody has reported
 _BATCH_SIZE = 25         # peers        that are pinged together when all have to be
 _BATCH_DELAY = 0.05      # seconds      between those batches
-_EARLY_GOODBYES = 64     # nodes        whose goodbye came before they entered
 _PAUSED = 0.5            # seconds      of timer lateness after which this process counts as having been paused
 # fmt: on
 
@@ -73,15 +72,13 @@ class Peers(Protocol):
 
     records: dict[UUID, PeerRecord]
     actions: deque[Action]
+    departures: Departures
 
     def suspect(self, record: PeerRecord, *, is_shown: bool = True) -> None:
         """Mark a peer as evasive."""
 
     def recover(self, record: PeerRecord) -> None:
         """Report that an evasive peer is alive."""
-
-    def exit(self, record: PeerRecord, reason: ExitReason) -> None:
-        """Remove a peer, and report its exit."""
 
 
 class Hubs(Protocol):
@@ -126,33 +123,28 @@ class FailureDetector:
         self._peers = peers
         self._timings = timings
         self._rtt = rtt
-        self._schedule = PingSchedule(own, self.ring, timings, intervals, rtt)
-        self._reporter = FailureReporter(self.ring, self._schedule, peers.records, peers.actions)
-        self._pinger = Pinger(self.ring, self._schedule, peers.records, peers.actions)
-        self._goodbyes = GoodbyeChecks(self._schedule, peers.actions)
+        self.schedule = PingSchedule(own, self.ring, timings, intervals, rtt)
+        self._reporter = FailureReporter(self.ring, self.schedule, peers.records, peers.actions)
+        self._pinger = Pinger(self.ring, self.schedule, peers.records, peers.actions)
         self._mass_failure = MassFailure()
         self._sweep_limit = TokenBucket(*_SWEEP_LIMIT)
         self._timers = TimerHeap()
         self._lost_neighbours: list[PeerRecord] = []
-        self._early_goodbyes: BoundedTable[UUID, None] = BoundedTable(_EARLY_GOODBYES)
-        """Nodes whose goodbye arrived before they entered; the reply that proved their presence may predate it."""
 
     # -- membership
 
     def watch(self, record: PeerRecord, now: float) -> None:
         """Start watching a node."""
-        record.heard_at = record.silent_since = now
-        self._schedule.start_estimate(record, now)
+        record.health.heard_at = record.health.silent_since = record.health.sighted_at = now
+        # Without an announced interval, assume the one at which it becomes suspect after `evasive` seconds.
+        record.health.estimated_interval = self._timings.evasive / SUSPECT_AFTER
         self._join_ring(record, now)
-        self.plan(record, now if record.needs_ping else self._first_ping_at(record))
-        if record.is_ready and record.uuid in self._early_goodbyes:
-            del self._early_goodbyes[record.uuid]
-            self.said_goodbye(record.uuid, now)
+        self.plan(record, now if record.health.needs_ping else self._first_ping_at(record))
 
     def advertised(self, record: PeerRecord, advertisement: Advertisement, now: float) -> None:
         """Adopt a node's intervals; one that has a probe interval joins the ring."""
-        record.interval = advertisement.interval
-        record.probe_interval = advertisement.probe_interval or record.probe_interval
+        record.health.interval = advertisement.interval
+        record.health.probe_interval = advertisement.probe_interval or record.health.probe_interval
         self._join_ring(record, now)
         if record.is_ready:
             self._plan_by(record, max(now, self._first_ping_at(record)))
@@ -171,8 +163,8 @@ class FailureDetector:
     def rerouted(self, record: PeerRecord, now: float) -> None:
         """Handle a peer whose datagrams now travel through a hub, or directly again."""
         if record.path.hub is None and record.is_evasive:  # Until now, the hub was asked in place of a probe.
-            record.probe_at = now
-        if record.is_on_ring:
+            record.silence.probe_at = now
+        if record.health.is_on_ring:
             self.ring.remove(record)
             self.ring.add(record)
             self._update_neighbours(now)
@@ -181,13 +173,14 @@ class FailureDetector:
         """Stop watching a node."""
         self._timers.set(record, inf)
         self.ring.hub_clients.pop(record, None)
-        if record.is_on_ring:
+        if record.health.is_on_ring:
             self.ring.remove(record)
-        if record.is_neighbour:
+        if record.health.is_neighbour:
             self._lost_neighbours.append(record)
 
     def _join_ring(self, record: PeerRecord, now: float) -> None:
-        if record.probe_interval and record.is_ready and not record.is_on_ring:
+        if record.health.probe_interval and record.is_ready and not record.health.is_on_ring:
+            record.health.is_on_ring = True
             self.ring.add(record)
             self._update_neighbours(now)
 
@@ -196,24 +189,30 @@ class FailureDetector:
             self._reporter.departed(record, now)
         self._lost_neighbours.clear()
         self.wake_at = min(self.wake_at, max(now, self._reporter.next_timeout()))
-        for record in self.ring.update():
+        before, added = self.ring.neighbours, self.ring.update()
+        for record in before:
+            record.health.is_neighbour = False
+        for record in self.ring.neighbours:
+            record.health.is_neighbour = True
+        for record in added:
             self._plan_by(record, max(now, self._first_ping_at(record)))
 
     # -- packets from a peer
 
     def heard(self, record: PeerRecord, now: float) -> None:
         """Handle a packet that provably came from a peer just now."""
-        self._schedule.heard(record, now)
-        self._reporter.heard_any_at = record.heard_at = record.silent_since = now
-        record.is_pinged = False
-        record.awaited_since = inf
-        if record.is_calm:
+        health = record.health
+        health.steadiness = 0 if record.is_connected else self.schedule.steadiness(record, now)
+        self._reporter.heard_any_at = health.heard_at = health.silent_since = now
+        health.is_pinged, health.awaited_since = False, inf
+        if record.is_routine and not health.needs_ping and record.state is not PeerState.EVASIVE:
             return
-        if record.pings and not record.is_evasive and not record.is_connected:
-            self._rtt.answered(record.pinged_at, now)
-        if record.reporters:
+        self._peers.departures.answered(record)
+        if record.silence.pings and not record.is_evasive and not record.is_connected:
+            self._rtt.answered(record.health.pinged_at, now)
+        if record.silence.reporters:
             self._mass_failure.refuted(now)
-        record.clear_suspicion()
+        record.silence = Silence()
         if record.is_evasive:
             self._peers.recover(record)
             self._update_neighbours(now)
@@ -222,7 +221,7 @@ class FailureDetector:
         """Move the timer of a peer that was just heard, which saves a needless wake-up."""
         if self._lost_neighbours:
             self._update_neighbours(now)
-        if record.is_calm and self.wake_at > now:
+        if record.is_routine and not (record.health.needs_ping or record.is_evasive) and self.wake_at > now:
             self._timers.set(record, max(now, self._first_ping_at(record)))
             self.wake_at = self._next_timeout()
 
@@ -233,17 +232,17 @@ class FailureDetector:
         If it names a different endpoint, the peer may have moved and its connection may be dead. If the
         connection is broken, it extends the time allowed for reconnecting, up to a limit.
         """
-        record.add_endpoint(endpoint)
         is_proven = interval is not None and record.speaks_covey
-        if not is_proven and record.link is not LinkState.CONNECTING and endpoint != record.endpoint:
+        health, state = record.health, record.connection.state
+        if not is_proven and state is not ConnectionState.CONNECTING and endpoint != record.endpoint:
             return
-        if not is_proven and record.link is not LinkState.UP:
-            record.heard_at = now
+        if not is_proven and state is not ConnectionState.UP:
+            health.heard_at = now
             return
         if is_proven:
-            record.interval = interval
+            health.interval = interval
         else:
-            self._schedule.update_estimate(record, now)
+            health.estimated_interval, health.sighted_at = self.schedule.estimate(record, now), now
         self.heard(record, now)
 
     # -- reasons to check a peer
@@ -259,101 +258,92 @@ class FailureDetector:
     def ping(self, records: Iterable[PeerRecord], now: float) -> None:
         """Ping those of these peers that are not connected, in batches, until they answer."""
         for number, record in enumerate(record for record in records if not record.is_connected):
-            record.needs_ping = True
+            record.health.needs_ping = True
             self._plan_by(record, now + _BATCH_DELAY * (number // _BATCH_SIZE))
 
     def expect_reply(self, record: PeerRecord, now: float) -> None:
         """Monitor a peer like a neighbour until it is heard, because its connection is waiting for a reply."""
-        if record.is_on_ring and record.awaited_since == inf:
-            record.awaited_since = now
+        if record.health.is_on_ring and record.health.awaited_since == inf:
+            record.health.awaited_since = now
             self._plan_by(record, max(now, self._first_ping_at(record)))
 
-    def link_lost(self, record: PeerRecord, now: float) -> None:
+    def pinged(self, record: PeerRecord) -> None:
+        """Note a PING over a peer's connection. That is reliable, so one suffices for each silence."""
+        record.health.is_pinged = True
+
+    def connection_lost(self, record: PeerRecord, now: float) -> None:
         """Handle a broken connection: the peer is evasive until it is heard again."""
         if has_fixed_times(record):
-            if not record.is_evasive:
-                self._peers.suspect(record)
+            self._peers.suspect(record)
             self._peers.actions.append(Probe(record.uuid, record.endpoint))
             self.plan(record, min(fixed_times(record, self._timings)))
         elif record.is_evasive:
-            self._pinger.probe(record)
+            self._probe(record)
         else:
-            since = now - PING_AFTER * self._schedule.interval(record)
-            record.awaited_since = record.silent_since = max(record.silent_since, since)
+            since = now - PING_AFTER * self.schedule.interval(record)
+            record.health.awaited_since = record.health.silent_since = max(record.health.silent_since, since)
             self._suspect(record, now)
 
     def hung_up(self, record: PeerRecord, now: float) -> None:
         """Check a member whose connection to this node's hub has ended, unless another one will break, too."""
         if record in self.ring.hub_clients and not record.is_connected:
-            record.has_hung_up = True
-            record.silent_since = now  # That other members heard it earlier is no evidence.
+            record.silence.has_hung_up = True
+            record.health.silent_since = now  # That other members heard it earlier is no evidence.
             self.reported(record.uuid, "hub", Suspicion.UNREACHABLE, now)
 
     def not_at_hub(self, record: PeerRecord) -> None:
         """Handle a suspect peer whose datagrams every hub returns."""
-        record.has_hung_up = True
+        record.silence.has_hung_up = True
 
     def reported(self, uuid: UUID, reporter: UUID | str, suspicion: Suspicion, now: float) -> None:
         """Verify a report about a peer. The `reporter` is a member, or the name of a discovery backend."""
         record = self._peers.records.get(uuid)
-        if record is None or has_fixed_times(record) or reporter in record.reporters:
+        if record is None or has_fixed_times(record) or reporter in record.silence.reporters:
             return
         is_hub = not isinstance(reporter, UUID) or (self.hubs is not None and self.hubs.is_hub(reporter))
         if record.is_left_to_hub and not is_hub:
             return  # A stalled hub would make any such report look true.
-        if record.report is None and not self._start_verification(record, reporter, suspicion, now):
+        if record.silence.report is None and not self._start_verification(record, reporter, suspicion, now):
             return
-        if suspicion is Suspicion.UNREACHABLE and len(record.reporters) < _MAX_REPORTERS:
-            if not record.reporters:
-                record.report, record.reported_at = suspicion, now
+        if suspicion is Suspicion.UNREACHABLE and len(record.silence.reporters) < _MAX_REPORTERS:
+            if not record.silence.reporters:
+                record.silence.report, record.health.reported_at = suspicion, now
                 self._plan_by(record, now)
-            record.reporters += (reporter,)
+            record.silence.reporters += (reporter,)
 
     def _start_verification(
         self, record: PeerRecord, reporter: UUID | str, suspicion: Suspicion, now: float
     ) -> bool:
         """Start verifying a report, unless the peer has just refuted one or the reporter sends too many."""
-        if now < record.reported_at + self._schedule.interval(record):
+        silence = record.silence
+        if now < record.health.reported_at + self.schedule.interval(record):
             return False
         member = self._peers.records.get(reporter) if isinstance(reporter, UUID) else None
-        if member is not None and not member.report_limit.take(now):
+        if member is not None and not member.health.report_limit.take(now):
             return False
-        record.report, record.reported_at = suspicion, now
-        interval = self._schedule.interval(record)
+        silence.report, record.health.reported_at = suspicion, now
+        interval = self.schedule.interval(record)
         is_excess = suspicion is Suspicion.UNREACHABLE and self._mass_failure.count_report(now)
         if not record.is_evasive:
-            record.silent_since = max(record.silent_since, now - SUSPECT_AFTER * interval)
-            record.is_check_brief = is_excess and not (record.is_neighbour or record.is_connected)
+            record.health.silent_since = max(record.health.silent_since, now - SUSPECT_AFTER * interval)
+            silence.is_check_brief = is_excess and not record.is_watched
             # A healthy peer answers the first ping before that.
-            record.probe_at = now + (_BRIEF_CHECK if record.is_check_brief else RETRY) * interval
+            silence.probe_at = now + (_BRIEF_CHECK if silence.is_check_brief else RETRY) * interval
         self._plan_by(record, now)
         return True
-
-    def said_goodbye(self, uuid: UUID, now: float) -> None:
-        """Verify an unauthenticated goodbye: if it is forged, the peer still replies, or its port is open."""
-        record = self._peers.records.get(uuid)
-        if record is None or not record.is_ready:
-            self._early_goodbyes[uuid] = None
-        elif record.leaving_since == inf:
-            self._goodbyes.start(record, now)
-            self.plan(record, now)
 
     # -- evidence
 
     def evidence(self, uuid: UUID, found: Evidence, now: float) -> None:
         """Handle the result of a probe."""
         record = self._peers.records.get(uuid)
-        if record is None:
+        if record is None or self._peers.departures.probed(record, found, now):
             return
         if has_fixed_times(record):
-            if found is Evidence.REFUSED and record.is_ready and record.link is LinkState.LOST:
-                self._peers.exit(record, "link lost")
-        elif found is Evidence.REFUSED and not record.is_connected and self._goodbyes.is_recent(record, now):
-            self._peers.exit(record, "goodbye")  # The last messages of a connected peer may still be unread.
-        elif record.leaving_since < inf:
-            self._goodbyes.probed(record, found, now)
-        elif record.is_suspect or (record.pings and found is Evidence.REFUSED):
-            record.evidence, record.probe_at, record.report_stall_at = found, inf, inf
+            if found is Evidence.REFUSED and record.is_ready and record.is_broken:
+                self._peers.departures.failed(record, now)
+        elif record.is_suspect or (record.silence.pings and found is Evidence.REFUSED):
+            record.silence.evidence, record.silence.probe_at, record.silence.report_stall_at = found, inf, inf
             if found is Evidence.REFUSED:
                 self._port_closed(record, now)
             elif found is Evidence.SILENT:
@@ -363,54 +353,56 @@ class FailureDetector:
 
     def _port_closed(self, record: PeerRecord, now: float) -> None:
         """Remove a peer. A connected one that was heard recently gets a moment to announce a new address."""
-        if not record.is_connected or now - record.heard_at >= (record.interval or 0.0):
+        silence = record.silence
+        if not record.is_connected or now - record.health.heard_at >= (record.health.interval or 0.0):
             self._declare_dead(record, now)
             return
         if not record.is_evasive:
             self._suspect(record, now)
-        record.deadline = min(record.deadline, now + _MOVE_GRACE * self._schedule.interval(record))
-        self._plan_by(record, record.deadline)
+        silence.deadline = min(silence.deadline, now + _MOVE_GRACE * self.schedule.interval(record))
+        self._plan_by(record, silence.deadline)
 
     def _probe_failed(self, record: PeerRecord, now: float) -> None:
-        record.failed_probes += 1
+        silence = record.silence
+        silence.failed_probes += 1
         self._try_detour(record)
         if self._is_unreachable(record, now):
             self._declare_dead(record, now)
             return
         # A process that was killed behind NAT refuses no connection; the only sign is the broken connection.
-        has_hung_up = record.is_link_broken and record.path.hub is None and record in self.ring.hub_clients
+        has_hung_up = record.is_broken and record.path.hub is None and record in self.ring.hub_clients
         # The brief checks of other nodes need a second report.
-        is_awaited = bool(record.reporters) and self._mass_failure.is_ongoing(now)
-        if record.is_neighbour and (has_hung_up or is_awaited or record.failed_probes == _PROBES - 1):
+        is_awaited = bool(silence.reporters) and self._mass_failure.is_ongoing(now)
+        if record.health.is_neighbour and (has_hung_up or is_awaited or silence.failed_probes == _PROBES - 1):
             self._report(record, now)  # All nodes then make the last probe together.
-        interval = self._schedule.interval(record)
-        if record.failed_probes >= _PROBES and now < self._kept_until(record):
-            record.probe_at = now + _AFTER_GREETING * interval
+        interval = self.schedule.interval(record)
+        if silence.failed_probes >= _PROBES and now < self._kept_until(record):
+            silence.probe_at = now + _AFTER_GREETING * interval
         else:
-            self._pinger.probe(record)
+            self._probe(record)
         self._plan_by(record, now + REPORTED_RETRY * interval)
 
     def _try_detour(self, record: PeerRecord) -> None:
-        if self.hubs is not None and not record.is_open:
+        if self.hubs is not None and not record.silence.is_open:
             self.hubs.try_detour(record)
 
     def _port_open(self, record: PeerRecord, now: float) -> None:
-        record.failed_probes, interval = 0, self._schedule.interval(record)
-        if record.reporters:
+        silence = record.silence
+        silence.failed_probes, interval = 0, self.schedule.interval(record)
+        if silence.reporters:
             self._mass_failure.refuted(now)
-        if record.evidence is Evidence.GREETS:
-            record.greetings += 1
-            record.report, record.reporters = None, ()
-            record.probe_at = now + _AFTER_GREETING * interval
-            if (
-                record.greetings == 1
-            ):  # A running process that never answers may be another one, or ignore this node.
-                record.suspected_at = now
-        elif record.is_neighbour and record.is_evasive:
-            self._reporter.stalled(record, now)
+        if silence.evidence is Evidence.GREETS:
+            silence.greetings += 1
+            silence.report, silence.reporters = None, ()
+            silence.probe_at = now + _AFTER_GREETING * interval
+            # A running process that never answers may be another one, or ignore this node.
+            if silence.greetings == 1:
+                record.health.suspected_at = now
+        elif record.health.is_neighbour and record.is_evasive:
+            silence.report_stall_at = now + self._reporter.stall_grace(record)
         if record.is_evasive:
             # A stopped process gets this time only once, however often it is probed.
-            record.deadline = max(record.deadline, record.suspected_at + 2 * self._timings.expired)
+            silence.deadline = max(silence.deadline, record.health.suspected_at + 2 * self._timings.expired)
 
     def confirmed_at(self, uuid: UUID, now: float) -> float | None:
         """Return when a peer was last known to be alive, for an indirect ack; None if it may be dead.
@@ -419,110 +411,111 @@ class FailureDetector:
         """
         record = self._peers.records.get(uuid)
         if record is not None and record.is_evasive:
-            return now if record.is_open else None
-        return record.heard_at if record is not None and record.is_ready else None
+            return now if record.silence.is_open else None
+        return record.health.heard_at if record is not None and record.is_ready else None
 
     def handle_indirect_ack(self, uuid: UUID, heard_at: float) -> None:
         """Give an evasive peer more time if another member heard it during its silence; a closed port overrules."""
         record = self._peers.records.get(uuid)
         if record is None or not record.is_evasive or has_fixed_times(record):
             return
-        known_at = max(record.silent_since, record.indirect_ack_at) + _NEWER * self._schedule.interval(record)
-        if heard_at > known_at and record.evidence is not Evidence.REFUSED:
-            record.failed_probes, record.indirect_ack_at, record.reporters = 0, heard_at, ()
+        silence, silent_since = record.silence, record.health.silent_since
+        known_at = max(silent_since, silence.indirect_ack_at) + _NEWER * self.schedule.interval(record)
+        if heard_at > known_at and silence.evidence is not Evidence.REFUSED:
+            silence.failed_probes, silence.indirect_ack_at, silence.reporters = 0, heard_at, ()
             self._try_detour(record)
-            last = record.silent_since + 2 * self._timings.expired
-            record.deadline = max(record.deadline, min(heard_at + self._timings.expired, last))
+            last = silent_since + 2 * self._timings.expired
+            silence.deadline = max(silence.deadline, min(heard_at + self._timings.expired, last))
 
     # -- verdicts
 
     def _suspect(self, record: PeerRecord, now: float) -> None:
-        interval = self._schedule.interval(record)
+        interval = self.schedule.interval(record)
         # In a TIPC cluster, the kernel reports when a peer is gone.
-        if (
-            record.is_open
-            or record.is_left_to_neighbours
-            or (record.is_on_tipc and record.link is LinkState.UP)
-        ):
+        is_in_cluster = record.is_on_tipc and record.connection.state is ConnectionState.UP
+        if record.silence.is_open or record.is_left_to_neighbours or is_in_cluster:
             timeout = 2 * self._timings.expired
-        elif record.link is LinkState.LOST:
+        elif record.connection.state is ConnectionState.LOST:
             timeout = max(_RECONNECT, interval)
         else:
             timeout = max(self._timings.expired, _PROBES * PROBE_TIMEOUT * interval)
-        record.suspected_at, record.deadline = now, now + timeout
+        record.health.suspected_at, record.silence.deadline = now, now + timeout
         self.plan(record, now + RETRY * interval)
         self._show_if_due(record, now)
-        if record.report is None:
-            self._pinger.probe(record)
+        if record.silence.report is None:
+            self._probe(record)
         elif not record.is_left_to_neighbours and not record.is_left_to_hub:
             self._pinger.probe_indirectly(record)  # Its probe has started already.
-        if record.is_neighbour:
+        if record.health.is_neighbour:
             self._update_neighbours(now)
 
     def _show_if_due(self, record: PeerRecord, now: float) -> None:
-        self._peers.suspect(record, is_shown=now >= record.silent_since + self._timings.min_evasive)
+        self._peers.suspect(record, is_shown=now >= record.health.silent_since + self._timings.min_evasive)
 
     def _kept_until(self, record: PeerRecord) -> float:
         """Return until when only a closed port removes a peer: `expired=` says so, or its hub may be restarting."""
-        if record.evidence is Evidence.REFUSED:
+        if record.silence.evidence is Evidence.REFUSED:
             return -inf
-        until = record.silent_since + self._timings.min_expired
+        until = record.health.silent_since + self._timings.min_expired
         return until if self.hubs is None else max(until, self.hubs.kept_until(record))
 
     def _is_unreachable(self, record: PeerRecord, now: float) -> bool:
         """Whether enough probes and pings have failed. Only the time since a report counts towards its discount."""
-        if not (record.failed_probes or record.reporters) or now < self._kept_until(record):
+        silence = record.silence
+        if not (silence.failed_probes or silence.reporters) or now < self._kept_until(record):
             return False
-        if record.is_check_brief and not record.is_left_to_hub:
-            return self._is_corroborated(record, now) and self._schedule.was_pinged(record, _BRIEF_PINGS)
-        needed = _PROBES - len(record.reporters)
+        if silence.is_check_brief and not record.is_left_to_hub:
+            return self._is_corroborated(record, now) and self.schedule.was_pinged(record, _BRIEF_PINGS)
+        needed = _PROBES - len(silence.reporters)
         is_verified = now >= self._verified_at(record)
         if record.is_left_to_hub:
-            return is_verified and bool(record.reporters and record.pings)
+            return is_verified and bool(silence.reporters and silence.pings)
         if not is_verified:
             needed = _PROBES
-        return record.failed_probes >= needed and self._schedule.was_pinged(record, needed * _PINGS_PER_PROBE)
+        return silence.failed_probes >= needed and self.schedule.was_pinged(record, needed * _PINGS_PER_PROBE)
 
     def _verified_at(self, record: PeerRecord) -> float:
         """Return when a reported peer has had as much time as the probes that the reports do not replace."""
-        probes = _PROBES - len(record.reporters)
-        return record.reported_at + probes * PROBE_TIMEOUT * self._schedule.interval(record)
+        probes = _PROBES - len(record.silence.reporters)
+        return record.health.reported_at + probes * PROBE_TIMEOUT * self.schedule.interval(record)
 
     def _handle_deadline(self, record: PeerRecord, now: float) -> None:
         """Remove an evasive peer, unless it may be computing: its port is open, and calls are pending."""
         if now < (kept_until := self._kept_until(record)):
-            record.deadline = kept_until
+            record.silence.deadline = kept_until
             self._retry(record, now)
-        elif record.is_open and record.greetings <= 1 and self.has_calls(record.uuid):
-            record.evidence = None
-            record.deadline = now + min(self._timings.expired, _BUSY_PROBE)
-            self._pinger.probe(record)
-            self.plan(record, self._pinger.ping(record, now))
+        elif record.silence.is_open and record.silence.greetings <= 1 and self.has_calls(record.uuid):
+            record.silence.evidence = None
+            record.silence.deadline = now + min(self._timings.expired, _BUSY_PROBE)
+            self._probe(record)
+            self.plan(record, self._ping(record, now))
         else:
             self._declare_dead(record, now)
 
     def _declare_dead(self, record: PeerRecord, now: float) -> None:
-        if self._goodbyes.is_recent(record, now):
-            self._peers.exit(record, "goodbye")
+        if self._peers.departures.is_leaving(record, now):
+            self._peers.departures.failed(record, now)
             return
         self._peers.suspect(record)  # Applications see `Evasive` before every failure.
-        is_lost = record.is_link_broken or record.evidence is Evidence.REFUSED
+        is_lost = record.is_broken or record.silence.evidence is Evidence.REFUSED
         # Nobody else may monitor the peers at its site, which may have failed with it.
-        is_unreported = record.is_off_link and record.is_on_ring and not (record.reporters or is_lost)
+        is_unreported = record.is_off_link and not (record.silence.reporters or is_lost)
         self._report(record, now)
-        self._peers.exit(record, "link lost" if is_lost else "expired")
-        if is_unreported and not record.is_neighbour and self._sweep_limit.take(now):
+        self._peers.departures.failed(record, now)
+        is_distant = record.health.is_on_ring and not record.health.is_neighbour
+        if is_unreported and is_distant and self._sweep_limit.take(now):
             self.ping_all(now)
-        if record.is_neighbour:
+        if record.health.is_neighbour:
             self._update_neighbours(now)
 
     def _report(self, record: PeerRecord, now: float) -> None:
         """Report a failed peer, unless others have done so in a mass failure. A hub's clients rely on it alone."""
-        if record in self.ring.hub_clients or not self._is_corroborated(record, now):
-            self._reporter.unreachable(record, now)
+        is_needed = record in self.ring.hub_clients or not self._is_corroborated(record, now)
+        if is_needed and record.health.is_on_ring and not record.silence.was_reported_by_us:
+            record.silence.was_reported_by_us = self._reporter.unreachable(record, now)
 
     def _is_corroborated(self, record: PeerRecord, now: float) -> bool:
-        return len(record.reporters) == _MAX_REPORTERS and self._mass_failure.is_ongoing(now)
+        return len(record.silence.reporters) == _MAX_REPORTERS and self._mass_failure.is_ongoing(now)
 
     # -- time
 
@@ -532,32 +525,31 @@ class FailureDetector:
         self.wake_at = min(self.wake_at, at)
 
     def _plan_by(self, record: PeerRecord, at: float) -> None:
-        if at < record.due:
+        if at < self._timers.due.get(record, inf):
             self.plan(record, at)
 
     def _first_ping_at(self, record: PeerRecord) -> float:
         if has_fixed_times(record):
             return min(fixed_times(record, self._timings))
-        return self._schedule.first_ping_at(record)
+        return self.schedule.first_ping_at(record)
 
     def _next_timeout(self) -> float:
         return min(self._timers.next_due(), self._reporter.next_timeout())
 
     def handle_timeout(self, now: float) -> None:
         """Check the peers that are due. Time in which this process was asleep or stopped does not count."""
-        self._schedule.update_delay(now)
+        self.schedule.update_delay(now)
         if (late := now - self.wake_at) > _PAUSED:
             for record in self._peers.records.values():
-                record.deadline += late
-                record.leaving_since += late
+                record.silence.deadline += late
+                self._peers.departures.paused(record, late)
         for record in self._timers.pop_due(now):
             try:
                 if record.state is not PeerState.GONE:
                     self._advance(record, now)
             except Exception as error:  # An error with one peer must not stop the checks of others.
                 note("the timer of a peer", error)
-                if record.state is not PeerState.GONE:
-                    self._peers.exit(record, "not responding")
+                self._peers.departures.abandon(record.uuid)
         if self._lost_neighbours:
             self._update_neighbours(now)
         self._reporter.handle_timeout(now)
@@ -565,50 +557,69 @@ class FailureDetector:
 
     def _advance(self, record: PeerRecord, now: float) -> None:
         """Advance a peer by one step on the way from silence to its exit."""
-        if has_fixed_times(record):
+        leaving, is_routine = record.leaving, record.is_routine and not record.health.needs_ping
+        if leaving.confirm_at < inf:
+            self._peers.departures.advance(record, now)
+            if record.is_ready:  # One PING suffices over a connection.
+                self.plan(record, leaving.confirm_at if leaving.refuting_ping else self._ping(record, now))
+        elif has_fixed_times(record):
             self._advance_fixed(record, now)
-        elif record.leaving_since < inf:
-            self._advance_goodbye(record, now)
-        elif now >= record.deadline:
+        elif now >= record.silence.deadline:
             self._handle_deadline(record, now)
         elif self._is_unreachable(record, now):
             self._declare_dead(record, now)
-        elif not record.has_open_ping and now < (due := self._schedule.first_ping_at(record)):
-            self.plan(record, min(due, record.deadline))
+        elif is_routine and now < (due := self.schedule.first_ping_at(record)):
+            self.plan(record, min(due, record.silence.deadline))
         elif not record.is_evasive and self._is_overdue(record, now):
             self._suspect(record, now)
         else:
             self._retry(record, now)
 
     def _is_overdue(self, record: PeerRecord, now: float) -> bool:
-        if record.report is not None:
-            return record.path.hub is not None or record.pings >= _REPORTED_PINGS
-        is_silent = now >= record.silent_since + SUSPECT_AFTER * self._schedule.interval(record)
-        return is_silent and self._schedule.was_pinged(record, _SUSPECT_PINGS)
+        if record.silence.report is not None:
+            return record.path.hub is not None or record.silence.pings >= _REPORTED_PINGS
+        is_silent = now >= record.health.silent_since + SUSPECT_AFTER * self.schedule.interval(record)
+        return is_silent and self.schedule.was_pinged(record, _SUSPECT_PINGS)
 
     def _retry(self, record: PeerRecord, now: float) -> None:
-        if not (record.is_check_brief and self._is_corroborated(record, now)):
-            self._pinger.probe_if_due(record, now)
+        silence = record.silence
+        if not (silence.is_check_brief and self._is_corroborated(record, now)):
+            if now >= silence.probe_at and not record.is_left_to_neighbours:
+                self._probe(record)
+            else:
+                self._pinger.probe_early(record)
         if record.is_evasive:
             self._show_if_due(record, now)
         # The verdict on a reported peer may follow its first failed probe, or need none.
-        if record.reporters and record.pings >= (1 if record.is_check_brief else _REPORTED_PINGS - 1):
+        if silence.reporters and silence.pings >= (1 if silence.is_check_brief else _REPORTED_PINGS - 1):
             self._try_detour(record)
-        self._reporter.report_stall_if_due(record, now)
-        self.plan(record, min(self._pinger.ping(record, now), record.report_stall_at))
-        if record.is_left_to_hub and record.reporters and (due := self._verified_at(record)) > now:
+        if now >= silence.report_stall_at:
+            silence.report_stall_at = inf
+            self._reporter.tell_everyone(record.uuid, Suspicion.STALLED)
+        self.plan(record, min(self._ping(record, now), silence.report_stall_at))
+        if record.is_left_to_hub and silence.reporters and (due := self._verified_at(record)) > now:
             self._plan_by(record, due)  # No probe will end then, and pings through a hub are far apart.
 
-    def _advance_goodbye(self, record: PeerRecord, now: float) -> None:
-        if self._goodbyes.advance(record, now):
-            self._peers.exit(record, "goodbye")
-        else:
-            self.plan(record, self._pinger.ping(record, now))
+    def _ping(self, record: PeerRecord, now: float) -> float:
+        """Ping a peer, and return when to check it again."""
+        health, due = record.health, now + self.schedule.delay
+        if record.is_routine:
+            # Silence does not count while this process was paused, or expected nothing from the peer.
+            grace = PING_AFTER * self.schedule.interval(record)
+            health.silent_since = max(health.silent_since, now - grace)
+            due = due if health.needs_ping else max(due, health.silent_since + grace)
+        record.silence.pings += 1
+        health.pinged_at, health.needs_ping = now, False
+        return self._pinger.ping(record, now, due)
+
+    def _probe(self, record: PeerRecord) -> None:
+        record.silence.probe_at, record.silence.is_check_brief = inf, False
+        self._pinger.probe(record)
 
     def _advance_fixed(self, record: PeerRecord, now: float) -> None:
         ping_at, evasive_at, expires_at = fixed_times(record, self._timings)
         if now >= expires_at:
-            self._peers.exit(record, "link lost" if record.link is LinkState.LOST else "expired")
+            self._peers.departures.failed(record, now)
             return
         if now >= ping_at:
             self._peers.actions.append(SendPing(record.uuid))

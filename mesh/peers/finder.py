@@ -9,7 +9,7 @@
                               └─ closed ─► query it through a hub
     a hub      forwards the query ── an answer ──► Entered; connections are made on demand
                                   └─ none ───────► a connection, dialed back or relayed
-    lost       as if it were reported again (`retry_schedule.py`); a hub comes first if it needed one before
+    lost       as if it were reported again (`RetrySchedule.find`); a hub comes first if it needed one before
 
 A node that gets a connection enters when its HELLO arrives (`zre/core.py`). So does a plain ZRE node.
 """
@@ -24,7 +24,6 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.discovery.announce.announcer import Announcer
-from covey.discovery.announce.retry_schedule import RetrySchedule
 from covey.discovery.beacon.pace import phase_of
 from covey.discovery.sighting import Place, Sighting, announces
 from covey.rate_limits import TokenBucket
@@ -33,7 +32,7 @@ from covey.unexpected import contained
 from ..headers import HEADER_TOPICS
 from .actions import Evidence
 from .host import MembershipHost
-from .path import Cause, Path
+from .path import Cause, Datagrams, Path
 from .record import PeerRecord
 from .table import PeerTable
 
@@ -55,6 +54,7 @@ _UDP_RETRIES = (0.2, 4.0)  # rate, burst of the direct queries to them, which wo
 _HUB_LOOKUPS = (10.0, 100) # rate, burst of the whole mesh's lookups of other lost nodes at hubs
 _PEER_LOOKUPS = (0.2, 8.0) # rate, burst of the lookups that also go to peers that run a hub
 # fmt: on
+_Then = Callable[[OSError | None], None]
 _REPEATING = frozenset({"beacon", "tipc"})
 """Backends that report a node again when it returns."""
 _REDUNDANT = frozenset({"hello", "mdns"})
@@ -62,36 +62,20 @@ _REDUNDANT = frozenset({"hello", "mdns"})
 
 
 class Finder:
-    """Makes all attempts to reach other nodes. The arguments are those of `Membership`.
+    """Makes all attempts to reach other nodes. `forwarding` is None until a hub is used."""
 
-    Attributes:
-        forwarding: the hubs; None until one is used.
-    """
-
-    def __init__(
-        self,
-        own: UUID,
-        table: PeerTable,
-        announcer: Announcer,
-        host: MembershipHost,
-        clock: Callable[[], float],
-    ) -> None:
+    def __init__(self, table: PeerTable, announcer: Announcer, host: MembershipHost) -> None:
         self.forwarding: Forwarding | None = None
-        self.retries = RetrySchedule()
-        self._own = own
-        self._table = table
-        self._announcer = announcer
-        self._host = host
-        self._clock = clock
+        self.retries = announcer.retries
+        self._table, self._announcer, self._host, self._clock = table, announcer, host, host.clock
         self._referrals: Referrals | None = None
-        self._referrals_due = inf
-        self._reported_at = -inf
+        self._referrals_due, self._reported_at = inf, -inf
         self._checking: set[UUID] = set()
         """The nodes whose port is being checked although no datagram has come from there."""
         self._hub_retries, self._udp_retries = TokenBucket(*_HUB_RETRIES), TokenBucket(*_UDP_RETRIES)
         self._reset_lookup_limits()
         self._attempts = {
-            self.retries.find: self._retry_find,
+            self.retries.find: self._find,
             self.retries.meet: self._query_through_hub,
             self.retries.check_port: self._retry_port,
             self.retries.query_udp: self._retry_udp,
@@ -113,6 +97,7 @@ class Finder:
             path.sighted(sighting)
             path.reported(now)
             self._reported_at = now
+            self.retries.dial_back.cancel(sighting.uuid)  # It may be back after an outage.
             self.retries.find.hasten(sighting.uuid, now + _URGENT_RETRY)
         self._seek(sighting, now, is_retry=False)
 
@@ -140,7 +125,7 @@ class Finder:
         if self._referrals is None:
             from covey.discovery.announce.referrals import Referrals
 
-            self._referrals = Referrals(announcer, phase_of(self._own))
+            self._referrals = Referrals(announcer, phase_of(self._table.own))
         if sighting.via != "beacon" and not announcer.knows(uuid, now) and not announcer.has_met(uuid):
             self._host.expect(uuid)
         is_asked = self._referrals.take(sighting, now)
@@ -160,23 +145,15 @@ class Finder:
 
     # -- port checks
 
-    def _check_port(
-        self,
-        path: Path,
-        place: Place | None,
-        then: Callable[[OSError | None], None],
-        *,
-        asks_owner: bool = True,
-    ) -> None:
+    def _check_port(self, path: Path, place: Place | None, then: _Then, *, asks_owner: bool = True) -> None:
         def report(failure: OSError | None) -> None:
             with contained("the check of a port"):
                 then(failure)
             self._host.flush()
 
         if place is not None:
-            self._host.check_port(
-                place, _PORT_TIMEOUT + 2 * path.rtt, path.uuid if asks_owner else None, report
-            )
+            owner = path.uuid if asks_owner else None
+            self._host.check_port(place, _PORT_TIMEOUT + 2 * path.rtt, owner, report)
 
     def _check_unproven(self, uuid: UUID, place: Place | None, sighting: Sighting) -> None:
         if place is not None and uuid not in self._checking:
@@ -226,7 +203,7 @@ class Finder:
         if not record.path.round_trips and record.path.hub is None:  # The path may just be slow.
             self._announcer.time_round_trip(uuid, self._clock())
         if not self._use_hub(record):
-            self._host.connect(uuid)
+            self._host.reach(uuid)
 
     # -- through hubs
 
@@ -244,9 +221,8 @@ class Finder:
         if self.forwarding is None or number == _MAX_QUERIES or not self.forwarding.datagrams.hubs:
             self.not_met(uuid)
         else:
-            self.forwarding.query(
-                uuid, path.sightings[0].public_key if path and path.sightings else None, now
-            )
+            key = path.sightings[0].public_key if path and path.sightings else None
+            self.forwarding.query(uuid, key, now)
 
     def _use_hub(self, record: PeerRecord) -> bool:
         """Handle a node that has answered, but whose port is unreachable; return False if it needs a connection."""
@@ -282,7 +258,7 @@ class Finder:
         if path is None or path.failure is None or uuid in self._table:
             return
         if record is not None:
-            self._host.connect(uuid)
+            self._host.reach(uuid)
         elif not self._announcer.has_met(uuid):
             self._greet(path)
         elif (
@@ -292,7 +268,7 @@ class Finder:
             or self._hub_lookups.take(now, min(len(self._table.paths), int(_HUB_LOOKUPS[1])))
         ):
             self._host.ask_hubs(
-                uuid, partial(self._found_at_hub, path), ask_peers=self._peer_lookups.take(now)
+                uuid, partial(self._found_at_hub, path), asks_peers=self._peer_lookups.take(now)
             )
 
     def _found_at_hub(self, path: Path) -> None:
@@ -310,12 +286,7 @@ class Finder:
             self.retries.meet.cancel(uuid)
             self.meet(uuid, now)
         for record in list(self._table.ready()):
-            if (
-                record.path.is_indirect
-                and record.path.hub is None
-                and record.is_off_link
-                and not record.is_connected
-            ):
+            if record.path.is_indirect and record.path.datagrams is Datagrams.UDP and not record.is_connected:
                 self.meet(record.uuid, now)
 
     # -- back to the direct path
@@ -330,9 +301,7 @@ class Finder:
         if self.retries.meet.cancel(uuid):
             self._block(record, now)
         elif was_direct and record.is_ready and not path.is_indirect:
-            self._recheck(
-                record
-            )  # One of the two nodes has lost the direct path, perhaps for connections too.
+            self._recheck(record)  # One of the two has lost the direct path, perhaps for connections too.
         self.retries.query_udp.add(uuid, now)
 
     def _recheck(self, record: PeerRecord) -> None:
@@ -369,11 +338,8 @@ class Finder:
         """Try UDP if this node is the one to do so. With UDP, a hub detects this node's failure sooner."""
         uuid, path, place = record.uuid, record.path, _place_of(record.endpoint)
         is_hub = self.forwarding is not None and self.forwarding.datagrams.is_hub(uuid)
-        if (
-            path.hub is not None
-            and place is not None
-            and (is_hub or (path.prefers_udp and not path.is_indirect))
-        ):
+        is_responsible = is_hub or (path.prefers_udp and not path.is_indirect)
+        if path.hub is not None and place is not None and is_responsible:
             self._announcer.query(uuid, place, now)
             self.retries.query_udp.add(uuid, now)
         else:
@@ -391,11 +357,11 @@ class Finder:
 
     def lost(self, record: PeerRecord, on_link: Place | None, now: float) -> str:
         """Plan to find a peer again that has exited without a goodbye; return when, for the log."""
-        path, is_dead = record.path, record.evidence is Evidence.REFUSED
+        path, is_dead = record.path, record.silence.evidence is Evidence.REFUSED
         sources = {sighting.via for sighting in path.sightings} | {record.via}
         path.lost(on_link, now)
         self._table.paths[record.uuid] = path
-        if record.indirect_ack_at > -inf:
+        if record.silence.indirect_ack_at > -inf:
             path.reported(now)
         elif sources & _REPEATING and sources <= _REPEATING | _REDUNDANT:
             if on_link is not None and not is_dead:
@@ -407,13 +373,22 @@ class Finder:
         self.retries.find.add(record.uuid, now)
         return f"in {self.retries.find.first:.0f} s"
 
+    def closed(self, uuid: UUID) -> None:
+        """Stop the attempts that concern a node's record, which is gone."""
+        kinds = self.retries
+        for kind in kinds.check_port, kinds.query_udp, kinds.query_client, kinds.detour, kinds.dial_back:
+            kind.cancel(uuid)
+
     def forget(self, uuid: UUID) -> None:
         """Stop looking for a node that has left."""
         self.retries.forget(uuid)
         self._table.paths.pop(uuid, None)
 
-    def _find(self, path: Path, number: int, now: float) -> None:
-        uuid, is_dead = path.uuid, isinstance(path.failure, ConnectionRefusedError) and not path.is_indirect
+    def _find(self, uuid: UUID, number: int, now: float) -> None:
+        if (path := self._table.paths.get(uuid)) is None or not path.sightings:
+            self.retries.find.cancel(uuid)
+            return
+        is_dead = isinstance(path.failure, ConnectionRefusedError) and not path.is_indirect
         is_suggested = path.reported_at >= path.lost_at
         if path.on_link is not None:
             self._announcer.beacon_heard(uuid, path.on_link, now, path.sightings[0].public_key)
@@ -442,7 +417,8 @@ class Finder:
 
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`; infinite for never."""
-        return min(self._referrals_due, *(retries.wake_at for retries in self._attempts))
+        find, meet, check_port, query_udp = self._attempts  # No loop: this runs for every message.
+        return min(find.wake_at, meet.wake_at, check_port.wake_at, query_udp.wake_at, self._referrals_due)
 
     def handle_timeout(self, now: float) -> None:
         """Make the attempts that are due. An error in one does not stop the others."""
@@ -461,12 +437,6 @@ class Finder:
         for sighting in silent:
             with contained("a referred node"):
                 self._host.greet(sighting)
-
-    def _retry_find(self, uuid: UUID, number: int, now: float) -> None:
-        if (path := self._table.paths.get(uuid)) is not None and path.sightings:
-            self._find(path, number, now)
-        else:
-            self.retries.find.cancel(uuid)
 
     def _retry_udp(self, uuid: UUID, _number: int, now: float) -> None:
         if (record := self._table.records.get(uuid)) is not None:

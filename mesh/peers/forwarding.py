@@ -24,6 +24,7 @@ from covey.discovery.sighting import Place
 from ..peer import ExitReason
 from .host import MembershipHost
 from .hub_monitor import HubMonitor
+from .path import TOPICS, Datagrams
 from .record import PeerRecord, PeerState
 from .table import PeerTable
 
@@ -35,7 +36,7 @@ _RESTART_TIME = 17.5     # for which peers outlast their hub's process: 15 for i
 _JUST_HEARD = 2.5        # within which a hub was heard if its connection has ended with its process, not by a timeout
 _STALL_TIME = 10.0       # for which a hub may be stalled before its peers move to another one
 _STALL_CHECK = 1.0       # between checks of a stalled hub
-_DETOUR_INTERVAL = 2.0   # between the queries through hubs to a peer that is silent on its direct path
+_RELAY_GRACE = 2.0       # for which a hub must stay evasive before the topics that it relays move to another one
 # fmt: on
 _MAX_HUBS = 1024
 
@@ -51,35 +52,24 @@ class Meetings(Protocol):
 
 
 class Forwarding(DatagramListener):
-    """Follows a node's hubs as they come and go. The arguments are those of `Membership`.
+    """Follows a node's hubs as they come and go.
 
     Attributes:
         datagrams: sends and receives through the hubs.
         monitor: watches the members of the hubs that this node runs.
-        on_confirmed: called with a hub that has handled all that was sent before `DatagramClient.opt_in`.
         wake_at: when to call `handle_timeout`.
     """
 
     def __init__(
-        self,
-        own: UUID,
-        table: PeerTable,
-        announcer: Announcer,
-        finder: Meetings,
-        host: MembershipHost,
-        clock: Callable[[], float],
+        self, table: PeerTable, announcer: Announcer, finder: Meetings, host: MembershipHost
     ) -> None:
         self.datagrams = DatagramClient(self)
-        self.monitor = self.datagrams.monitor = HubMonitor(own, table, announcer, self.datagrams, host, clock)
-        self.on_confirmed: Callable[[UUID], None] = lambda _hub: None
+        self.monitor = self.datagrams.monitor = HubMonitor(table, announcer, self.datagrams, host)
         self.wake_at = inf
-        self._own = own
-        self._table = table
-        self._detector = table.detector
-        self._announcer = announcer
-        self._finder = finder
-        self._host = host
-        self._clock = clock
+        self._table, self._detector, self._announcer = table, table.detector, announcer
+        self._finder, self._host, self._clock = finder, host, host.clock
+        self._unconfirmed: set[UUID] = set()
+        self._on_confirmed: Callable[[], None] = lambda: None
         self._has_left = self._is_monitored = False
         self._reconnected_at = -inf
         self._exited_hubs: BoundedTable[UUID, None] = BoundedTable(_MAX_HUBS)
@@ -87,6 +77,8 @@ class Forwarding(DatagramListener):
         self._restarting: dict[UUID, tuple[float, float]] = {}
         """The hubs whose process has ended: when that was, and until when their peers are kept."""
         self._stalled: set[UUID] = set()
+        self._silent_relays: dict[UUID, float] = {}
+        """The evasive peers that relay topics, and when to move those."""
         self._undeliverable: dict[UUID, None] = {}
         announcer.forward = self._forward
         self._detector.hubs = self
@@ -97,7 +89,13 @@ class Forwarding(DatagramListener):
         self._has_left = True
         self.monitor.close()
         self._announcer.forward = lambda *_: None  # In an open mesh, a later ping would refute the goodbye.
-        return has_peers
+        return has_peers and bool(self.datagrams.hubs)
+
+    def await_confirmations(self, then: Callable[[], None]) -> None:
+        """Call `then` once all hubs have handled what was sent so far."""
+        self._unconfirmed, self._on_confirmed = set(self.datagrams.hubs.values()), then
+        for send in self.datagrams.hubs:
+            self.datagrams.opt_in(send)
 
     @property
     def has_hub(self) -> bool:
@@ -117,30 +115,29 @@ class Forwarding(DatagramListener):
 
         A peer whose datagrams have arrived directly can usually connect to this node instead.
         """
-        is_forwarded = record.path.is_indirect and record.path.hub not in (None, self._own)
+        is_forwarded = record.path.is_indirect and record.path.hub not in (None, self._table.own)
         return is_forwarded and self._announcer.direct_place(record.uuid) is None
 
     # -- sending
 
     def query(self, uuid: UUID, key: bytes | None, now: float) -> None:
         """Query a node through the hubs, in the order that all members use."""
-        hub = min(self.datagrams.hubs.values(), default=self._own)
+        hub = min(self.datagrams.hubs.values(), default=self._table.own)
         self._announcer.query(uuid, Place.through(hub), now, key)
 
     def try_detour(self, record: PeerRecord) -> None:
         """Query a suspect peer through every hub, because only its direct path may have failed."""
         uuid, now = record.uuid, self._clock()
         has_hub = self.datagrams.hubs or (self.datagrams.is_client(uuid) and not record.path.is_indirect)
-        is_due = record.path.hub is None and now >= record.detoured_at + _DETOUR_INTERVAL
-        if has_hub and is_due and self._announcer.is_present(uuid):
+        is_possible = has_hub and record.path.hub is None and self._announcer.is_present(uuid)
+        if is_possible and self._announcer.retries.detour.take(uuid, now):
             _log.debug("%s: silent on its direct path, so it is queried through hubs", uuid)
-            record.detoured_at = now
             record.path.tried_hubs()
             self.query(uuid, None, now)
 
     def _forward(self, uuid: UUID, datagram: bytes, hub: UUID) -> None:
         record = self._table.records.get(uuid)
-        if record is not None and record.is_suspect and record.report is not Suspicion.STALLED:
+        if record is not None and record.is_suspect and record.silence.report is not Suspicion.STALLED:
             self.datagrams.send_copies(uuid, datagram, but=record.path.hub)
             if record.path.hub is None:
                 return
@@ -162,10 +159,13 @@ class Forwarding(DatagramListener):
         if state is PeerState.ALIVE:
             self._exited_hubs.pop(uuid, None)
             self.monitor.entered(uuid)
-        elif state is PeerState.EVASIVE and self.is_hub(uuid):
-            self._stalled.add(uuid)
+        elif state is PeerState.EVASIVE:
+            if self.is_hub(uuid):
+                self._stalled.add(uuid)
+            if self._topics_through(uuid):
+                self._silent_relays.setdefault(uuid, now + _RELAY_GRACE)
             self.wake_at = min(self.wake_at, now + _STALL_CHECK)
-        elif state is PeerState.GONE and reason not in (None, "restarted"):
+        elif reason not in (None, "restarted"):
             if self.is_hub(uuid):
                 self._exited_hubs[uuid] = None
             if reason != "expired" and any(record.path.uses(uuid) for record in self._table.ready()):
@@ -176,7 +176,7 @@ class Forwarding(DatagramListener):
     def disconnected(self, hub: UUID) -> None:
         """Handle the end of the last connection to a hub."""
         record, now = self._table.records.get(hub), self._clock()
-        if record is not None and now < record.heard_at + _JUST_HEARD:
+        if record is not None and now < record.health.heard_at + _JUST_HEARD:
             self._await_restart(hub, now)
 
     def _await_restart(self, hub: UUID, now: float) -> None:
@@ -186,14 +186,11 @@ class Forwarding(DatagramListener):
     def kept_until(self, record: PeerRecord) -> float:
         """Return until when a peer's silence proves nothing, because the hub that it needs may be restarting."""
         path, kept = record.path, [-inf]
+        is_on_udp = path.is_indirect and path.datagrams is Datagrams.UDP
+        has_fallen_back = is_on_udp and not self.datagrams.is_client(record.uuid)
         for hub, (ended_at, until) in self._restarting.items():
-            has_fallen_back = (
-                path.is_indirect and record.is_off_link and path.hub is None and not self.has_hub
-            )
-            is_unheard = record.uuid != hub and record.heard_at < ended_at + _JUST_HEARD
-            if path.uses(hub) or (
-                has_fallen_back and is_unheard and not self.datagrams.is_client(record.uuid)
-            ):
+            is_unheard = record.uuid != hub and record.health.heard_at < ended_at + _JUST_HEARD
+            if path.uses(hub) or (has_fallen_back and is_unheard and not self.has_hub):
                 kept.append(until)
         return max(kept)
 
@@ -241,8 +238,10 @@ class Forwarding(DatagramListener):
         return member not in self._exited_hubs if record is None else not record.is_evasive
 
     def confirmed(self, hub: UUID) -> None:
-        """Pass on a hub's confirmation."""
-        self.on_confirmed(hub)
+        """Handle a hub's confirmation."""
+        self._unconfirmed.discard(hub)
+        if not self._unconfirmed:
+            self._on_confirmed()
 
     def received(self, hub: UUID, datagram: bytes) -> None:
         """Pass a forwarded datagram to the announcer."""
@@ -260,7 +259,9 @@ class Forwarding(DatagramListener):
 
     def handle_timeout(self, now: float) -> None:
         """Handle the datagrams that no hub has forwarded, and leave hubs that have been stalled for too long."""
-        self.wake_at = now + _STALL_CHECK if self._stalled else inf
+        self.wake_at = now + _STALL_CHECK if self._stalled or self._silent_relays else inf
+        for hub in [hub for hub, due in self._silent_relays.items() if now >= due]:
+            self._leave_relay(hub)
         undeliverable, self._undeliverable = self._undeliverable, {}
         for uuid in () if self._has_left else undeliverable:
             self._give_up(uuid, now)
@@ -269,9 +270,26 @@ class Forwarding(DatagramListener):
             if record is None or not record.is_evasive:
                 self._stalled.remove(hub)
             # The last hub may just be overloaded, so it is kept until its connection times out.
-            elif now >= record.suspected_at + _STALL_TIME and (self.has_hub or not self.is_hub(hub)):
+            elif now >= record.health.suspected_at + _STALL_TIME and (self.has_hub or not self.is_hub(hub)):
                 self._stalled.remove(hub)
                 self._leave_hub(hub, now)
+
+    def _topics_through(self, hub: UUID) -> list[PeerRecord]:
+        return [
+            one for one in self._table.ready() if (relay := one.path.relays.get(TOPICS)) and relay.uuid == hub
+        ]
+
+    def _leave_relay(self, hub: UUID) -> None:
+        """Move the topics that a silent hub relays, once there is another hub.
+
+        The kernel of a stopped hub keeps its connections alive. PINGs reveal that on a mailbox connection, but a topics
+        connection has none, because backpressure may pause it for any length of time.
+        """
+        peers = [] if self._table.is_alive(hub) else self._topics_through(hub)
+        if not peers or self._host.has_relays(besides=hub):
+            del self._silent_relays[hub]
+            for record in peers:
+                self._host.reroute(record, only_topics=True)
 
     def _give_up(self, uuid: UUID, now: float) -> None:
         record = self._table.records.get(uuid)
@@ -280,11 +298,8 @@ class Forwarding(DatagramListener):
         if record is None or not record.is_left_to_hub or not record.is_suspect:
             return
         self._detector.not_at_hub(record)
-        due = max(max(record.suspected_at, self._reconnected_at) + _RECONNECT_TIME, self.kept_until(record))
-        if (
-            record.is_evasive
-            and not record.reporters
-            and now >= due
-            and not self._announcer.stop_forwarding(uuid)
-        ):
+        since = max(record.health.suspected_at, self._reconnected_at)
+        due = max(since + _RECONNECT_TIME, self.kept_until(record))
+        is_overdue = record.is_evasive and not record.silence.reporters and now >= due
+        if is_overdue and not self._announcer.stop_forwarding(uuid):
             self._detector.reported(uuid, "hub", Suspicion.UNREACHABLE, now)

@@ -15,6 +15,12 @@ class MembershipHost:
     """Does the I/O that membership decides on. This base class has no connections, and admits every node."""
 
     is_protected = False
+    clock: Callable[[], float]
+    """Returns monotonic seconds."""
+
+    def wall_offset(self) -> float:
+        """Return Unix time minus the clock."""
+        return 0.0
 
     def flush(self) -> None:
         """Drain the queued actions, events and datagrams, and set the timer. Every input ends with this call."""
@@ -46,25 +52,25 @@ class MembershipHost:
     def greet(self, sighting: Sighting) -> None:
         """Pass a sighting to the ZRE core, which connects to an unknown node."""
 
-    def connect(self, uuid: UUID) -> None:
+    def reach(self, uuid: UUID) -> None:
         """Connect to a node that has a record."""
 
-    def reroute(self, record: PeerRecord) -> None:
-        """Replace the connections to a peer whose port has become reachable or unreachable."""
+    def reroute(self, record: PeerRecord, *, only_topics: bool = False) -> None:
+        """Replace the connections to a peer whose port has become reachable or unreachable, or whose relay fails."""
 
     def dial_back(self, endpoint: str, ticket: bytes, target: int) -> None:
         """Connect to a peer that cannot connect to this node."""
 
-    def has_relays(self) -> bool:
-        """Whether any hub could relay a connection."""
+    def has_relays(self, besides: UUID | None = None) -> bool:
+        """Whether any hub could relay a connection; with `besides`, another one that has registered this node."""
         return False
 
     def is_hub_of(self, uuid: UUID) -> bool:
         """Whether a member is registered at a hub that this node runs."""
         return False
 
-    def ask_hubs(self, uuid: UUID, on_found: Callable[[], None], *, ask_peers: bool) -> None:
-        """Ask the hubs whether a node is registered; `ask_peers` includes some peers that run one."""
+    def ask_hubs(self, uuid: UUID, on_found: Callable[[], None], *, asks_peers: bool) -> None:
+        """Ask the hubs whether a node is registered; `asks_peers` includes some peers that run one."""
 
     # -- news
 
@@ -79,9 +85,6 @@ class MembershipHost:
 
     def stop_expecting(self, uuid: UUID) -> None:
         """Handle a node that has entered, or will not."""
-
-    def suspected(self, uuid: UUID) -> None:
-        """Handle a peer that has fallen silent."""
 
     def moved(self, uuid: UUID, endpoint: str) -> None:
         """Handle a peer's new address."""

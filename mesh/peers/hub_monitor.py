@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from math import inf
+from collections.abc import Sequence
 from uuid import UUID
 
 from covey.bounded import BoundedTable
@@ -13,36 +12,22 @@ from covey.discovery.relay.datagrams import DatagramClient, SwitchListener
 from covey.discovery.sighting import Place, announces
 
 from .host import MembershipHost
-from .record import PeerRecord
 from .table import PeerTable
 
 _MAX_MEMBERS = 20_000
-_QUERY_INTERVAL = 5.0
 
 
 class HubMonitor(SwitchListener):
     """Connects the hubs that a node runs to its failure detector."""
 
     def __init__(
-        self,
-        own: UUID,
-        table: PeerTable,
-        announcer: Announcer,
-        datagrams: DatagramClient,
-        host: MembershipHost,
-        clock: Callable[[], float],
+        self, table: PeerTable, announcer: Announcer, datagrams: DatagramClient, host: MembershipHost
     ) -> None:
-        self._own = own
-        self._table = table
-        self._detector = table.detector
-        self._announcer = announcer
-        self._datagrams = datagrams
-        self._host = host
-        self._clock = clock
+        self._table, self._detector, self._announcer = table, table.detector, announcer
+        self._datagrams, self._host, self._clock = datagrams, host, host.clock
         self._is_closed = False
         self._served: BoundedTable[UUID, None] = BoundedTable(_MAX_MEMBERS)
         """The members that this hub has forwarded for before they became its peers."""
-        self._queried_at: BoundedTable[UUID, float] = BoundedTable(_MAX_MEMBERS)
 
     def close(self) -> None:
         """Ignore the connections that end from now on, because this node is closing them."""
@@ -63,20 +48,16 @@ class HubMonitor(SwitchListener):
             self._served.pop(member, None)
             self._detector.monitor(record, now)
             self._host.set_timer()
-        if record.interval is None and announces(member):
-            self._query_over_tcp(record, now)
-
-    def _query_over_tcp(self, record: PeerRecord, now: float) -> None:
-        """Query a member whose UDP is blocked. Until it answers, no reports are sent to it or about it."""
-        if now >= self._queried_at.get(record.uuid, -inf) + _QUERY_INTERVAL:
-            self._queried_at[record.uuid] = now
-            self._announcer.query(record.uuid, Place.through(self._own), now, record.public_key)
+        # Until a member whose UDP is blocked answers a query over TCP, no reports are sent to it or about it.
+        is_unheard = record.health.interval is None and announces(member)
+        if is_unheard and self._announcer.retries.query_client.take(member, now):
+            self._announcer.query(member, Place.through(self._table.own), now, record.public_key)
 
     def released(self, member: UUID) -> None:
         """Stop monitoring a member, unless this node itself cannot reach it directly."""
         self._served.pop(member, None)
         record = self._table.records.get(member)
-        if record is not None and record.path.hub is None and not record.path.is_indirect:
+        if record is not None and record.path.is_direct:
             self._detector.stop_monitoring(record, self._clock())
 
     def hung_up(self, member: UUID) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from itertools import islice
-from typing import TYPE_CHECKING, get_args
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -17,11 +17,13 @@ from covey.discovery.sighting import Place, Sighting
 from covey.rate_limits import TokenBucket
 from covey.unexpected import contained
 
-from ..peer import ExitReason, ExpulsionReason, Peer, Timings
+from ..peer import ExitReason, Peer, Timings
 from .actions import Action, SendIndirectProbe, SendPing, SendReport
+from .departures import FINAL_REASONS
+from .dialing import Dialing
 from .finder import Finder
 from .host import MembershipHost
-from .path import MAILBOX, Cause, Datagrams, Relay
+from .path import Cause, Datagrams, Relay
 from .ping_schedule import SLOW_RTT, OwnIntervals
 from .record import OwnGroups, PeerRecord, PeerState
 from .table import PeerTable
@@ -32,31 +34,17 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 _MAX_NOTIFIED = 256
 """Maximum peers notified of a new address; the rest notice it within a minute."""
-_FORGEABLE = frozenset({"beacon", "etcd"})
-"""Backends whose goodbyes are verified in an open mesh, because they may be forged."""
-_FINAL_REASONS = frozenset[ExitReason]({"goodbye", "withdrawn", "replaced", *get_args(ExpulsionReason)})
 _TIMING_LIMIT = (0.1, 4.0)
 """Rate per second and burst of the pings that repeat a single slow round trip. A busy start leaves many of those."""
 _MAX_TIMINGS = 6
 
 
-def is_final(reason: ExitReason | None) -> bool:
-    """Whether a peer that has exited for this reason is not looked for again."""
-    return reason in _FINAL_REASONS
-
-
 class Membership(AnnouncementListener):
     """A node's view of the mesh. It does no I/O; the package's docstring shows its parts.
 
-    Args:
-        own: this node's UUID.
-        new_announcer: returns the node's announcer, given its listener.
-        clock: returns monotonic seconds.
-        wall_offset: returns Unix time minus that clock.
-
     Attributes:
         table: the records of the peers, and the queues of actions and events.
-        own_groups: the groups of this node.
+        forwarding: exchanges datagrams with peers through hubs; None until `use_hubs`.
     """
 
     def __init__(
@@ -66,18 +54,14 @@ class Membership(AnnouncementListener):
         timings: Timings,
         host: MembershipHost,
         new_announcer: Callable[[AnnouncementListener], Announcer],
-        *,
-        clock: Callable[[], float],
-        wall_offset: Callable[[], float] = float,
     ) -> None:
-        self.announcer = new_announcer(self)
-        self.table = PeerTable(mesh, timings, self._intervals, wall_offset, self.announcer.rtt, own=own)
+        self.announcer = announcer = new_announcer(self)
+        self.table = PeerTable(mesh, timings, self._intervals, host.wall_offset, announcer.rtt, own=own)
         self.own_groups = OwnGroups()
-        self.finder = Finder(own, self.table, self.announcer, host, clock)
-        self._own = own
-        self._timings = timings
-        self._host = host
-        self._clock = clock
+        self.finder = Finder(self.table, announcer, host)
+        self.dialing = Dialing(self.table, announcer.retries, host)
+        self.forwarding: Forwarding | None = None
+        self._timings, self._host, self._clock = timings, host, host.clock
         self._detector = self.table.detector
         self._timing_limit = TokenBucket(*_TIMING_LIMIT)
 
@@ -85,19 +69,14 @@ class Membership(AnnouncementListener):
         own = self.announcer.advertisement
         return OwnIntervals() if own is None else OwnIntervals(own.interval, own.probe_interval)
 
-    @property
-    def forwarding(self) -> Forwarding | None:
-        """Exchanges datagrams with peers through hubs; None until `use_hubs`."""
-        return self.finder.forwarding
-
     def use_hubs(self) -> Forwarding:
         """Start using hubs. A node without any never imports their code."""
         from .forwarding import Forwarding
 
-        self.finder.forwarding = Forwarding(
-            self._own, self.table, self.announcer, self.finder, self._host, self._clock
+        self.forwarding = self.finder.forwarding = Forwarding(
+            self.table, self.announcer, self.finder, self._host
         )
-        return self.finder.forwarding
+        return self.forwarding
 
     # -- for applications
 
@@ -107,26 +86,19 @@ class Membership(AnnouncementListener):
         if self.forwarding is None:
             return tuple(peers)
         return tuple(
-            replace(peer, relay=name) if (name := self.relay_name(peer.uuid)) else peer for peer in peers
+            replace(peer, relay=name) if (name := self._relay_name(peer.uuid)) else peer for peer in peers
         )
 
-    def relay_name(self, uuid: UUID) -> str:
+    def _relay_name(self, uuid: UUID) -> str:
         """Return the name of the node that relays a peer's connections, or is expected to; empty for none."""
         record, forwarding = self.table.records.get(uuid), self.forwarding
         if record is None or forwarding is None:
             return ""
-        for relay in record.path.relays.values():
-            if relay.uuid != self._own:
-                return self._name_of(relay.uuid) or relay.host
-        return (
-            self._name_of(record.path.hub)
-            if not record.is_connected and forwarding.needs_relay(record)
-            else ""
-        )
-
-    def _name_of(self, uuid: UUID | None) -> str:
-        record = None if uuid is None else self.table.records.get(uuid)
-        return "" if record is None else record.name
+        relay = next((relay for relay in record.path.relays.values() if relay.uuid != self.table.own), None)
+        if relay is None and not record.is_connected and forwarding.needs_relay(record):
+            relay = Relay(record.path.hub, "")
+        hub = self.table.records.get(relay.uuid) if relay and relay.uuid else None
+        return (hub.name if hub else "") or (relay.host if relay else "")
 
     # -- for the driver
 
@@ -166,9 +138,8 @@ class Membership(AnnouncementListener):
                 if state is PeerState.ALIVE:
                     self._host.stop_expecting(record.uuid)
                     self.finder.entered(record, self._clock())
-                elif state is PeerState.EVASIVE:
-                    self._host.suspected(record.uuid)
-                elif record.uuid not in self.table.records:  # Otherwise a new record has taken its place.
+                # A new record may have taken the place of one that is gone.
+                elif state is PeerState.GONE and record.uuid not in self.table.records:
                     self._release(record, reason)
                 if self.forwarding is not None:
                     self.forwarding.handle_change(record.uuid, state, reason)
@@ -179,9 +150,8 @@ class Membership(AnnouncementListener):
         place = announcer.direct_place(uuid)
         announcer.forget(uuid, now + (self._timings.departed if reason == "goodbye" else 0.0))
         self._host.stop_expecting(uuid)
-        self.finder.retries.check_port.cancel(uuid)
-        self.finder.retries.query_udp.cancel(uuid)
-        if is_final(reason) or not record.path.sightings:
+        self.finder.closed(uuid)
+        if reason in FINAL_REASONS or not record.path.sightings:
             self.finder.forget(uuid)
         elif reason not in (None, "restarted"):
             when = self.finder.lost(record, place if record.via == "beacon" else None, now)
@@ -191,61 +161,21 @@ class Membership(AnnouncementListener):
 
     def sighted(self, sighting: Sighting) -> None:
         """Handle a backend's report of a node, or of its departure."""
-        if sighting.endpoint is not None:
-            self.finder.sighted(sighting, self._clock())
-        elif not self._handle_departure(sighting):
-            self._host.greet(sighting)
-        self._host.flush()
-
-    def _handle_departure(self, sighting: Sighting) -> bool:
-        """Handle a reported departure; return False if the ZRE core must see it too."""
         uuid, now = sighting.uuid, self._clock()
-        record = self.table.records.get(uuid)
-        is_connected = record is not None and record.is_connected
-        is_known = uuid in self.table and not is_connected
-        has_expired = sighting.out_of_reach and sighting.via == "etcd"
-        if record is None and not sighting.out_of_reach:
-            self.finder.forget(uuid)
-        if has_expired or (not self._host.is_protected and sighting.via in _FORGEABLE):
-            if has_expired and not is_connected:
-                self._detector.reported(uuid, sighting.via, Suspicion.UNREACHABLE, now)
-            elif not is_connected:  # Otherwise it is checked over the connection.
-                self._detector.said_goodbye(uuid, now)
-            return is_known
-        if sighting.via == "mdns" or sighting.out_of_reach:
-            return is_known  # A record that was not renewed in time proves nothing.
-        self.announcer.forget(uuid, now + self._timings.departed)
-        if record is not None and not is_connected:
-            self.table.exit(record, "goodbye")
-        return False
-
-    def connected(self, uuid: UUID, target: int, relay: Relay | None, *, is_direct: bool) -> None:
-        """Handle a new connection to a node, which is direct, dialed back, or relayed by a hub."""
-        if (record := self.table.records.get(uuid)) is None:
-            return
-        record.path.connected(target, relay, is_direct=is_direct)
-        if (
-            is_direct
-            and record.state is PeerState.SIGHTED
-            and record.place is not None
-            and record.speaks_covey
-        ):
-            self.table.enter(
-                record, self._clock()
-            )  # Its port check has only timed out, as it does on a slow path.
-        elif not is_direct:
-            # Only a running process answers a call. Without this, it could exit during the handshake.
-            self._detector.handle_indirect_ack(uuid, self._clock())
-            self.finder.retries.check_port.add(uuid, self._clock())
-            if target == MAILBOX and self._host.is_hub_of(uuid):
-                self._detector.monitor(record, self._clock())
+        if sighting.endpoint is not None:
+            self.finder.sighted(sighting, now)
+        else:
+            if uuid not in self.table.records and not sighting.out_of_reach:
+                self.finder.forget(uuid)
+            if self.table.departures.reported(sighting, now, is_protected=self._host.is_protected):
+                self.announcer.forget(uuid, now + self._timings.departed)
         self._host.flush()
 
     def probed(self, uuid: UUID) -> None:
         """Connect to a peer that greets probes, but answers no datagram. One probe may just have overtaken them."""
         record = self.table.records.get(uuid)
-        if record is not None and record.is_evasive and record.greetings > 1:
-            self._host.connect(uuid)
+        if record is not None and record.is_evasive and record.silence.greetings > 1:
+            self._host.reach(uuid)
         self._host.flush()
 
     # -- from the announcer
@@ -266,15 +196,15 @@ class Membership(AnnouncementListener):
             self._host.greet(where)
         else:
             if hub is None and record is None:
-                table.replace_at(address.endpoint(advertisement.port), unless_up=True, is_proven=True)
+                former = table.record_at(address.endpoint(advertisement.port))
+                table.departures.replace(former, unless_up=True, is_proven=True)
             is_reached = hub is None and self._host.is_local(address.host)
             record = table.met(uuid, advertisement, address, now, where.via, is_reached=is_reached)
             is_pending = not record.is_ready
             if is_reached:
                 record.path.change(Cause.PORT_OPEN)
         if (record := table.records.get(uuid)) is not None:
-            record.place = where
-            record.path.sighted(where)
+            table.located(record, where)
             self._detector.advertised(record, advertisement, now)
             self._host.advertised(record, advertisement, partial=partial)
             self._reroute(record, hub, now)
@@ -315,17 +245,16 @@ class Membership(AnnouncementListener):
         path = record.path
         if path.datagrams is Datagrams.UDP and not self.announcer.is_off_link(uuid):
             path.heard_by(Datagrams.LINK)
-            record.place = where = replace(where, via="beacon")
-            record.via = "beacon"
+            self.table.located(record, where := replace(where, via="beacon"), is_on_link=True)
             self._host.verified(where)
         if partial and not record.is_connected:
-            self._host.connect(uuid)
+            self._host.reach(uuid)
             return
         if advertisement is not None:
             self._host.advertised(record, advertisement, partial=partial)
             if not record.is_connected:
                 advertisement = self._host.permitted(advertisement, where)
-        if record.failed_probes:
+        if record.silence.failed_probes:
             self.announcer.returned(uuid, now)
         self.table.heard(uuid, advertisement, now)
         self._send_changes(record, now)
@@ -338,12 +267,9 @@ class Membership(AnnouncementListener):
         count = len(record.path.round_trips)
         is_due = count < _MAX_TIMINGS and now > record.path.timed_at + 2**count
         # While most handshakes are slow, the overload has not passed, and pings would only prolong it.
-        is_overloaded = is_due and self.announcer.rtt.delay(now) > 0
-        if (
-            is_due
-            and not is_overloaded
-            and (record.is_neighbour or count > 1 or self._timing_limit.take(now))
-        ):
+        if not is_due or self.announcer.rtt.delay(now) > 0:
+            return
+        if record.health.is_neighbour or count > 1 or self._timing_limit.take(now):
             record.path.timed(None, now)
             self.announcer.time_round_trip(record.uuid, now)
 
@@ -356,8 +282,7 @@ class Membership(AnnouncementListener):
         record = self.table.records.get(uuid)
         if record is None or record.place is None:
             return
-        record.place = where = _as_sighting(uuid, advertisement, place, record.place.via)
-        record.path.sighted(where)
+        self.table.located(record, where := _as_sighting(uuid, advertisement, place, record.place.via))
         self._host.verified(where)
         self.table.moved(uuid, advertisement, place)
         self._host.moved(uuid, place.endpoint(advertisement.port))

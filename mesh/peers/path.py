@@ -17,8 +17,8 @@ from uuid import UUID
 from covey.discovery.sighting import Place, Sighting
 
 _log = logging.getLogger(__name__)
-MAILBOX = 0
-"""The relay protocol's number for the mailbox connection; the other one is for topics."""
+MAILBOX, TOPICS = 0, 1
+"""The relay protocol's numbers for the two connections to a node."""
 _MAX_SIGHTINGS = 4
 _RTT_SAMPLES = 8
 """Round trips of which the fastest counts, because a loss or a busy peer prolongs a single one."""
@@ -36,7 +36,7 @@ class Datagrams(enum.Enum):
     HUB = "hub"
 
 
-class Connections(enum.Enum):
+class Route(enum.Enum):
     """How this node connects to a node's mailbox."""
 
     UNKNOWN = "unknown"
@@ -48,7 +48,7 @@ class Connections(enum.Enum):
 
 
 class Cause(enum.Enum):
-    """What changes `Connections`."""
+    """What changes `Route`."""
 
     PORT_OPEN = "its port is open"
     PORT_BLOCKED = "its port is unreachable"
@@ -57,18 +57,18 @@ class Cause(enum.Enum):
     LOST = "it is gone"
 
 
-_C = Connections
+_UNKNOWN, _DIRECT, _BLOCKED, _DIAL_BACK, _RELAYED = Route
 # fmt: off
 _TRANSITIONS = {
-    # from              UNKNOWN       DIRECT        BLOCKED       DIAL_BACK     RELAYED
-    Cause.PORT_OPEN:    (_C.DIRECT,    _C.DIRECT,    _C.DIRECT,    _C.DIRECT,    _C.DIRECT),
-    Cause.PORT_BLOCKED: (_C.BLOCKED,   _C.BLOCKED,   _C.BLOCKED,   _C.DIAL_BACK, _C.RELAYED),
-    Cause.DIALED_BACK:  (_C.DIAL_BACK, _C.DIAL_BACK, _C.DIAL_BACK, _C.DIAL_BACK, _C.DIAL_BACK),
-    Cause.RELAYED:      (_C.RELAYED,   _C.RELAYED,   _C.RELAYED,   _C.RELAYED,   _C.RELAYED),
-    Cause.LOST:         (_C.UNKNOWN,   _C.UNKNOWN,   _C.BLOCKED,   _C.BLOCKED,   _C.BLOCKED),
+    # from               UNKNOWN     DIRECT      BLOCKED     DIAL_BACK   RELAYED
+    Cause.PORT_OPEN:    (_DIRECT,    _DIRECT,    _DIRECT,    _DIRECT,    _DIRECT),
+    Cause.PORT_BLOCKED: (_BLOCKED,   _BLOCKED,   _BLOCKED,   _DIAL_BACK, _RELAYED),
+    Cause.DIALED_BACK:  (_DIAL_BACK, _DIAL_BACK, _DIAL_BACK, _DIAL_BACK, _DIAL_BACK),
+    Cause.RELAYED:      (_RELAYED,   _RELAYED,   _RELAYED,   _RELAYED,   _RELAYED),
+    Cause.LOST:         (_UNKNOWN,   _UNKNOWN,   _BLOCKED,   _BLOCKED,   _BLOCKED),
 }
 # fmt: on
-_COLUMNS = {state: column for column, state in enumerate(Connections)}
+_COLUMNS = {state: column for column, state in enumerate(Route)}
 
 
 class Relay(NamedTuple):
@@ -86,7 +86,7 @@ class Path:
     """The hub that forwards its datagrams."""
     prefers_udp = False
     """Whether this node has moved the datagrams to a hub, and so moves them back. If both did, the path would flap."""
-    connections = Connections.UNKNOWN
+    connections = Route.UNKNOWN
     is_indirect = False
     """Whether its port is unreachable."""
     relays: Mapping[int, Relay] = MappingProxyType({})
@@ -112,6 +112,11 @@ class Path:
     def __init__(self, uuid: UUID) -> None:
         self.uuid = uuid
 
+    @property
+    def is_direct(self) -> bool:
+        """Whether neither its datagrams nor its connections need help."""
+        return self.hub is None and not self.is_indirect
+
     def heard_by(self, datagrams: Datagrams, hub: UUID | None = None) -> None:
         """Record how its datagrams arrive now."""
         if (datagrams, hub) == (self.datagrams, self.hub):
@@ -133,16 +138,20 @@ class Path:
             _log.debug(
                 "%s: connections %s -> %s: %s", self.uuid, self.connections.value, state.value, cause.value
             )
-            self.connections, self.is_indirect = state, state not in (_C.UNKNOWN, _C.DIRECT)
+            self.connections, self.is_indirect = state, state not in (Route.UNKNOWN, Route.DIRECT)
             self._describe()
 
     def _describe(self) -> None:
-        self.text = f"{self.datagrams.value}/{(_C.RELAYED if self.relays else self.connections).value}"
+        self.text = f"{self.datagrams.value}/{(Route.RELAYED if self.relays else self.connections).value}"
 
     def connected(self, target: int, relay: Relay | None, *, is_direct: bool) -> None:
         """Record the route of a new connection. Only the mailbox's decides how later ones are tried."""
         self.failure = None
         others = {other: hub for other, hub in self.relays.items() if other != target}
+        if relay != self.relays.get(target):
+            _log.debug(
+                "%s: relay of connection %d -> %s", self.uuid, target, relay and (relay.uuid or relay.host)
+            )
         self.relays = others if relay is None else {**others, target: relay}
         if is_direct:
             self.change(Cause.PORT_OPEN)

@@ -13,7 +13,7 @@ Routine pings are aligned to one tick per probe interval, because waking the pro
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import ceil, floor
+from math import ceil, floor, inf
 from typing import NamedTuple
 from uuid import UUID
 
@@ -21,7 +21,7 @@ from covey.discovery.beacon.pace import phase_of
 from covey.rtt import RttEstimator
 
 from ..peer import Timings
-from .record import PeerRecord
+from .record import ConnectionState, PeerRecord, PeerState
 from .ring import Ring
 
 # fmt: off
@@ -82,54 +82,52 @@ class PingSchedule:
 
     def interval(self, record: PeerRecord) -> float:
         """Return the interval in which the steps from silence to a verdict are measured for a peer."""
-        if record.is_on_ring or record.report is not None:
-            interval = self._scale * max(record.probe_interval, self._own().probe)
+        if record.health.is_on_ring or record.silence.report is not None:
+            interval = self._scale * max(record.health.probe_interval, self._own().probe)
         else:
             interval = self._announcement_interval(record)
         return max(interval, record.path.rtt / SLOW_RTT) if record.path.rtt > SLOW_RTT else interval
 
-    def heard(self, record: PeerRecord, now: float) -> None:
-        """Track whether a peer is heard in every interval, although it is not a neighbour."""
-        if not record.is_off_link or record.is_connected:
-            record.steadiness = 0
-        elif record.is_neighbour:
-            record.steadiness = max(record.steadiness, _STEADY)  # This node's own pings hide the peer's.
-        elif (gap := (now - record.heard_at) / self.interval(record)) > _STEADY_GAP:
-            record.steadiness = max(
-                record.steadiness - 1, 0
-            )  # Any datagram to the peer postpones its next ping.
-        elif gap > _STEADY_GAP / 2:
-            record.steadiness = min(record.steadiness + 1, 2 * _STEADY)
+    def steadiness(self, record: PeerRecord, now: float) -> int:
+        """Return how regularly an unconnected peer is heard in every interval, now that it has been heard again."""
+        steadiness = record.health.steadiness
+        if not record.is_off_link:
+            return 0
+        if record.health.is_neighbour:
+            return max(steadiness, _STEADY)  # This node's own pings hide the peer's.
+        if (gap := (now - record.health.heard_at) / self.interval(record)) > _STEADY_GAP:
+            return max(steadiness - 1, 0)  # Any datagram to the peer postpones its next ping.
+        return min(steadiness + (gap > _STEADY_GAP / 2), 2 * _STEADY)
 
     def _announcement_interval(self, record: PeerRecord) -> float:
         """Return a peer's interval, at least our own, because nodes on a link slow down at different times."""
-        if record.interval is None:
-            return record.estimated_interval
-        return self._scale * max(record.interval, self._own().announcement)
+        if record.health.interval is None:
+            return record.health.estimated_interval
+        return self._scale * max(record.health.interval, self._own().announcement)
 
     def first_ping_at(self, record: PeerRecord) -> float:
         """Return when to ping a peer if it stays silent."""
-        interval, since = self.interval(record), record.silent_since
-        if record.is_on_ring and record.is_off_link:
+        interval, since = self.interval(record), record.health.silent_since
+        if record.health.is_on_ring and record.is_off_link:
             rounds = 1 if record.path.hub is None else _RELAYED_ROUND
             period = rounds * interval * (len(self._ring.members) + len(self._ring.relayed))
             if record.path.is_indirect and record.path.hub is None:
                 period = min(period, _NAT_KEEPALIVE)
         else:
             period = self._announcement_interval(record)
-        if record.is_neighbour and (record.is_off_link or period > interval):
+        if record.health.is_neighbour and (record.is_off_link or period > interval):
             if self._ring.is_ahead(record):
                 return self._tick(since + _LATEST_TICK * interval, interval, floor)
             return since + PING_AFTER * interval + self.delay
-        if record.is_on_ring and record.steadiness >= _STEADY:
+        if record.health.is_on_ring and record.health.steadiness >= _STEADY:
             return since + _STEADY_GAP * interval + self.delay  # No other member may be monitoring it.
-        if record.is_off_link and (record.is_on_ring or not record.is_connected):
+        if record.is_off_link and (record.health.is_on_ring or not record.is_connected):
             spread = (phase_of(record.uuid) - self._phase) % 1
             due = since + period * (_EARLIEST_IN_ROUND + (PING_AFTER - _EARLIEST_IN_ROUND) * spread)
         else:
             due = since + PING_AFTER * period + self.delay
         due = self._tick(due, interval if period > interval else RETRY * interval, ceil)
-        return min(due, record.awaited_since + PING_AFTER * interval + self.delay)
+        return min(due, record.health.awaited_since + PING_AFTER * interval + self.delay)
 
     def retry_at(self, now: float, delay: float) -> float:
         """Return when to repeat a ping, about `delay` from now. The retries for several peers share a wake-up."""
@@ -140,21 +138,43 @@ class PingSchedule:
 
     def was_pinged(self, record: PeerRecord, times: int) -> bool:
         """Whether a peer has ignored enough pings; one suffices over a connection, which is reliable."""
-        if record.path.hub is not None or (record.interval is None and record.report is None):
-            return record.pings > 0
+        if record.path.hub is not None or (record.health.interval is None and record.silence.report is None):
+            return record.silence.pings > 0
         share = 1.0
-        if self.delay and record.is_on_ring:
+        if self.delay and record.health.is_on_ring:
             share = min(max(RETRY * self.interval(record) / self.delay, _MIN_PING_SHARE), 1.0)
-        return record.pings >= share * times
+        return record.silence.pings >= share * times
 
-    def start_estimate(self, record: PeerRecord, now: float) -> None:
-        """Assume the interval at which a peer becomes suspect after `evasive` seconds."""
-        record.sighted_at, record.estimated_interval = now, self._timings.evasive / SUSPECT_AFTER
+    def estimate(self, record: PeerRecord, now: float) -> float:
+        """Return the interval of a peer that does not announce one, now that it has been sighted again."""
+        sample, estimate = now - record.health.sighted_at, record.health.estimated_interval
+        if sample < _SMOOTHING * estimate:
+            return estimate
+        estimate += _SMOOTHING * (min(sample, _MAX_SAMPLE * estimate) - estimate)
+        return max(estimate, _MIN_ESTIMATE * self._timings.evasive)
 
-    def update_estimate(self, record: PeerRecord, now: float) -> None:
-        """Learn from a sighting of a peer that does not announce its interval."""
-        sample, record.sighted_at = now - record.sighted_at, now
-        estimate = record.estimated_interval
-        if sample >= _SMOOTHING * estimate:
-            estimate += _SMOOTHING * (min(sample, _MAX_SAMPLE * estimate) - estimate)
-            record.estimated_interval = max(estimate, _MIN_ESTIMATE * self._timings.evasive)
+
+def has_fixed_times(record: PeerRecord) -> bool:
+    """Whether only RFC 36's fixed timeouts apply to a node: it is a plain ZRE peer, or not a peer yet."""
+    return not record.is_ready or not record.speaks_covey
+
+
+def fixed_times(record: PeerRecord, timings: Timings) -> tuple[float, float, float]:
+    """Return when to send PING, when the peer becomes evasive, and when it is dead; infinite for never.
+
+    A peer with a broken connection is dead `evasive` seconds after it was last heard, and at most
+    `expired` seconds after the break, because beacons may be replayed. A peer that has become unreachable
+    gets twice `evasive` seconds. So does a node that sent HELLO but was never reached, after which its
+    messages are delivered anyway.
+    """
+    heard_at, unreached = record.health.heard_at, min(2 * timings.evasive, timings.expired)
+    if not record.is_ready:
+        return inf, inf, record.met_at + unreached if record.hello_size else heard_at + timings.expired
+    ping_at = inf if record.health.is_pinged else heard_at + timings.ping
+    evasive_at = heard_at + timings.evasive if record.state is PeerState.ALIVE else inf
+    if record.connection.state is ConnectionState.UP:
+        return ping_at, evasive_at, heard_at + timings.expired
+    if record.connection.state is ConnectionState.CONNECTING:
+        return ping_at, evasive_at, heard_at + unreached
+    silent = max(heard_at, record.connection.since) + timings.evasive
+    return ping_at, evasive_at, min(silent, record.connection.since + timings.expired)

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from math import inf
 from uuid import UUID
 
 from .actions import Action, Probe, SendIndirectProbe, SendPing
-from .ping_schedule import PING_AFTER, RETRY, PingSchedule
+from .ping_schedule import RETRY, PingSchedule
 from .record import PeerRecord, PeerState
 from .ring import Ring
 
@@ -38,34 +37,26 @@ class Pinger:
         self._actions = actions
         self._turn = 0
 
-    def ping(self, record: PeerRecord, now: float) -> float:
-        """Ping a peer, and return when to check it again."""
-        interval, due = self._schedule.interval(record), now + self._schedule.delay
-        if record.is_routine:
-            # Silence does not count while this process was paused, or expected nothing from the peer.
-            record.silent_since = max(record.silent_since, now - PING_AFTER * interval)
-            if not record.needs_ping:
-                due = max(due, record.silent_since + PING_AFTER * interval)
-        record.pings += 1
-        record.pinged_at, record.needs_ping = now, False
+    def ping(self, record: PeerRecord, now: float, due: float) -> float:
+        """Ping a peer, and return when to check it again. Its reply is not expected before `due`."""
+        interval = self._schedule.interval(record)
         asks_hub = record.is_left_to_hub and record.is_evasive and not record.is_left_to_neighbours
         # A hub that has just reported a peer is still making its last probe, and has no news yet.
-        news_at = record.reported_at + PROBE_TIMEOUT * interval
-        is_premature = len(record.reporters) == 1 and now < news_at
+        news_at = record.health.reported_at + PROBE_TIMEOUT * interval
+        is_premature = len(record.silence.reporters) == 1 and now < news_at
         if asks_hub and not is_premature:
             self.probe_indirectly(record)
         # The hub that reported a peer forwards nothing to it until it has heard it again.
-        if not (asks_hub and record.reporters and record.pings > 1):
+        if not (asks_hub and record.silence.reporters and record.silence.pings > 1):
             self._actions.append(SendPing(record.uuid))
         if asks_hub and is_premature and self._schedule.delay:
-            return min(news_at, record.deadline)  # The verdict does not wait for a slowed-down retry.
+            return min(news_at, record.silence.deadline)  # The verdict does not wait for a slowed-down retry.
         delay = _retry_delay(record) * interval
-        retry_at = self._schedule.retry_at(now, delay) if record.pings > 1 else now + delay
-        return min(max(due, retry_at), record.deadline)
+        retry_at = self._schedule.retry_at(now, delay) if record.silence.pings > 1 else now + delay
+        return min(max(due, retry_at), record.silence.deadline)
 
     def probe(self, record: PeerRecord) -> None:
         """Probe a peer's port; if it is suspect, also probe it indirectly."""
-        record.probe_at, record.is_check_brief = inf, False
         if record.is_left_to_hub:
             return  # The hub is asked with each ping instead.
         if not record.is_on_tipc:
@@ -74,35 +65,25 @@ class Pinger:
         if record.is_evasive:
             self.probe_indirectly(record)
 
-    def probe_if_due(self, record: PeerRecord, now: float) -> None:
-        """Start a planned probe, or the early check of a neighbour's port."""
-        if now >= record.probe_at and not record.is_left_to_neighbours:
-            self.probe(record)
-        elif record.pings == _EARLY_PROBE_PINGS and self._needs_early_probe(record):
+    def probe_early(self, record: PeerRecord) -> None:
+        """Check a neighbour's port once if others depend on our report. Death breaks a connection anyway."""
+        is_undecided = not record.is_suspect and not record.is_connected
+        is_needed = record.health.is_neighbour and len(self._ring.members) > len(self._ring.neighbours)
+        if record.silence.pings == _EARLY_PROBE_PINGS and is_undecided and is_needed:
             timeout = _EARLY_TIMEOUT * self._schedule.interval(record)
             self._actions.append(Probe(record.uuid, record.endpoint, timeout))
 
-    def _needs_early_probe(self, record: PeerRecord) -> bool:
-        """Whether other nodes depend on our report. The death of a connected peer breaks its connection anyway."""
-        is_undecided = not record.is_evasive and record.report is None and not record.is_connected
-        return record.is_neighbour and is_undecided and len(self._ring.members) > len(self._ring.neighbours)
-
     def probe_indirectly(self, record: PeerRecord) -> None:
         """Ask a few members whether they hear a peer, preferably its neighbours, which monitor it."""
-        if record.path.hub is not None and not record.is_neighbour:
-            hubs = [reporter for reporter in record.reporters if isinstance(reporter, UUID)] or [
-                record.path.hub
-            ]
-            self._actions.append(SendIndirectProbe(hubs[0], record.uuid))
+        if record.path.hub is not None and not record.health.is_neighbour:
+            hubs = (reporter for reporter in record.silence.reporters if isinstance(reporter, UUID))
+            self._actions.append(SendIndirectProbe(next(hubs, record.path.hub), record.uuid))
             return
-        around = self._ring.around(record.uuid) if record.is_on_ring else []
+        around = self._ring.around(record.uuid) if record.health.is_on_ring else []
         others = [other for other in around if not other.is_evasive][: _INDIRECT_PROBES + 1]
         if len(others) < _INDIRECT_PROBES:
-            others = [
-                other
-                for other in self._records.values()
-                if other.state is PeerState.ALIVE and other.speaks_covey
-            ]
+            alive = (other for other in self._records.values() if other.state is PeerState.ALIVE)
+            others = [other for other in alive if other.speaks_covey]
         for _ in range(min(_INDIRECT_PROBES, len(others))):
             self._turn += 1
             self._actions.append(SendIndirectProbe(others[self._turn % len(others)].uuid, record.uuid))
@@ -110,12 +91,12 @@ class Pinger:
 
 def _retry_delay(record: PeerRecord) -> float:
     """Return the intervals until the next ping. A stalled process will answer the pings that it has queued."""
-    is_stalled = record.is_evasive and (record.is_open or record.is_left_to_neighbours)
-    if is_stalled or record.pings >= _MAX_FAST_PINGS:
+    is_stalled = record.is_evasive and (record.silence.is_open or record.is_left_to_neighbours)
+    if is_stalled or record.silence.pings >= _MAX_FAST_PINGS:
         return 1.0
     if record.path.hub is not None:
-        awaits_hub = record.is_left_to_hub and record.is_evasive and not record.reporters
+        awaits_hub = record.is_left_to_hub and record.is_evasive and not record.silence.reporters
         return 1.0 if awaits_hub else _RELAYED_RETRY
-    if record.report is not None:
-        return _BRIEF_RETRY if record.is_check_brief else REPORTED_RETRY
-    return _FIRST_RETRY if record.pings == 1 and record.is_on_ring else RETRY
+    if record.silence.report is not None:
+        return _BRIEF_RETRY if record.silence.is_check_brief else REPORTED_RETRY
+    return _FIRST_RETRY if record.silence.pings == 1 and record.health.is_on_ring else RETRY

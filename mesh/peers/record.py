@@ -1,15 +1,4 @@
-"""The record of one other node, connected or not.
-
-::
-
-    SIGHTED ── known and reached ──► ALIVE ◄── heard ── EVASIVE
-       │                               └─── silence ──►───┘ │
-       └────────────► GONE ◄───────────┴────────────────────┘
-
-A SIGHTED node has been reported by a discovery backend, or has contacted this node. It becomes a peer once it
-has introduced itself, by HELLO or a verified announcement, and accepts connections from this node.
-`failure_detector.py` decides when it is EVASIVE or GONE.
-"""
+"""The record of one other node: its identity, and parts that each have a single writer (see the package)."""
 
 from __future__ import annotations
 
@@ -24,7 +13,7 @@ from uuid import UUID
 from covey.discovery.announce.wire import Suspicion
 from covey.rate_limits import TokenBucket
 
-from ..headers import HEADER_MESH, MAX_GROUPS
+from ..headers import HEADER_MESH
 from .actions import Evidence
 from .path import Datagrams, Path
 
@@ -32,17 +21,15 @@ if TYPE_CHECKING:
     from covey.discovery.sighting import Sighting
 
     from ..events import Event
-    from ..peer import ExitReason
     from .session import PeerSession
 
 MAX_ENDPOINTS = 4
-"""Maximum endpoints kept per peer."""
 _REPORT_LIMIT = (4.0, 256.0)
 """Rate per second and burst of one member's reports. A hub may lose many clients at once."""
 
 
 class PeerState(enum.Enum):
-    """The state of a node, as in the diagram above."""
+    """The state of a node, as in the package's first table."""
 
     SIGHTED = "sighted"
     ALIVE = "alive"
@@ -50,8 +37,8 @@ class PeerState(enum.Enum):
     GONE = "gone"
 
 
-class LinkState(enum.Enum):
-    """The state of our connection to a peer."""
+class ConnectionState(enum.Enum):
+    """The state of our connection to a node's mailbox."""
 
     NONE = "none"
     CONNECTING = "connecting"
@@ -61,73 +48,51 @@ class LinkState(enum.Enum):
     """Broken, and being re-established."""
 
 
-class PeerRecord:
-    """The record of one node. All times are monotonic seconds."""
+class Connection:
+    """Our connection to a node's mailbox, and its latest check."""
 
-    # Identity and advertised state.
-    public_key: bytes | None = None
-    name = ""
-    headers: Mapping[str, str] = MappingProxyType({})
-    services: frozenset[str] = frozenset()
-    details = ""
-    """What it states for the catalog, undecoded."""
-    status = 0
-    state = PeerState.SIGHTED
-    hello_size = 0
-    """The size of its HELLO in bytes; 0 until that arrives."""
-    early_bytes = 0
-
-    # Announcements.
-    interval: float | None = None
-    """Seconds between its announcements; None if it does not announce itself."""
-    probe_interval = 0.0
-    """Seconds between the pings that it exchanges with its ring neighbours; 0 if it is not on the ring."""
-    place: Sighting | None = None
-    """The sighting with the source of its announcements."""
-    is_silent = has_no_subscriptions = False
-    """Whether it announced that it has published nothing so far, and that it subscribes to no topic."""
-    sends_subscription_flag = False
-    """Whether its connection carries `has_no_subscriptions`, which then overrides possibly older announcements."""
-    subscriptions_unknown_since = inf
-    """When its HELLO arrived, if it says neither there nor in announcements whether it subscribes."""
-
-    # The connection.
-    session: PeerSession
-    """The message counters; set as soon as there is a connection."""
-    link = LinkState.NONE
+    state = ConnectionState.NONE
+    since = concluded_at = -inf
+    """When the state or the endpoint last changed, and when a check last went unanswered."""
     is_remote = False
-    """Whether a router or firewall is in between, which may drop the connection silently."""
-    awaits_hello = False
-    """Whether it was a peer before it was connected, and its HELLO has not arrived yet."""
-    is_pinged = False
-    """Whether PING was sent since it was last heard."""
-    answer_by = checked_at = inf
-    """When a missing reply to PING confirms `check_reason`, and when that PING was sent."""
-    check_ping = 0
+    """`PeerRecord.is_remote` at the time when it was established."""
+    checked_at, answer_by, ping = -inf, inf, 0
+    """When the PING of the check was sent, when it times out, and its number."""
+    moved_to = ""
+    """The endpoint to use if the check fails."""
     had_outage = False
     """Whether it was silent everywhere since its last reply to PING. TCP has then backed off for as long again."""
-    check_reason: ExitReason | None = None
-    elsewhere = ""
-    endpoint_rounds = 0
-    """The number of rounds in which none of its endpoints could be reached."""
 
-    # Monitoring.
-    is_on_ring = is_neighbour = False
+
+class Health:
+    """How a node is monitored."""
+
+    heard_at = silent_since = -inf
+    """Its silence starts later than it was last heard if this node was not listening for it."""
+    interval: float | None = None
+    """Seconds between its announcements; None if it does not announce itself."""
     estimated_interval = sighted_at = 0.0
     """The mean interval and the time of the last sighting, for a peer that does not announce itself."""
-    due = inf
-    """When the failure detector checks it next."""
-    awaited_since = inf
-    """Since when its connection has been waiting for a reply."""
-    needs_ping = False
-    """Whether to ping it even if it is not silent."""
-    pinged_at = suspected_at = reported_at = goodbye_at = detoured_at = -inf
+    probe_interval = 0.0
+    """Seconds between the pings that it exchanges with its ring neighbours; 0 if it is not on the ring."""
+    is_on_ring = is_neighbour = False
     steadiness = 0
     """How regularly it has pinged this node, as it does if it takes this node for a neighbour."""
-    is_shown_evasive = False
-    """Whether applications have been told that it is evasive, which `evasive=` may delay."""
+    awaited_since = inf
+    """Since when its connection has been waiting for a reply."""
+    needs_ping = is_pinged = False
+    """Whether to ping it even if it is not silent, and whether its connection has had a PING since it was heard."""
+    pinged_at = suspected_at = reported_at = -inf
 
-    # The current suspicion, which `clear_suspicion` resets.
+    @cached_property
+    def report_limit(self) -> TokenBucket:
+        """Limits the checks that its reports start, because each makes every node ping a peer."""
+        return TokenBucket(*_REPORT_LIMIT)
+
+
+class Silence:
+    """What has been tried and learned since a peer was last heard."""
+
     pings = failed_probes = greetings = 0
     """Unanswered pings, consecutive unanswered probes, and probes that it has answered."""
     evidence: Evidence | None = None
@@ -140,29 +105,93 @@ class PeerRecord:
     """Whether its connections to the hubs have ended."""
     is_check_brief = False
     """Whether its port probe is postponed, because a second report would make it unnecessary."""
-    deadline = probe_at = report_stall_at = leaving_since = inf
+    deadline = probe_at = report_stall_at = inf
     indirect_ack_at = -inf
 
-    def __init__(self, uuid: UUID, endpoint: str, now: float, via: str = "hello") -> None:
-        self.uuid = uuid
-        self.path = Path(uuid)
-        self.endpoints = [endpoint]
-        """Possible endpoints; the first is used."""
-        self.tried: set[str] = set()
-        self.via = via
+    @property
+    def is_open(self) -> bool:
+        """Whether its port was open at the last probe."""
+        return self.evidence is Evidence.ACCEPTS or self.evidence is Evidence.GREETS
+
+
+class Leaving:
+    """The verification of a peer's goodbye."""
+
+    said_at, confirm_at = -inf, inf
+    """When the goodbye arrived, and when it counts unless the peer refutes it; infinite if none is being verified."""
+    refuting_ping = 0
+    """The number of the PING whose reply refutes it; 0 without a connection, when any packet does."""
+    has_open_port = False
+    reprobe_at = inf
+
+
+class Endpoints:
+    """The endpoints at which a node may be reached.
+
+    Attributes:
+        rounds: how often all of them have been tried in vain.
+    """
+
+    def __init__(self, endpoint: str) -> None:
+        self.candidates, self.rounds = [endpoint], 0
+        self._tried: set[str] = set()
+
+    def add(self, endpoint: str) -> None:
+        """Add a possible endpoint; the newest few are kept."""
+        if endpoint not in self.candidates:
+            self.candidates, self.rounds = [*self.candidates[: MAX_ENDPOINTS - 1], endpoint], 0
+
+    def use(self, endpoint: str) -> None:
+        """Replace the endpoint in use, or confirm it."""
+        self.candidates = [endpoint, *(known for known in self.candidates[1:] if known != endpoint)]
+        self.rounds = 0
+
+    def turn(self, rank: Callable[[Sequence[str]], list[str]] = list) -> None:
+        """Switch to the best untried endpoint; start over once all have been tried."""
+        self._tried.add(self.candidates[0])
+        if self._tried.issuperset(self.candidates):
+            self._tried = {self.candidates[0]}
+            self.rounds += 1
+        self.candidates = sorted(rank(self.candidates) or self.candidates, key=self._tried.__contains__)
+
+
+class PeerRecord:
+    """What a node has said about itself, and the parts of its state. All times are monotonic seconds."""
+
+    state = PeerState.SIGHTED
+    is_shown_evasive = False
+    """Whether applications have been told that it is evasive, which `evasive=` may delay."""
+    name = details = ""
+    """Its name, and what it states for the catalog, undecoded."""
+    headers: Mapping[str, str] = MappingProxyType({})
+    services: frozenset[str] = frozenset()
+    status = hello_size = early_bytes = 0
+    """The number of its joins and leaves, the bytes of its HELLO once that has arrived, and those in `early`."""
+    place: Sighting | None = None
+    """The sighting with the source of its announcements."""
+    is_silent = has_no_subscriptions = False
+    """Whether it announced that it has published nothing so far, and that it subscribes to no topic."""
+    sends_subscription_flag = False
+    """Whether its connection carries `has_no_subscriptions`, which then overrides possibly older announcements."""
+    subscriptions_unknown_since = inf
+    """When its HELLO arrived, if it says neither there nor in announcements whether it subscribes."""
+    session: PeerSession
+    """The message counters; set as soon as there is a connection."""
+
+    def __init__(
+        self, uuid: UUID, endpoint: str, now: float, via: str = "hello", key: bytes | None = None
+    ) -> None:
+        self.uuid, self.public_key, self.via, self.met_at = uuid, key, via, now
         self.groups: set[str] = set()
         self.early: list[Event] = []
         """Messages received since its HELLO, buffered until this node can reach it."""
-        self.met_at = self.heard_at = self.link_since = now
-        self.message_at = now
-        """When its connection last delivered something or was checked."""
-        self.silent_since = now
-        """The start of its silence, which is later than `heard_at` if this node was not listening for it."""
+        self.endpoints, self.path, self.connection = Endpoints(endpoint), Path(uuid), Connection()
+        self.health, self.silence, self.leaving = Health(), Silence(), Leaving()
 
     @property
     def endpoint(self) -> str:
         """The endpoint in use."""
-        return self.endpoints[0]
+        return self.endpoints.candidates[0]
 
     @property
     def is_ready(self) -> bool:
@@ -177,7 +206,7 @@ class PeerRecord:
     @property
     def is_connected(self) -> bool:
         """Whether there is a connection to it, or one is being made."""
-        return self.link is not LinkState.NONE
+        return self.connection.state is not ConnectionState.NONE
 
     @property
     def speaks_covey(self) -> bool:
@@ -194,143 +223,63 @@ class PeerRecord:
         """Whether it is reached over TIPC, and so has no TCP port to probe."""
         return self.endpoint.startswith("tipc://")
 
-    # -- suspicion
-
     @property
-    def is_calm(self) -> bool:
-        """Whether it has no outstanding ping, suspicion or goodbye."""
-        return not self.needs_ping and self.is_routine and self.state is not PeerState.EVASIVE
-
-    @cached_property
-    def report_limit(self) -> TokenBucket:
-        """Limits the checks that its reports start, because each makes every node ping a peer."""
-        return TokenBucket(*_REPORT_LIMIT)
+    def is_remote(self) -> bool:
+        """Whether a router or firewall may be in between, which can drop connections silently."""
+        is_near = self.via == "beacon" or self.endpoint.startswith("tcp://127.")
+        return not self.is_on_tipc and (self.path.is_indirect or not is_near)
 
     @property
     def is_suspect(self) -> bool:
         """Whether it is evasive, or a report about it is being verified."""
-        return self.is_evasive or (self.is_ready and self.report is not None)
+        return self.is_evasive or (self.is_ready and self.silence.report is not None)
 
     @property
     def is_routine(self) -> bool:
         """Whether the next ping is the first, and no report or goodbye prompted it."""
-        return not self.pings and self.report is None and self.leaving_since == inf
+        return not self.silence.pings and self.silence.report is None and self.leaving.confirm_at == inf
 
     @property
-    def has_open_ping(self) -> bool:
-        """Whether it has to be pinged regardless of how long it has been silent."""
-        return self.needs_ping or not self.is_routine
-
-    @property
-    def is_open(self) -> bool:
-        """Whether its port was open at the last probe."""
-        return self.evidence is Evidence.ACCEPTS or self.evidence is Evidence.GREETS
-
-    @property
-    def is_link_broken(self) -> bool:
+    def is_broken(self) -> bool:
         """Whether its connection to this node or to the hubs has broken."""
-        return self.link is LinkState.LOST or self.has_hung_up
+        return self.connection.state is ConnectionState.LOST or self.silence.has_hung_up
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether this node has evidence of its own about it, as its neighbour or by a connection."""
+        return self.health.is_neighbour or self.is_connected
 
     @property
     def is_left_to_hub(self) -> bool:
         """Whether the hub that forwards its datagrams is the only source of evidence about it."""
-        return self.path.hub is not None and not self.is_neighbour and not self.is_connected
+        return self.path.hub is not None and not self.is_watched
 
     @property
     def is_left_to_neighbours(self) -> bool:
         """Whether it is reported as stalled, and only its neighbours need to hold connections to its port."""
-        return self.report is Suspicion.STALLED and not self.is_neighbour and not self.is_connected
+        return self.silence.report is Suspicion.STALLED and not self.is_watched
 
     def describe(self) -> str:
         """Return what is known about its silence, for the log."""
-        probe = "no probe" if self.evidence is None else f"last probe: {self.evidence.value}"
-        reporters = ", ".join(map(str, self.reporters)) or "nobody"
+        silence = self.silence
+        probe = "no probe" if silence.evidence is None else f"last probe: {silence.evidence.value}"
+        reporters = ", ".join(map(str, silence.reporters)) or "nobody"
         return (
-            f"path {self.path.text}, connection {self.link.value}, {self.pings} pings unanswered, "
-            f"{self.failed_probes} probes failed, {probe}, reported by {reporters}"
+            f"path {self.path.text}, connection {self.connection.state.value}, {silence.pings} pings unanswered, "
+            f"{silence.failed_probes} probes failed, {probe}, reported by {reporters}"
         )
-
-    def clear_suspicion(self) -> None:
-        """Forget all pings, probes and reports, because it was heard."""
-        self.pings = self.failed_probes = self.greetings = 0
-        self.evidence = self.report = None
-        self.reporters = ()
-        self.was_reported_by_us = self.has_hung_up = self.is_check_brief = False
-        self.deadline = self.probe_at = self.report_stall_at = self.leaving_since = inf
-        self.indirect_ack_at = -inf
-
-    # -- groups
-
-    def join(self, group: str, status: int) -> bool:
-        """Add a group; return whether it is new and within the limit."""
-        self.status = status
-        if group in self.groups or len(self.groups) >= MAX_GROUPS:
-            return False
-        self.groups.add(group)
-        return True
-
-    def leave(self, group: str, status: int) -> bool:
-        """Remove a group; return whether it was there."""
-        self.status = status
-        known = group in self.groups
-        self.groups.discard(group)
-        return known
-
-    # -- endpoints
-
-    def link_changed(self, link: LinkState, now: float) -> None:
-        """Set the state of the connection."""
-        self.link = link
-        self.link_since = now
-        if link is LinkState.UP:
-            self.endpoint_rounds = 0
-
-    def add_endpoint(self, endpoint: str) -> None:
-        """Add a possible endpoint; the newest few are kept."""
-        if endpoint not in self.endpoints:
-            del self.endpoints[MAX_ENDPOINTS - 1 :]
-            self.endpoints.append(endpoint)
-            self.endpoint_rounds = 0
-
-    def move_to(self, endpoint: str) -> None:
-        """Use another endpoint from now on."""
-        self.endpoints = [endpoint, *(known for known in self.endpoints[1:] if known != endpoint)]
-
-    def turn_endpoints(self, now: float, rank: Callable[[Sequence[str]], list[str]] = list) -> None:
-        """Switch to the best untried endpoint; start over once all have been tried."""
-        self.tried.add(self.endpoint)
-        if self.tried.issuperset(self.endpoints):
-            self.tried = {self.endpoint}
-            self.endpoint_rounds += 1
-        ranked = rank(self.endpoints)
-        self.endpoints = sorted(ranked or self.endpoints, key=self.tried.__contains__)
-        self.link_since = now
-
-
-_STATUSES = 1 << 32
 
 
 class OwnGroups:
-    """The groups of this node, and the number of their changes.
-
-    Attributes:
-        status: joins and leaves so far, modulo 2^32. ZRE sends it modulo 256.
-    """
+    """The groups of this node. `status` counts its joins and leaves modulo 2^32; ZRE sends it modulo 256."""
 
     def __init__(self) -> None:
         self.groups: set[str] = set()
         self.status = 0
 
-    def join(self, group: str) -> bool:
-        """Join a group; return False if the node is already in it."""
-        is_new = group not in self.groups
-        self.groups.add(group)
-        self.status = (self.status + is_new) % _STATUSES
-        return is_new
-
-    def leave(self, group: str) -> bool:
-        """Leave a group; return False if the node is not in it."""
-        is_known = group in self.groups
-        self.groups.discard(group)
-        self.status = (self.status + is_known) % _STATUSES
-        return is_known
+    def change(self, group: str, *, is_member: bool) -> bool:
+        """Join or leave a group; return whether that is a change."""
+        if is_change := is_member != (group in self.groups):
+            self.groups ^= {group}
+            self.status = (self.status + 1) % (1 << 32)
+        return is_change

@@ -16,7 +16,7 @@ from covey.discovery.announce.wire import Suspicion
 
 from .actions import Action, Evidence, SendReport
 from .ping_schedule import RETRY, SUSPECT_AFTER, PingSchedule
-from .record import PeerRecord
+from .record import PeerRecord, PeerState
 from .ring import Ring
 
 # fmt: off
@@ -44,32 +44,22 @@ class FailureReporter:
         self._actions = actions
         self._repeats: deque[tuple[float, UUID]] = deque()
 
-    def unreachable(self, record: PeerRecord, now: float) -> None:
-        """Report a neighbour to everyone, once; report any other ring member to our neighbours."""
-        if not record.is_on_ring or record.was_reported_by_us or not self._is_credible(record, now):
-            return
-        record.was_reported_by_us = True
-        if record.is_neighbour:
-            self._tell_everyone(record.uuid, Suspicion.UNREACHABLE)
-        elif record.path.hub is None:
-            recipients = [
-                neighbour.uuid
-                for neighbour in self._ring.neighbours
-                if neighbour.is_ready and not neighbour.is_evasive
-            ]
-            if recipients:
-                self._actions.append(SendReport(record.uuid, Suspicion.UNREACHABLE, recipients))
+    def unreachable(self, record: PeerRecord, now: float) -> bool:
+        """Report a neighbour to everyone, and any other ring member to our neighbours; return False if it is unwise."""
+        if not self._is_credible(record, now):
+            return False
+        recipients = [other.uuid for other in self._ring.neighbours if other.state is PeerState.ALIVE]
+        if record.health.is_neighbour:
+            self.tell_everyone(record.uuid, Suspicion.UNREACHABLE)
+        elif record.path.hub is None and recipients:
+            self._actions.append(SendReport(record.uuid, Suspicion.UNREACHABLE, recipients))
+        return True
 
-    def stalled(self, record: PeerRecord, now: float) -> None:
-        """Plan to report a neighbour whose port accepts connections, unless it greets or answers first."""
-        grace = _STALL_GRACE if len(self._ring.members) > _LARGE_RING else RETRY
-        record.report_stall_at = now + grace * self._schedule.interval(record)
-
-    def report_stall_if_due(self, record: PeerRecord, now: float) -> None:
-        """Send the report that `stalled` has planned."""
-        if now >= record.report_stall_at:
-            record.report_stall_at = inf
-            self._tell_everyone(record.uuid, Suspicion.STALLED)
+    def stall_grace(self, record: PeerRecord) -> float:
+        """Return the seconds until a neighbour whose port accepts connections is reported, unless it answers."""
+        return (_STALL_GRACE if len(self._ring.members) > _LARGE_RING else RETRY) * self._schedule.interval(
+            record
+        )
 
     def departed(self, record: PeerRecord, now: float) -> None:
         """Plan to report a former neighbour to everyone, unless it has returned by then."""
@@ -85,14 +75,14 @@ class FailureReporter:
         while self.next_timeout() <= now:
             _, uuid = self._repeats.popleft()
             if uuid not in self._records:
-                self._tell_everyone(uuid, Suspicion.UNREACHABLE)
+                self.tell_everyone(uuid, Suspicion.UNREACHABLE)
 
     def _is_credible(self, record: PeerRecord, now: float) -> bool:
         """Whether this node's own network works; a node that hears nobody is probably the one that failed."""
         silence = SUSPECT_AFTER * self._schedule.interval(record) + self._schedule.delay
-        return record.evidence is Evidence.REFUSED or now - self.heard_any_at < silence
+        return record.silence.evidence is Evidence.REFUSED or now - self.heard_any_at < silence
 
-    def _tell_everyone(self, uuid: UUID, suspicion: Suspicion) -> None:
+    def tell_everyone(self, uuid: UUID, suspicion: Suspicion) -> None:
         """Report a peer by one broadcast on the link, and by unicast beyond it.
 
         A hub's clients get the report even while they are evasive. It waits in their connection until they resume.
@@ -100,10 +90,7 @@ class FailureReporter:
         clients = self._ring.hub_clients
         others = [record for record in self._ring.members if not record.is_evasive and record not in clients]
         off_link = [record.uuid for record in others if record.is_off_link]
-        recipients = off_link + [
-            record.uuid for record in clients if record.is_on_ring and record.uuid != uuid
-        ]
-        if others or recipients:
-            self._actions.append(
-                SendReport(uuid, suspicion, recipients, broadcast=len(off_link) < len(others))
-            )
+        served = [record.uuid for record in clients if record.health.is_on_ring and record.uuid != uuid]
+        if others or served:
+            is_broadcast = len(off_link) < len(others)
+            self._actions.append(SendReport(uuid, suspicion, off_link + served, is_broadcast))

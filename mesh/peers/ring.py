@@ -39,7 +39,6 @@ class Ring:
 
     def add(self, record: PeerRecord) -> None:
         """Add a new peer."""
-        record.is_on_ring = True
         if record.path.hub is not None:
             self.relayed[record] = None
             return
@@ -60,22 +59,11 @@ class Ring:
 
         A neighbour with unanswered pings stays one, because the node that displaced it may never have met it.
         """
-        nearest = self.around(self._own)
-        chosen = nearest + [
-            record for record in self.hub_clients if record.is_on_ring and record not in nearest
-        ]
-        added = [record for record in chosen if not record.is_neighbour]
-        chosen += [
-            neighbour
-            for neighbour in self.neighbours
-            if neighbour.pings and neighbour.is_ready and neighbour not in chosen
-        ]
-        for record in self.neighbours:
-            record.is_neighbour = False
-        for record in chosen:
-            record.is_neighbour = True
-        self.neighbours = chosen
-        return added
+        nearest, before = self.around(self._own), set(self.neighbours)
+        chosen = dict.fromkeys(nearest + [record for record in self.hub_clients if record.health.is_on_ring])
+        pinged = [record for record in self.neighbours if record.silence.pings and record.is_ready]
+        self.neighbours = list(chosen | dict.fromkeys(pinged))
+        return [record for record in chosen if record not in before]
 
     def around(self, uuid: UUID) -> list[PeerRecord]:
         """Return the neighbours of a node."""

@@ -37,7 +37,6 @@ class PeerSession:
         heard: number of the peer's session, from its HELLO; 0 for none.
         mark: the end of the first frame of our messages.
         retained: messages sent since `LAST_SEQUENCE`, until the peer confirms that it counts that far; else None.
-        retained_until: number of the PING whose answer confirms it.
     """
 
     def __init__(self) -> None:
@@ -45,8 +44,8 @@ class PeerSession:
         self._former = b""
         self._modulus = _MODULUS
         self.retained: list[Any] | None = None
-        self._retained_bytes = self.retained_until = 0
-        self._received = FIRST_SEQUENCE - 1
+        self._retained_bytes = self._retained_until = 0
+        self._received, self.received_at = FIRST_SEQUENCE - 1, 0.0
         self.begin(0)
 
     def begin(self, number: int) -> None:
@@ -55,7 +54,7 @@ class PeerSession:
         self.mark = _NUMBER.pack(number)
         self._sent = FIRST_SEQUENCE - 1
         self._count = self._confirmed = self._last_content = 0
-        self._pings = self._replies = 0
+        self.pings_sent = self._replies = 0
         self._awaited = (0, 0, 0)
         self._app_sent = self._app_acked = 0
         """Application messages sent, and how many of them the peer has acknowledged."""
@@ -96,15 +95,13 @@ class PeerSession:
             self._app_sent += not is_own
         return self._sent
 
-    def accept(self, sequence: int, *, may_repeat: bool = False) -> bool:
-        """Check the number of a received message; return whether the message is new.
-
-        Args:
-            may_repeat: whether the peer retransmits messages that may have been lost with a connection.
+    def accept(self, sequence: int, now: float = 0.0) -> bool:
+        """Check the number of a received message; return whether it is new. Only covey nodes retransmit messages.
 
         Raises:
             ProtocolError: there is a sequence gap, or an unexpected duplicate.
         """
+        self.received_at = now
         expected = (self._received + 1) % self._modulus
         if sequence == 0 and expected == _PYRE_MODULUS:
             self._modulus = _PYRE_MODULUS
@@ -112,15 +109,19 @@ class PeerSession:
         if sequence == expected:
             self._received = sequence
             return True
-        if may_repeat and (expected - sequence) % self._modulus <= _DUPLICATE_WINDOW:
+        if self.heard and (expected - sequence) % self._modulus <= _DUPLICATE_WINDOW:
             return False
         raise ProtocolError(f"ZRE sequence {sequence} where {expected} is due")
 
     # -- pyre's wraparound
 
     def start_retaining(self) -> None:
-        """Keep the messages sent from now on until PING number `retained_until` is answered."""
-        self.retained, self._retained_bytes = [], 0
+        """Keep the messages sent from now on until the next PING is answered."""
+        self.retained, self._retained_bytes, self._retained_until = [], 0, self.pings_sent + 1
+
+    def stop_retaining(self) -> None:
+        """Drop the kept messages."""
+        self.retained = None
 
     def keep(self, message: object, size: int) -> None:
         """Keep a message, if there is room."""
@@ -136,15 +137,15 @@ class PeerSession:
 
     def pinged(self) -> int:
         """Count a sent PING and return its number. Its reply acknowledges all earlier messages."""
-        self._pings += 1
+        self.pings_sent += 1
         if self._awaited[0] <= self._replies:
-            self._awaited = (self._pings, self._count, self._app_sent)
-        return self._pings
+            self._awaited = (self.pings_sent, self._count, self._app_sent)
+        return self.pings_sent
 
     def answered(self) -> int:
         """Count a reply and return the number of its PING; replies arrive in order."""
         self._replies += 1
-        if self._replies == self.retained_until:
+        if self._replies == self._retained_until:
             self.retained = None
         ping, count, app_sent = self._awaited
         if self._replies == ping:

@@ -1,7 +1,6 @@
 """The peer table: one record for each peer and each node that covey is trying to reach, connected or not.
 
-A peer that announces itself is only connected when there is something to send; its record stays the same. `enter`
-makes a record a peer and queues `Entered`; `exit` removes it and queues `Exited`. The driver reports these events.
+A peer that announces itself is only connected when there is something to send; its record stays the same.
 """
 
 from __future__ import annotations
@@ -15,17 +14,30 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.discovery.announce.wire import Advertisement
-from covey.discovery.sighting import Place
+from covey.discovery.sighting import Place, Sighting
 from covey.rtt import RttEstimator
 
-from ..events import AnyEvent, Entered, Evasive, Exited, Joined, Left, Offered, Recovered, Withdrew
-from ..headers import HEADER_DETAILS, HEADER_KEY, HEADER_MESH, HEADER_TOPICS, key_text
+from ..events import (
+    AnyEvent,
+    Entered,
+    Evasive,
+    Exited,
+    Joined,
+    Left,
+    Offered,
+    Recovered,
+    Shout,
+    Whisper,
+    Withdrew,
+)
+from ..headers import HEADER_DETAILS, HEADER_KEY, HEADER_MESH, HEADER_TOPICS, MAX_GROUPS, key_text
 from ..peer import ExitReason, Liveness, Peer, Timings
 from .actions import Action, Disconnect
+from .departures import Departures
 from .failure_detector import FailureDetector
 from .path import Datagrams, Path
 from .ping_schedule import OwnIntervals
-from .record import LinkState, PeerRecord, PeerState
+from .record import ConnectionState, PeerRecord, PeerState
 
 if TYPE_CHECKING:
     from .session import PeerSession
@@ -36,6 +48,8 @@ _MAX_FORMER = 1024
 """Maximum sessions of departed peers that are remembered."""
 _GRACEFUL = frozenset({"goodbye", "withdrawn"})
 """The exit reasons of a graceful departure."""
+_MAX_EARLY, _MAX_EARLY_BYTES = 10_000, 16 << 20
+"""Maximum messages and bytes buffered from a node that we have not reached yet. Beyond that, it enters anyway."""
 _NOBODY = UUID(int=0)
 
 
@@ -73,7 +87,8 @@ class PeerTable:
         self.count = 0
         self.on_details: Callable[[UUID], None] = lambda _uuid: None
         self.detector = FailureDetector(self, own, timings, intervals, rtt or RttEstimator())
-        self._mesh = mesh
+        self.departures = Departures(self.records, self.actions, timings, self.detector, self._exit)
+        self.own, self._mesh = own, mesh
         self._wall_offset = wall_offset
         self._at: dict[str, UUID] = {}
         """The node that was last seen at each endpoint."""
@@ -88,7 +103,7 @@ class PeerTable:
 
     def value(self, record: PeerRecord) -> Peer:
         """Return a record as a `Peer` for applications."""
-        is_gone = record.state is PeerState.GONE
+        liveness = Liveness.EVASIVE if record.is_shown_evasive else Liveness.ALIVE
         return Peer(
             uuid=record.uuid,
             name=record.name,
@@ -96,12 +111,8 @@ class PeerTable:
             headers=record.headers,
             groups=frozenset(record.groups),
             via=record.via,
-            last_seen=record.heard_at + self._wall_offset(),
-            liveness=Liveness.GONE
-            if is_gone
-            else Liveness.EVASIVE
-            if record.is_shown_evasive
-            else Liveness.ALIVE,
+            last_seen=record.health.heard_at + self._wall_offset(),
+            liveness=Liveness.GONE if record.state is PeerState.GONE else liveness,
             public_key=record.public_key,
             services=record.services,
             path=record.path.text,
@@ -131,12 +142,13 @@ class PeerTable:
 
     def is_alive(self, uuid: UUID) -> bool:
         """Whether a node is a peer and not evasive."""
-        return self.last_heard(uuid) is not None
-
-    def last_heard(self, uuid: UUID) -> float | None:
-        """Return the monotonic time at which a peer was last heard; None if it is evasive or not a peer."""
         record = self.records.get(uuid)
-        return record.heard_at if record is not None and record.state is PeerState.ALIVE else None
+        return record is not None and record.state is PeerState.ALIVE
+
+    def record_at(self, endpoint: str) -> PeerRecord | None:
+        """Return the node that was last seen at an endpoint, if it still uses that one."""
+        record = self.records.get(self._at.get(endpoint, _NOBODY))
+        return record if record is not None and record.endpoint == endpoint else None
 
     # -- entering and leaving
 
@@ -156,11 +168,11 @@ class PeerTable:
         """Report a node as a peer, and start watching it."""
         self.records[record.uuid] = self.records.pop(record.uuid)  # keep the records in order of entry
         record.state = PeerState.ALIVE
-        record.heard_at = now
         self.count += 1
         _log.debug("%s (%s) enters by %s; path %s", record.uuid, record.name, record.via, record.path.text)
         self.changes.append((record, PeerState.ALIVE, None))
         self.detector.watch(record, now)
+        self.departures.entered(record, now)
         peer = self.value(record)
         self.events.append(Entered(peer))
         self.events.extend(Joined(peer, group) for group in sorted(record.groups))
@@ -205,13 +217,13 @@ class PeerTable:
         if record.session.heard:
             self.former_sessions[record.uuid] = record.session
 
-    def exit(self, record: PeerRecord, reason: ExitReason) -> None:
-        """Remove a record; if the node was a peer, report its exit. No peer leaves in any other way.
+    def _exit(self, record: PeerRecord, reason: ExitReason) -> None:
+        """Remove a record; if the node was a peer, report its exit. Only `departures` is given this method.
 
         Buffered messages from a node that was never reached are delivered first.
         """
         if record.early:
-            self.enter(record, record.heard_at)
+            self.enter(record, record.health.heard_at)
         was_ready = record.is_ready
         verb = "exits" if was_ready else "is not reached"
         _log.debug("%s (%s) %s, %s: %s", record.uuid, record.name, verb, reason, record.describe())
@@ -224,29 +236,49 @@ class PeerTable:
             reason if was_ready or reason == "goodbye" else None,
         )
         if record.is_connected and reason != "restarted":
-            record.session.retained = None  # only a restarted peer may get these messages again
+            record.session.stop_retaining()  # Only a restarted peer may get these messages again.
         if was_ready:
             self.events.append(Exited(self.value(record), reason))
 
-    def replace_at(self, endpoint: str, *, unless_up: bool, is_proven: bool = False) -> None:
-        """Remove the previous owner of an endpoint that a new node now uses; `unless_up` spares a connected one.
+    # -- what a node says about itself
 
-        Machines behind NAT can have the same address, and a report may be outdated. A node that announces itself is
-        therefore removed only if both have proved that address by a datagram. Otherwise a probe asks for the owner.
-        """
-        record = self.records.get(self._at.get(endpoint, _NOBODY))
-        if record is None or record.endpoint != endpoint:
+    def deliver(self, record: PeerRecord, event: Whisper | Shout) -> None:
+        """Report a message, or buffer it until its sender is a peer."""
+        if record.is_ready:
+            self.events.append(event)
             return
-        is_direct = not record.path.is_indirect and record.path.hub is None
-        if record.interval is not None and not (is_proven and is_direct and record.is_ready):
-            return
-        if not (unless_up and (record.link is LinkState.UP or not is_direct)):
-            self.exit(record, "replaced")
+        record.early.append(event)
+        record.early_bytes += sum(map(len, event.frames))
+        if len(record.early) >= _MAX_EARLY or record.early_bytes >= _MAX_EARLY_BYTES:
+            self.enter(record, record.health.heard_at)
 
-    def expel(self, public_key: bytes, reason: ExitReason) -> None:
-        """Remove all nodes with a key that is no longer accepted."""
-        for record in [record for record in self.records.values() if record.public_key == public_key]:
-            self.exit(record, reason)
+    def greeted(
+        self, record: PeerRecord, name: str, headers: Mapping[str, str], status: int, size: int, now: float
+    ) -> None:
+        """Store the contents of a HELLO of `size` bytes."""
+        if not (record.is_ready or record.hello_size):
+            record.met_at = now
+        record.name, record.status, record.hello_size = name, status, size
+        record.headers = MappingProxyType(dict(headers))
+        if record.health.interval is None and not record.sends_subscription_flag:
+            record.subscriptions_unknown_since = now  # Older nodes send the flag only in announcements.
+
+    def set_subscription_flag(self, record: PeerRecord, flag: bool | None) -> None:  # noqa: FBT001
+        """Store `has_no_subscriptions` from a HELLO or PING; None if the message lacks it."""
+        if flag is not None:
+            record.has_no_subscriptions, record.sends_subscription_flag = flag, True
+
+    def mark_publishing(self, record: PeerRecord) -> None:
+        """Note that a peer may publish from now on."""
+        record.is_silent = False
+
+    def change_group(self, record: PeerRecord, group: str, status: int, *, is_member: bool) -> None:
+        """Handle a node that joins or leaves a group. Until it is a peer, that will be part of `Entered`."""
+        record.status = status
+        if is_member != (group in record.groups) and len(record.groups) + is_member <= MAX_GROUPS:
+            record.groups ^= {group}
+            if record.is_ready:
+                self.events.append((Joined if is_member else Left)(self.value(record), group))
 
     def restate(self, record: PeerRecord, groups: Collection[str], services: Collection[str]) -> None:
         """Set the groups and services of a peer, and report the changes."""
@@ -286,7 +318,7 @@ class PeerTable:
         """
         endpoint = place.endpoint(advertisement.port)
         record = self.records.get(uuid)
-        if record is not None and record.link is LinkState.CONNECTING:
+        if record is not None and record.connection.state is ConnectionState.CONNECTING:
             self.drop(record)  # the attempt to connect is no longer needed
             record = None
         if record is None:
@@ -295,8 +327,7 @@ class PeerTable:
         record.via = via
         if is_reached and record.path.datagrams is Datagrams.NONE:
             record.path.heard_by(Datagrams.LINK if via == "beacon" else Datagrams.UDP)
-        record.name = advertisement.name
-        record.public_key = advertisement.public_key
+        record.name, record.public_key = advertisement.name, advertisement.public_key
         record.headers = self._headers(advertisement, place)
         record.groups, record.services = set(advertisement.groups), frozenset(advertisement.services)
         self.set_details(record, advertisement.headers.get(HEADER_DETAILS, ""))
@@ -305,7 +336,6 @@ class PeerTable:
         # A connected peer does not ping this node when it starts to publish.
         record.is_silent = advertisement.is_silent and not record.is_connected
         record.has_no_subscriptions = advertisement.has_no_subscriptions
-        record.awaits_hello = record.is_connected
         if is_reached or record.is_connected:
             self.enter(record, now)
         else:
@@ -328,12 +358,17 @@ class PeerTable:
                 self.set_details(record, advertisement.headers.get(HEADER_DETAILS, ""))
         self.detector.postpone(record, now)
 
+    def located(self, record: PeerRecord, where: Sighting, *, is_on_link: bool = False) -> None:
+        """Store the source of a node's announcements; `is_on_link` if its broadcasts have begun to arrive."""
+        record.place, record.via = where, "beacon" if is_on_link else record.via
+        record.path.sighted(where)
+
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Set the new address of a peer that is not connected."""
         record = self.records.get(uuid)
         if record is not None and not record.is_connected:
             self._at.pop(record.endpoint, None)
-            record.endpoints = [place.endpoint(advertisement.port)]
+            record.endpoints.use(place.endpoint(advertisement.port))
             record.headers = self._headers(advertisement, place)
             self._at[record.endpoint] = uuid
 

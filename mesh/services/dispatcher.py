@@ -184,7 +184,8 @@ class ServiceDispatcher:
         if (record := self._connections.table.records.get(peer.uuid)) is not None:
             self._connections.table.set_details(record, offers.details)
         permitted = [service for service in offers.services if self._permits(peer, Offers, service)]
-        self._connections.core.offered(peer.uuid, permitted)
+        if record is not None and record.is_ready:
+            self._connections.table.restate(record, record.groups, permitted)
         if offers.accepts_bundles:
             self._sender.use_bundles(peer.uuid)
         self.caller.handle_offers(peer, offers)

@@ -13,7 +13,7 @@ from math import inf
 from uuid import UUID
 
 from ..connections.manager import Connections
-from ..peers.record import LinkState
+from ..peers.record import ConnectionState
 from .messages import MAX_BUNDLED, Failure, Offers, ServiceMessage, encode, encode_bundle
 
 _BUNDLE_SIZE = 32 << 10
@@ -80,7 +80,7 @@ class Sender:
     def is_up(self, uuid: UUID) -> bool:
         """Whether a peer is alive, and the connection to it is established."""
         table = self._connections.table
-        return table.is_alive(uuid) and table.records[uuid].link is LinkState.UP
+        return table.is_alive(uuid) and table.records[uuid].connection.state is ConnectionState.UP
 
     def connected(self, within: float = inf) -> list[UUID]:
         """Return the peers that have got their first message, at most `within` seconds ago."""

@@ -74,7 +74,7 @@ class Renewals:
         connections, dispatcher = self._connections, self._dispatcher()
         for group in sorted(connections.groups):
             if not self._is_permitted(Action.GROUP, group):
-                connections.leave(group)
+                connections.change_group(group, is_member=False)
         if dispatcher is not None:
             dispatcher.restrict_to(
                 partial(self._is_permitted, Action.OFFER), partial(self._is_permitted, Action.CALL)

@@ -28,14 +28,6 @@ SMALL_HELLO, HELLO_BUDGET = 4096, 64 << 20
 """HELLOs up to the first size in bytes are always accepted; larger ones share a budget of the second size."""
 
 MAX_PEERS = 4096
-MAX_CANDIDATES = 256
-"""Maximum nodes that are sighted but not yet peers; beyond that, the oldest is evicted."""
-MAX_REMEMBERED = 1024
-"""Maximum nodes that are temporarily ignored because they departed or belong to another mesh."""
-
-EXPIRING_BACKENDS = frozenset({"mdns", "etcd"})
-"""Backends whose goodbye may only mean that a record expired; it is ignored while the connection works."""
-
 
 TIPC = "tipc://"
 """The prefix of TIPC endpoints."""
@@ -63,8 +55,6 @@ class OwnNode(Value):
     permits: Callable[[type, str, str, str, bytes | None], bool] | None = None
     """Returns whether to accept a message, given its type and group and the peer's endpoint, name and key.
     None accepts everything."""
-    known_endpoint: Callable[[UUID], str | None] = lambda _uuid: None
-    """Returns a node's endpoint from a source other than its HELLO."""
     rank: Callable[[Sequence[str]], list[str]] = list
     """Sorts a peer's endpoints, most likely to be reachable first."""
 
@@ -98,9 +88,16 @@ class OwnNode(Value):
             headers[HEADER_TOPICS] = self._at(endpoint, self.topics_port)
         return headers
 
+    def source_address(self, endpoint: str) -> str:
+        """Return the address of this node from which it reaches a peer's endpoint; empty in a TIPC cluster."""
+        return (
+            ""
+            if endpoint.startswith(TIPC)
+            else self.address_towards(parse_tcp(endpoint, for_bind=False).host)
+        )
+
     def _at(self, endpoint: str, port: int) -> str:
-        host = parse_tcp(endpoint, for_bind=False).host
-        return f"tcp://{TcpAddress(self.address_towards(host), port)}"
+        return f"tcp://{TcpAddress(self.source_address(endpoint), port)}"
 
 
 class Claims(BoundedTable[UUID, bytes]):
@@ -110,17 +107,6 @@ class Claims(BoundedTable[UUID, bytes]):
         """Return whether `uuid` belongs to `key`; the first key that claims it gets it."""
         self[uuid] = owner = self.get(uuid, key)
         return owner == key
-
-
-class Quarantine(BoundedTable[UUID, float]):
-    """Temporarily ignored UUIDs, each with its expiry in monotonic seconds."""
-
-    def is_ignored(self, uuid: UUID, now: float) -> bool:
-        """Whether `uuid` is still ignored."""
-        if now < self.get(uuid, now):
-            return True
-        self.pop(uuid, None)
-        return False
 
 
 def is_link_local(endpoint: str) -> bool:

@@ -1,50 +1,29 @@
-"""Sends HELLO and sequenced messages to peers, and requests new connections."""
+"""Sends HELLO and sequenced messages to peers."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from math import inf
 from uuid import UUID
 
 from ..events import is_application_message
-from ..peer import Timings
-from ..peers.actions import Connect, Introduce, Redial, Send
-from ..peers.record import LinkState, OwnGroups, PeerRecord, PeerState
+from ..peers.actions import Send
+from ..peers.record import OwnGroups, PeerRecord
 from ..peers.session import FIRST_SEQUENCE, LAST_SEQUENCE, PeerSession
 from ..peers.table import PeerTable
-from .identity import (
-    HELLO_BUDGET,
-    MAX_CANDIDATES,
-    MAX_PEERS,
-    MAX_REMEMBERED,
-    SMALL_HELLO,
-    OwnNode,
-    Quarantine,
-)
-from .messages import (
-    Hello,
-    Join,
-    Leave,
-    Message,
-    Ping,
-    ShoutMessage,
-    WhisperMessage,
-    encode,
-)
+from .identity import HELLO_BUDGET, SMALL_HELLO, OwnNode
+from .messages import Hello, Join, Leave, Message, Ping, ShoutMessage, WhisperMessage, encode
 
 _CONTENT = (WhisperMessage, ShoutMessage)
+Post = Callable[[UUID, list[bytes]], None]
 
 
 class Outbound:
     """Assigns sequence numbers to messages, and queues the actions that send them."""
 
-    def __init__(self, own: OwnNode, table: PeerTable, timings: Timings, groups: OwnGroups) -> None:
+    def __init__(self, own: OwnNode, table: PeerTable, groups: OwnGroups) -> None:
         self.own = own
         self.table = table
-        self.timings = timings
         self.own_groups = groups
-        self.left = Quarantine(MAX_REMEMBERED)
-        """Nodes that said goodbye."""
         self._has_no_subscriptions = False
         self._sessions = 0
 
@@ -52,12 +31,7 @@ class Outbound:
         """Yield the connected peers."""
         return (record for record in self.table.ready() if record.is_connected)
 
-    def send(
-        self,
-        record: PeerRecord,
-        message: Message,
-        post: Callable[[UUID, list[bytes]], None] | None = None,
-    ) -> None:
+    def send(self, record: PeerRecord, message: Message, post: Post | None = None) -> None:
         """Sequence a message and queue a `Send`, or pass it straight to `post` if no action is pending."""
         content = message.content if isinstance(message, _CONTENT) else None
         sequence = record.session.next_sequence(
@@ -71,18 +45,17 @@ class Outbound:
         else:
             post(record.uuid, frames)
         if not record.speaks_covey:
-            self._retain_across_wrap(record.session, record, message, sequence)
+            self._retain_across_wrap(record, message, sequence)
 
-    def _retain_across_wrap(
-        self, session: PeerSession, record: PeerRecord, message: Message, sequence: int
-    ) -> None:
+    def _retain_across_wrap(self, record: PeerRecord, message: Message, sequence: int) -> None:
         """Retain messages that a plain ZRE peer may skip: pyre drops this node when it sees sequence 65535."""
+        session = record.session
         if sequence == LAST_SEQUENCE:
             session.start_retaining()
         if session.retained is not None and isinstance(message, _CONTENT):
             session.keep(message, sum(map(len, message.content)))
         if sequence == LAST_SEQUENCE:
-            session.retained_until = self.ping(record)
+            self.ping(record)
 
     def retransmit(self, record: PeerRecord, former: PeerSession) -> None:
         """Retransmit the messages that a plain ZRE peer skipped, after pyre's sequence wraparound reset its session."""
@@ -98,37 +71,10 @@ class Outbound:
             if record.is_connected:
                 self.send(record, message(group, status))
 
-    def greet(
-        self, uuid: UUID, endpoint: str, now: float, *, via: str, key: bytes | None, session: int = 0
-    ) -> PeerRecord:
-        """Add a node, connect to it and send HELLO; `session` is the peer's, if this answers its HELLO."""
-        self._make_room()
-        record = PeerRecord(uuid, endpoint, now, via)
-        record.public_key = key
-        self.table.add(record)
-        self.table.detector.watch(record, now)
-        self._connect(record, now, session)
-        return record
-
-    def connect(self, record: PeerRecord, now: float, session: int = 0) -> None:
-        """Connect to a peer that has no connection yet; its HELLO will follow."""
-        record.awaits_hello = True
-        self._connect(record, now, session)
-        self.table.actions.append(Introduce(record.uuid))
-
-    def _connect(self, record: PeerRecord, now: float, session: int) -> None:
-        record.session = PeerSession()
-        record.link_changed(LinkState.CONNECTING, now)
-        record.message_at = now
-        self.table.actions.append(Connect(record.uuid, record.endpoint, record.public_key))
-        record.session.hear(session)
-        self.send_hello(record)
-
     def send_hello(self, record: PeerRecord) -> None:
         """Start a new session by sending HELLO, which resets the sequence."""
         self._sessions += 1
         record.session.begin(self._sessions)
-        record.answer_by = inf
         own, endpoint = self.own, record.endpoint
         hello = Hello(
             own.endpoint_towards(endpoint),
@@ -144,7 +90,7 @@ class Outbound:
 
     def ping(self, record: PeerRecord, *, has_no_subscriptions: bool | None = None) -> int:
         """Send PING to a peer; return its number."""
-        record.is_pinged = True
+        self.table.detector.pinged(record)
         self.send(record, Ping(has_no_subscriptions))
         return record.session.pinged()
 
@@ -159,31 +105,7 @@ class Outbound:
         """Tell a peer in a PING whether this node subscribes to any topic."""
         self.ping(record, has_no_subscriptions=self._has_no_subscriptions)
 
-    def redial(self, record: PeerRecord) -> None:
-        """Replace a broken or dead connection, and continue the session."""
-        self.table.actions.append(Redial(record.uuid, record.endpoint))
-
-    def redirect(self, record: PeerRecord, now: float) -> None:
-        """Try the peer's next endpoint for a connection that was never established."""
-        record.turn_endpoints(now, self.own.rank)
-        self.table.actions.append(Connect(record.uuid, record.endpoint, record.public_key))
-
-    def departed(self, uuid: UUID, now: float) -> None:
-        """Ignore stale sightings of a departed node."""
-        self.left[uuid] = now + self.timings.departed
-
-    # -- limits
-
-    def _make_room(self) -> None:
-        candidates = [record for record in self.table.records.values() if record.state is PeerState.SIGHTED]
-        if len(candidates) >= MAX_CANDIDATES:
-            unreached = [candidate for candidate in candidates if candidate.link is LinkState.CONNECTING]
-            self.table.drop((unreached or candidates)[0])
-
-    @property
-    def is_full(self) -> bool:
-        """Whether HELLOs of further nodes are ignored."""
-        return sum(1 for _ in self.connected()) >= MAX_PEERS
+    # -- limits and sessions
 
     def has_room_for(self, uuid: UUID, size: int) -> bool:
         """Whether a HELLO of `size` bytes fits into the memory budget that all peers share."""
@@ -195,8 +117,6 @@ class Outbound:
         )
         return others + size <= HELLO_BUDGET
 
-    # -- sessions
-
     def is_stale_hello(self, uuid: UUID, number: int) -> bool:
         """Whether a HELLO predates the node's latest one; an abandoned connection may deliver it late."""
         record, former = self.table.records.get(uuid), self.table.former_sessions.get(uuid)
@@ -204,9 +124,9 @@ class Outbound:
         heard = (record.session.heard if record and is_connected else 0, former.heard if former else 0)
         return 0 < number < max(heard)
 
-    def adopt_session(self, record: PeerRecord, number: int) -> None:
+    def adopt_session(self, record: PeerRecord, number: int, now: float) -> None:
         """Start or continue the session in a peer's HELLO."""
         record.session.hear(number)
-        record.session.accept(FIRST_SEQUENCE)
+        record.session.accept(FIRST_SEQUENCE, now)
         if (former := self.table.former_sessions.pop(record.uuid, None)) is not None:
             record.session.recall(former)

@@ -108,7 +108,7 @@ def peers_of_a_node(data: bytes) -> None:
         rank=Ranker(()),
     )
     core, now, sequences = ZreCore(own, Timings()), 1000.0, Counter[UUID]()
-    core.join("g")
+    core.change_group("g", is_member=True)
 
     def receive(uuid: UUID) -> None:
         said = _zre_message(choose)
@@ -117,7 +117,11 @@ def peers_of_a_node(data: bytes) -> None:
 
     def sight(uuid: UUID) -> None:
         endpoint = choose.one_of((*ENDPOINTS, None))
-        core.sighting(Sighting(uuid, choose.one_of(("beacon", "mdns", "etcd")), endpoint, None), now)
+        sighting = Sighting(uuid, choose.one_of(("beacon", "mdns", "etcd")), endpoint, None)
+        if sighting.is_departure:
+            core.table.departures.reported(sighting, now, is_protected=False)
+        else:
+            core.sighting(sighting, now)
 
     while choose:
         uuid = UUID(int=1 + choose.number(4))
@@ -125,9 +129,9 @@ def peers_of_a_node(data: bytes) -> None:
             case 0:
                 sight(uuid)
             case 1:
-                core.link_up(uuid, now)
+                core.connector.established(uuid, now)
             case 2:
-                core.link_lost(uuid, now)
+                core.connector.lost(uuid, now)
             case 3:
                 core.evidence(uuid, choose.one_of(tuple(Evidence)), now)
             case _:

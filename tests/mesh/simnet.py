@@ -58,6 +58,13 @@ class SimNode:
     def endpoint(self) -> str:
         return f"tcp://{self.host}:7000"
 
+    def sighted(self, sighting: Sighting, now: float) -> None:
+        """Pass a sighting on as `Membership` does."""
+        if sighting.is_departure:
+            self.core.table.departures.reported(sighting, now, is_protected=self.key is not None)
+        else:
+            self.core.sighting(sighting, now)
+
     def sighting(self, *, endpoint: str | None = "", via: str = "beacon") -> Sighting:
         """Return a sighting of this node; an `endpoint` of None means a departure."""
         return Sighting(self.uuid, via, self.endpoint if endpoint == "" else endpoint, self.key)
@@ -125,12 +132,12 @@ class Network:
             if target is None or (node.key is not None and target.uuid != uuid):
                 if uuid in node.up:
                     node.up.discard(uuid)
-                    node.core.link_lost(uuid, self.now)
+                    node.core.connector.lost(uuid, self.now)
                     busy = True
                 continue
             if uuid not in node.up:
                 node.up.add(uuid)
-                node.core.link_up(uuid, self.now)
+                node.core.connector.established(uuid, self.now)
             while node.waiting[uuid]:
                 frames = node.waiting[uuid].popleft()
                 busy = True
@@ -158,7 +165,7 @@ class Network:
         raise AssertionError("the nodes never stop sending")
 
     def sight(self, seer: SimNode, seen: SimNode) -> None:
-        seer.core.sighting(seen.sighting(), self.now)
+        seer.sighted(seen.sighting(), self.now)
 
     def sight_all(self) -> None:
         """Let every living node see every other one."""

@@ -43,7 +43,7 @@ async def test_an_announcement_read_late_is_not_reported_as_a_replay(loopback: s
     node = Node("a", secret=Secret.generate(), interface=loopback)
     async with with_timings(node, late=-60.0):  # so that a timer counts as overdue
         connections = node._running.connections
-        connections.driver.timer.set(asyncio.get_running_loop().time() + 30)
+        connections.timer.set(asyncio.get_running_loop().time() + 30)
         assert connections.is_late()
         assert connections.announcer.replayed is not None
         connections.announcer.replayed(Place("10.0.0.66", 666, "eth0", 2))

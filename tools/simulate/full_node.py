@@ -71,8 +71,9 @@ class FullNode(MembershipHost):
                 host.uuid, OpenSealing(), listener, 1, network.random.randbytes, is_open=True
             )
 
+        self.clock = lambda: network.schedule.now
         self._membership = (Membership if on_ring else _BeforeTheRing)(
-            host.uuid, ADVERTISEMENT.mesh, TIMINGS, self, new_announcer, clock=lambda: network.schedule.now
+            host.uuid, ADVERTISEMENT.mesh, TIMINGS, self, new_announcer
         )
         self.table, self.announcer = self._membership.table, self._membership.announcer
         self.announcer.update(ADVERTISEMENT if on_ring else replace(ADVERTISEMENT, probe_interval=0.0))

@@ -29,7 +29,7 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
             return uuid == CALLEE
 
         caller = DialBacks(ask, lambda *_: None, answers := Answers())
-        calling = asyncio.create_task(caller.call(CALLEE, Target.TOPICS))
+        calling = asyncio.create_task(caller.request(CALLEE, Target.TOPICS))
         came, _ = await loop.sock_accept(mailbox)
         other, target = await taken.get()
         answers.accept(came)
@@ -43,7 +43,7 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
 async def test_without_a_datagram_or_a_ticket_there_is_no_connection() -> None:
     calls = DialBacks(lambda *_: False, lambda *_: None, answers := Answers())
     with pytest.raises(ConnectionRefusedError):
-        await calls.call(CALLEE, Target.MAILBOX)
+        await calls.request(CALLEE, Target.MAILBOX)
     one, other = socket.socketpair()
     with one, other:
         one.setblocking(False)

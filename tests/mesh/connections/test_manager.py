@@ -208,9 +208,9 @@ async def test_a_busy_node_still_checks_its_peers(enter: Factory) -> None:
     await meet(a, b)
     connections = a._running.connections
     connections.table.detector.wake_at = loop.time() - 1.0
-    connections.driver.set_timer(loop.time())
-    timer = connections.driver.timer.handle
+    connections.set_timer()
+    timer = connections.timer.handle
     assert timer is not None
-    connections.driver.set_timer(loop.time() + 1.0)
-    assert connections.driver.timer.handle is timer
+    connections.set_timer()
+    assert connections.timer.handle is timer
     assert not timer.cancelled()

@@ -13,8 +13,7 @@ from covey.discovery.relay import hub as hub_module
 from covey.discovery.relay.passing import Splice
 from covey.mesh import Node, Whisper
 from covey.mesh.connections import arrivals
-from covey.mesh.peers import connection_checks
-from covey.mesh.zre import messages
+from covey.mesh.zre import connector, messages
 from tests.mesh.paths import firewall, pair, path
 from tests.waiting import event_of, until
 
@@ -104,8 +103,8 @@ async def test_a_short_lived_program_waits_for_a_member_that_is_slow_to_reach(
 
 @pytest.mark.parametrize("path", ["relayed"])
 async def test_messages_flow_again_when_the_hub_acknowledges_data_but_forwards_none(pair, monkeypatch):
-    monkeypatch.setattr(connection_checks, "_REMOTE_CHECK", 0.1)
-    monkeypatch.setattr(connection_checks, "_IDLE_PING_TIMEOUT", 0.5)
+    monkeypatch.setattr(connector, "_REMOTE_CHECK", 0.1)
+    monkeypatch.setattr(connector, "_IDLE_PING_TIMEOUT", 0.5)
     splices, begin = [], Splice.__init__
     monkeypatch.setattr(Splice, "__init__", lambda self, *rest: (begin(self, *rest), splices.append(self))[0])
     first, second = await pair(evasive=0.5)
@@ -139,7 +138,7 @@ async def test_a_peer_that_dropped_a_node_unilaterally_relearns_its_services(pai
     async with first.serve("echo", lambda call: call.data):
         await second.wait_for_service("echo", timeout=60)
         # The first node only loses its connection, and retransmits a session that the second one knows.
-        second._running.connections.core.abandon(first.uuid)
+        second._running.connections.core.table.departures.abandon(first.uuid)
         first._running.connections.outgoing.reconnect_peer(second.uuid)
         second._running.connections.process_actions()
         assert "echo" not in second.services()

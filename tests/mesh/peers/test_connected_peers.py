@@ -66,7 +66,7 @@ def silence(node: SimNode, net: Network, seconds: float) -> list[object]:
 def test_a_killed_peer_is_gone_as_soon_as_its_port_is_found_closed() -> None:
     a, b, _c, net = three()
     net.dead.add(b.uuid)
-    a.core.link_lost(b.uuid, net.now)
+    a.core.connector.lost(b.uuid, net.now)
     assert [(action.uuid, action.endpoint) for action in probes(actions(a))] == [(b.uuid, b.endpoint)]
     assert happened(a) == [("Evasive", "b")]
     a.core.evidence(b.uuid, Evidence.REFUSED, net.now)
@@ -75,7 +75,7 @@ def test_a_killed_peer_is_gone_as_soon_as_its_port_is_found_closed() -> None:
 
 def test_a_peer_whose_announcements_do_not_come_here_is_asked_before_it_is_suspected() -> None:
     a, b, _c, net = three()
-    a.core.sighting(replace(b.sighting(), interval=1.0), net.now)
+    a.sighted(replace(b.sighting(), interval=1.0), net.now)
     a.core.table.detector.plan(a.core.table.records[b.uuid], net.now)
     a.core.handle_timeout(net.now)
     due = a.core.next_timeout()
@@ -98,7 +98,7 @@ def test_a_stopped_peer_whose_machine_answers_is_waited_for() -> None:
     a.core.evidence(b.uuid, Evidence.ACCEPTS, net.now)
     silence(a, net, 40)
     assert ("Exited", "b") not in happened(a)
-    a.core.sighting(b.sighting(), net.now)
+    a.sighted(b.sighting(), net.now)
     assert a.core.table.peer(b.uuid) is not None
     silence(a, net, 4)
     assert happened(a) == []
@@ -108,9 +108,9 @@ def test_indirect_probes_precede_the_verdict_and_can_prevent_it() -> None:
     a, b, c, net = three()
     for _ in range(5):
         net.now += 1
-        a.core.sighting(c.sighting(), net.now)
+        a.sighted(c.sighting(), net.now)
         b_of_c = b.sighting()
-        c.core.sighting(b_of_c, net.now)
+        c.sighted(b_of_c, net.now)
         for node in (a, c):
             if net.now >= (node.core.next_timeout() or inf):
                 node.core.handle_timeout(net.now)
@@ -132,7 +132,7 @@ def test_indirect_probes_precede_the_verdict_and_can_prevent_it() -> None:
     for answer in answers:
         a.core.receive([b"\x01" + c.uuid.bytes, *answer.frames], net.now)
     for _ in range(20):
-        a.core.sighting(c.sighting(), net.now)
+        a.sighted(c.sighting(), net.now)
         a.core.table.detector.heard(a.core.table.records[c.uuid], net.now)
         silence(a, net, 1)
     assert happened(a) == []
@@ -164,7 +164,7 @@ def test_a_paused_node_suspects_nobody() -> None:
     net.now += 60
     a.core.handle_timeout(net.now)
     for node in (b, c):
-        a.core.sighting(node.sighting(), net.now)
+        a.sighted(node.sighting(), net.now)
     silence(a, net, 4)
     assert happened(a) == []
 
@@ -174,7 +174,7 @@ def test_a_peer_with_a_long_interval_is_not_queried_early() -> None:
     for _ in range(40):
         silence(a, net, 8)
         for node in (b, c):
-            a.core.sighting(node.sighting(), net.now)
+            a.sighted(node.sighting(), net.now)
     happened(a)
     actions(a)
     assert silence(a, net, 7) == []
@@ -190,7 +190,7 @@ def announce(net: Network, seer: SimNode, seen: SimNode, times: int, interval: f
     sighting = replace(seen.sighting(), interval=interval)
     for _ in range(times):
         net.now += interval
-        seer.core.sighting(sighting, net.now)
+        seer.sighted(sighting, net.now)
     actions(seer)
 
 
@@ -235,7 +235,7 @@ def test_a_burst_of_messages_does_not_shorten_the_timeout() -> None:
 def test_a_plain_peer_whose_port_is_closed_is_gone_at_once() -> None:
     a, b, _c, net = three()
     a.core.table.records[b.uuid].headers = {}
-    a.core.link_lost(b.uuid, net.now)
+    a.core.connector.lost(b.uuid, net.now)
     assert [action.uuid for action in probes(actions(a))] == [b.uuid]
     a.core.evidence(b.uuid, Evidence.ACCEPTS, net.now)
     assert happened(a) == [("Evasive", "b")]

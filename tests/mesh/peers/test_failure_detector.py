@@ -17,7 +17,7 @@ from covey.mesh.peer import Liveness, Timings
 from covey.mesh.peers.actions import Evidence, Probe, SendIndirectProbe, SendReport
 from covey.mesh.peers.path import Datagrams
 from covey.mesh.peers.ping_schedule import OwnIntervals
-from covey.mesh.peers.record import LinkState
+from covey.mesh.peers.record import ConnectionState
 from covey.mesh.peers.session import PeerSession
 from covey.mesh.peers.table import PeerTable
 
@@ -71,7 +71,7 @@ class Watch:
                 self.detector.evidence(ONE, self.machine[0], self.now)
             for uuid, interval in self.beats.items():
                 known = self.table.records.get(uuid)
-                if known is not None and self.now - known.heard_at >= interval:
+                if known is not None and self.now - known.health.heard_at >= interval:
                     self.table.heard(uuid, None, self.now)
             if self.now >= self.detector.wake_at:
                 before = self.asked
@@ -328,16 +328,20 @@ def test_others_are_asked_before_a_verdict() -> None:
     watch.beats[TWO] = 1.0
     watch.pass_time(1.9)
     assert watch.indirect_probes == [TWO]
-    assert watch.table.last_heard(ONE) is None
-    assert watch.table.last_heard(TWO) is not None
+    assert not watch.table.is_alive(ONE)
+    assert watch.table.is_alive(TWO)
 
 
 def test_a_new_node_at_a_peers_endpoint_replaces_it() -> None:
     watch = Watch()
     for uuid in (ONE, TWO):
-        watch.table.replace_at(PLACE.endpoint(7000), unless_up=True, is_proven=True)
+        watch.table.departures.replace(
+            watch.table.record_at(PLACE.endpoint(7000)), unless_up=True, is_proven=True
+        )
         watch.table.met(uuid, ADVERTISEMENT, PLACE, watch.now)
-    watch.table.replace_at(PLACE.endpoint(7000), unless_up=False)  # A mere report may be outdated.
+    watch.table.departures.replace(
+        watch.table.record_at(PLACE.endpoint(7000)), unless_up=False
+    )  # A mere report may be outdated.
     watch.drain()
     assert watch.names() == ["Entered", "Exited replaced", "Entered"]
     assert TWO in watch.table
@@ -350,7 +354,7 @@ def test_a_peer_that_moved_is_found_there() -> None:
     peer = watch.table.peer(ONE)
     assert peer is not None
     assert (peer.endpoint, peer.headers["X-COVEY-TOPICS"]) == ("tcp://10.0.0.9:7000", "tcp://10.0.0.9:7001")
-    watch.table.exit(watch.table.records[ONE], "goodbye")
+    watch.table._exit(watch.table.records[ONE], "goodbye")
     watch.drain()
     assert watch.names() == ["Entered", "Exited goodbye"]
 
@@ -380,8 +384,8 @@ def test_a_forged_goodbye_does_not_remove_a_peer_that_answers() -> None:
     watch.beats[ONE] = 1.0
     watch.pass_time(5.5)
     for _ in range(20):
-        watch.detector.said_goodbye(ONE, watch.now)
-        watch.detector.said_goodbye(ONE, watch.now)
+        watch.table.departures.verify(ONE, watch.now)
+        watch.table.departures.verify(ONE, watch.now)
         watch.pass_time(0.5, lambda: True)
     assert watch.names() == ["Entered"]
     assert len(watch.probed) == 20
@@ -391,7 +395,7 @@ def test_a_peer_that_said_goodbye_exits_when_its_port_closes() -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.REFUSED, 0.02)
-    watch.detector.said_goodbye(ONE, watch.now)
+    watch.table.departures.verify(ONE, watch.now)
     watch.pass_time(0.05)
     assert watch.names() == ["Entered", "Exited goodbye"]
 
@@ -399,7 +403,7 @@ def test_a_peer_that_said_goodbye_exits_when_its_port_closes() -> None:
 def test_a_goodbye_that_came_before_the_answer_that_made_a_peer_known_is_checked_then() -> None:
     watch = Watch()
     watch.machine = (Evidence.REFUSED, 0.02)
-    watch.detector.said_goodbye(ONE, watch.now)
+    watch.table.departures.verify(ONE, watch.now)
     watch.meet(ONE)
     watch.meet(TWO)
     watch.pass_time(0.05)
@@ -410,7 +414,7 @@ def test_a_forged_early_goodbye_is_not_held_against_a_peer_each_time_it_enters()
     watch = Watch()
     watch.machine = (Evidence.SILENT, 9.0)
     for _ in range(3):
-        watch.detector.said_goodbye(ONE, watch.now)
+        watch.table.departures.verify(ONE, watch.now)
     for _ in range(2):
         watch.meet(ONE)
         watch.pass_time(0.5)
@@ -421,7 +425,7 @@ def test_a_peer_that_said_goodbye_exits_when_it_stays_silent() -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.SILENT, 9.0)
-    watch.detector.said_goodbye(ONE, watch.now)
+    watch.table.departures.verify(ONE, watch.now)
     watch.pass_time(0.35)
     assert watch.names() == ["Entered", "Exited goodbye"]
 
@@ -430,7 +434,7 @@ def test_a_mailbox_that_is_closing_is_probed_again() -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.GREETS, 0.01)
-    watch.detector.said_goodbye(ONE, watch.now)
+    watch.table.departures.verify(ONE, watch.now)
     watch.pass_time(0.25)
     watch.machine = (Evidence.REFUSED, 0.01)
     watch.pass_time(0.15)
@@ -445,7 +449,7 @@ def test_a_goodbye_counts_although_an_earlier_ping_is_read_after_it(machine) -> 
     watch = Watch()
     watch.meet(ONE)
     watch.machine = machine
-    watch.detector.said_goodbye(ONE, watch.now)
+    watch.table.departures.verify(ONE, watch.now)
     watch.table.heard(ONE, None, watch.now)
     watch.pass_time(5.0)
     assert watch.names()[-1] == "Exited goodbye"
@@ -455,7 +459,7 @@ def test_a_goodbye_counts_although_a_busy_peer_closes_its_port_late() -> None:
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.ACCEPTS, 0.01)
-    watch.detector.said_goodbye(ONE, watch.now)
+    watch.table.departures.verify(ONE, watch.now)
     watch.pass_time(3.0)
     watch.detector.evidence(ONE, Evidence.REFUSED, watch.now)
     watch.drain()
@@ -467,7 +471,7 @@ def test_a_goodbye_during_the_port_check_is_verified_as_soon_as_the_node_enters(
     advertisement = replace(ADVERTISEMENT, interval=60.0)
     record = watch.table.met(ONE, advertisement, PLACE, watch.now, "seed", is_reached=False)
     watch.machine = (Evidence.REFUSED, 0.01)
-    watch.detector.said_goodbye(ONE, watch.now)
+    watch.table.departures.verify(ONE, watch.now)
     watch.pass_time(0.1)
     watch.table.enter(record, watch.now)
     watch.pass_time(0.1)
@@ -478,9 +482,9 @@ def test_a_closed_port_does_not_cut_off_the_messages_that_a_goodbye_has_overtake
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.REFUSED, 0.01)
-    watch.detector.said_goodbye(ONE, watch.now)
+    watch.table.departures.verify(ONE, watch.now)
     record = watch.table.records[ONE]
-    record.link, record.session = LinkState.CONNECTING, PeerSession()  # Its HELLO is read.
+    record.connection.state, record.session = ConnectionState.CONNECTING, PeerSession()  # Its HELLO is read.
     watch.detector.heard(record, watch.now)
     watch.pass_time(0.2)
     assert watch.names() == ["Entered"]
@@ -491,7 +495,7 @@ def test_a_closed_port_does_not_cut_off_the_messages_that_a_goodbye_has_overtake
 def test_a_forged_goodbye_does_not_disguise_a_later_crash() -> None:
     watch = Watch()
     watch.meet(ONE)
-    watch.detector.said_goodbye(ONE, watch.now)
+    watch.table.departures.verify(ONE, watch.now)
     watch.pass_time(5.0, lambda: True)
     watch.machine = (Evidence.REFUSED, 0.01)
     watch.pass_time(3.0)
@@ -503,7 +507,7 @@ def test_a_forged_goodbye_does_not_remove_a_stopped_peer() -> None:
     watch.meet(ONE)
     watch.pass_time(3.0)
     watch.machine = (Evidence.ACCEPTS, 0.01)
-    watch.detector.said_goodbye(ONE, watch.now)
+    watch.table.departures.verify(ONE, watch.now)
     watch.pass_time(10.0)
     assert watch.names() == ["Entered", "Evasive"]
 
@@ -620,8 +624,8 @@ def test_a_late_indirect_ack_does_not_overrule_a_closed_port() -> None:
     watch = Watch()
     watch.meet(ONE)
     record = watch.table.records[ONE]
-    record.link, record.session = LinkState.LOST, PeerSession()
-    watch.detector.link_lost(record, watch.now)
+    record.connection.state, record.session = ConnectionState.LOST, PeerSession()
+    watch.detector.connection_lost(record, watch.now)
     watch.detector.evidence(ONE, Evidence.REFUSED, watch.now)
     watch.pass_time(0.2)
     watch.detector.handle_indirect_ack(ONE, watch.now)
@@ -684,12 +688,12 @@ def test_a_hub_monitors_its_clients_wherever_they_are_on_the_ring() -> None:
     for number in range(1, 10):
         watch.meet(UUID(int=number), replace(ADVERTISEMENT, probe_interval=1.0), via="gossip")
     client = watch.table.records[UUID(int=5)]
-    assert not client.is_neighbour
+    assert not client.health.is_neighbour
     watch.detector.monitor(client, watch.now)
     watch.beats = {uuid: 0.5 for uuid in watch.table.records if uuid != client.uuid}
     watch.pass_time(2.0)
     assert client.is_evasive
-    watch.table.exit(client, "expired")
+    watch.table._exit(client, "expired")
     assert not watch.detector.ring.hub_clients
 
 
@@ -711,7 +715,7 @@ def relayed_peer() -> Watch:
 
 def test_a_relayed_peer_is_removed_after_the_report_of_its_hub_without_a_probe() -> None:
     watch = relayed_peer()
-    assert not watch.table.records[ONE].is_neighbour
+    assert not watch.table.records[ONE].health.is_neighbour
     watch.detector.reported(ONE, HUB, Suspicion.UNREACHABLE, watch.now)
     watch.pass_time(1.3)
     assert watch.names()[2:] == ["Evasive", "Exited expired"]
@@ -751,7 +755,9 @@ def test_an_evasive_peer_is_probed_when_no_hub_forwards_to_it_any_more() -> None
 
 def test_a_relayed_peer_is_not_replaced_by_a_node_with_the_same_private_endpoint() -> None:
     watch = relayed_peer()
-    watch.table.replace_at(PLACE.endpoint(7000), unless_up=True, is_proven=True)
+    watch.table.departures.replace(
+        watch.table.record_at(PLACE.endpoint(7000)), unless_up=True, is_proven=True
+    )
     assert ONE in watch.table
 
 

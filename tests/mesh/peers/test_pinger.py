@@ -26,10 +26,15 @@ def test_a_hub_is_asked_about_its_report_before_the_verdict_however_slow_replies
     schedule = PingSchedule(OWN, ring, Timings(), OwnIntervals, Mock())
     schedule.delay = delay
     record = PeerRecord(PEER, "tcp://192.168.1.2:7000", 0.0)
-    record.state, record.probe_interval = PeerState.EVASIVE, 1.0
+    record.state, record.health.probe_interval = PeerState.EVASIVE, 1.0
     record.path.heard_by(Datagrams.HUB, HUB)
-    record.report, record.reporters, record.reported_at = Suspicion.UNREACHABLE, (HUB,), 0.0
+    record.silence.report, record.silence.reporters, record.health.reported_at = (
+        Suspicion.UNREACHABLE,
+        (HUB,),
+        0.0,
+    )
     pinger, now = Pinger(ring, schedule, {PEER: record}, actions), 0.0
     while now <= 1.0:  # The verdict is due at 1.2 s.
-        now = pinger.ping(record, now)
+        record.silence.pings += 1
+        now = pinger.ping(record, now, now + delay)
     assert SendIndirectProbe(HUB, PEER) in actions

@@ -10,8 +10,8 @@ import pytest
 from covey.errors import ProtocolError
 from covey.mesh.headers import MAX_GROUPS
 from covey.mesh.peer import Liveness, Timings
-from covey.mesh.peers.fixed_times import fixed_times
-from covey.mesh.peers.record import MAX_ENDPOINTS, LinkState, PeerRecord, PeerState
+from covey.mesh.peers.ping_schedule import fixed_times
+from covey.mesh.peers.record import MAX_ENDPOINTS, ConnectionState, PeerRecord, PeerState
 from covey.mesh.peers.session import PeerSession
 from covey.mesh.peers.table import PeerTable
 
@@ -21,7 +21,8 @@ TABLE = PeerTable("lab", Timings(), wall_offset=lambda: 1_000_000.0)
 def sighted(now: float = 0.0) -> PeerRecord:
     peer = PeerRecord(UUID(int=1), "tcp://10.0.0.1:1", now)
     peer.session = PeerSession()
-    peer.link_changed(LinkState.CONNECTING, now)
+    TABLE.detector.watch(peer, now)
+    peer.connection.state, peer.connection.since = ConnectionState.CONNECTING, now
     return peer
 
 
@@ -30,16 +31,21 @@ def greeted(now: float = 0.0) -> PeerRecord:
     peer.session.accept(1)
     peer.name, peer.groups, peer.headers = "n", {"g"}, {"h": "v"}
     peer.state = PeerState.ALIVE
-    peer.link_changed(LinkState.UP, now)
+    peer.connection.state, peer.connection.since = ConnectionState.UP, now
     return peer
 
 
 def report(peer: PeerRecord, endpoint: str, now: float) -> None:
+    peer.endpoints.add(endpoint)
     TABLE.detector.sighted(peer, endpoint, now, None)
 
 
 def can_turn(peer: PeerRecord, now: float) -> bool:
-    return peer.link is LinkState.CONNECTING and len(peer.endpoints) > 1 and now >= peer.link_since + 1.0
+    return (
+        peer.connection.state is ConnectionState.CONNECTING
+        and len(peer.endpoints.candidates) > 1
+        and now >= peer.connection.since + 1.0
+    )
 
 
 def test_our_messages_count_from_one_and_wrap_at_65536() -> None:
@@ -85,7 +91,7 @@ def test_numbers_may_wrap_as_pyre_counts_and_ours_follow() -> None:
 def test_silence_leads_to_ping_then_suspicion_then_expiry() -> None:
     peer = greeted(100.0)
     assert fixed_times(peer, Timings()) == (104.0, 105.0, 130.0)
-    peer.is_pinged = True
+    peer.health.is_pinged = True
     assert fixed_times(peer, Timings())[0] == inf
     TABLE.suspect(peer)
     assert peer.state is PeerState.EVASIVE
@@ -95,7 +101,7 @@ def test_silence_leads_to_ping_then_suspicion_then_expiry() -> None:
 
 def test_a_message_makes_an_evasive_peer_alive() -> None:
     peer = greeted(100.0)
-    peer.is_pinged = True
+    peer.health.is_pinged = True
     TABLE.suspect(peer)
     TABLE.detector.heard(peer, 106.0)
     assert peer.state is PeerState.ALIVE
@@ -108,13 +114,13 @@ def expires_at(peer: PeerRecord) -> float:
 
 def test_a_broken_link_leaves_little_time() -> None:
     peer = greeted(100.0)
-    peer.link_changed(LinkState.LOST, 102.0)
+    peer.connection.state, peer.connection.since = ConnectionState.LOST, 102.0
     assert expires_at(peer) == 107.0
 
 
 def test_sightings_prolong_a_broken_link_but_not_for_ever() -> None:
     peer = greeted(100.0)
-    peer.link_changed(LinkState.LOST, 102.0)
+    peer.connection.state, peer.connection.since = ConnectionState.LOST, 102.0
     report(peer, peer.endpoint, 106.0)
     assert expires_at(peer) == 111.0
     for second in range(107, 150):
@@ -124,7 +130,7 @@ def test_sightings_prolong_a_broken_link_but_not_for_ever() -> None:
 
 def test_a_sighting_elsewhere_does_not_prolong_a_broken_link() -> None:
     peer = greeted(100.0)
-    peer.link_changed(LinkState.LOST, 102.0)
+    peer.connection.state, peer.connection.since = ConnectionState.LOST, 102.0
     report(peer, "tcp://10.0.0.9:1", 106.0)
     assert expires_at(peer) == 107.0
 
@@ -142,20 +148,20 @@ def test_an_unreachable_endpoint_is_replaced_by_the_next() -> None:
     report(peer, "tcp://10.0.0.9:1", 100.0)
     assert not can_turn(peer, 100.5)
     assert can_turn(peer, 101.0)
-    peer.turn_endpoints(101.0)
+    peer.endpoints.turn()
     assert peer.endpoint == "tcp://10.0.0.9:1"
-    assert not can_turn(peer, 101.5)
 
 
 def test_endpoints_and_groups_are_bounded() -> None:
     peer = greeted()
     for number in range(1000):
-        peer.add_endpoint(f"tcp://10.0.0.2:{number + 1}")
-    assert len(peer.endpoints) == MAX_ENDPOINTS
+        peer.endpoints.add(f"tcp://10.0.0.2:{number + 1}")
+    assert len(peer.endpoints.candidates) == MAX_ENDPOINTS
     assert peer.endpoint == "tcp://10.0.0.1:1"
-    joined = [peer.join(f"group {number}", 0) for number in range(MAX_GROUPS + 10)]
+    for number in range(MAX_GROUPS + 10):
+        PeerTable("lab", Timings()).change_group(peer, f"group {number}", 0, is_member=True)
     assert len(peer.groups) == MAX_GROUPS
-    assert not joined[-1]
+    assert f"group {MAX_GROUPS}" not in peer.groups
 
 
 def test_the_value_shows_what_hello_said() -> None:
@@ -171,8 +177,8 @@ def test_timings_must_be_in_order() -> None:
 
 def test_a_sighting_elsewhere_is_no_sign_that_the_connection_still_works() -> None:
     peer = greeted(100.0)
-    peer.link_changed(LinkState.UP, 100.0)
+    peer.connection.state, peer.connection.since = ConnectionState.UP, 100.0
     report(peer, "tcp://10.0.0.9:1", 103.0)
-    assert peer.heard_at == 100.0
+    assert peer.health.heard_at == 100.0
     report(peer, peer.endpoint, 104.0)
-    assert peer.heard_at == 104.0
+    assert peer.health.heard_at == 104.0

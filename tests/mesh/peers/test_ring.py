@@ -20,7 +20,7 @@ def ring_of(own, numbers):
 
 
 def neighbours(ring):
-    return sorted(record.uuid.int for record in ring.members if record.is_neighbour)
+    return sorted(record.uuid.int for record in ring.neighbours)
 
 
 def test_the_ring_wraps_around():
@@ -36,7 +36,7 @@ def test_two_nodes_step_in_for_a_suspect_neighbour():
 
 def test_a_newcomer_does_not_displace_a_neighbour_that_is_being_pinged():
     ring = ring_of(0, range(10, 20))
-    ring.members[1].pings = 3
+    ring.members[1].silence.pings = 3
     ring.add(PeerRecord(UUID(int=5), "tcp://10.0.0.1:1", 0.0))
     ring.update()
     assert neighbours(ring) == [5, 10, 11, 18, 19]

@@ -12,7 +12,7 @@ from covey.mesh.events import Entered, Evasive, Event, Exited, Joined, Left, Sho
 from covey.mesh.medium import ClusterEndpoints
 from covey.mesh.peer import Liveness
 from covey.mesh.peers.actions import Connect, Disconnect, Send
-from covey.mesh.zre.identity import MAX_CANDIDATES
+from covey.mesh.zre.connector import MAX_CANDIDATES
 from covey.mesh.zre.messages import (
     Goodbye,
     Hello,
@@ -76,7 +76,7 @@ def drain(node: SimNode) -> list[object]:
 
 def test_a_sighting_connects_and_sends_hello_first() -> None:
     a, b, net = two()
-    a.core.join("g")
+    a.core.change_group("g", is_member=True)
     net.sight(a, b)
     connect, send = drain(a)
     assert connect == Connect(b.uuid, b.endpoint, None)
@@ -110,13 +110,13 @@ def test_two_nodes_enter_whichever_discovers_the_other(both: bool) -> None:
 
 def test_groups_are_sent_in_hello_and_afterwards() -> None:
     a, b, net = two()
-    a.core.join("early")
+    a.core.change_group("early", is_member=True)
     net.sight(a, b)
     net.settle()
-    a.core.join("late")
-    a.core.leave("early")
-    assert not a.core.join("late")
-    assert not a.core.leave("never")
+    a.core.change_group("late", is_member=True)
+    a.core.change_group("early", is_member=False)
+    assert not a.core.change_group("late", is_member=True)
+    assert not a.core.change_group("never", is_member=False)
     net.settle()
     assert summarize(b.events) == [
         ("Entered", "a"),
@@ -132,8 +132,8 @@ def test_status_counts_joins_and_leaves_modulo_256() -> None:
     a, _b, _net = met()
     statuses = []
     for _ in range(130):
-        a.core.join("g")
-        a.core.leave("g")
+        a.core.change_group("g", is_member=True)
+        a.core.change_group("g", is_member=False)
     for action in drain(a):
         assert isinstance(action, Send)
         message, _ = decode(action.frames)
@@ -146,7 +146,7 @@ def test_whispers_reach_one_peer_and_shouts_reach_the_group() -> None:
     net = Network(*nodes)
     net.sight_all()
     for node in nodes[:3]:
-        node.core.join("g")
+        node.core.change_group("g", is_member=True)
     net.settle()
     for node in nodes:
         node.take()
@@ -168,10 +168,10 @@ def test_whispers_reach_one_peer_and_shouts_reach_the_group() -> None:
 
 def test_a_shout_to_a_group_that_we_left_is_not_reported() -> None:
     a, b, net = met()
-    b.core.join("g")
+    b.core.change_group("g", is_member=True)
     net.settle()
     a.core.shout("g", [b"late"], to=[b.uuid])
-    b.core.leave("g")
+    b.core.change_group("g", is_member=False)
     net.settle()
     assert summarize(b.take()) == []
 
@@ -230,7 +230,7 @@ def test_a_node_that_never_answers_our_hello_is_greeted_again_while_a_seed_repor
     net.lose = 1
     for _ in range(3):
         assert a.names() == b.names() == set()
-        a.core.sighting(b.sighting(via="seed"), net.now)
+        a.sighted(b.sighting(via="seed"), net.now)
         net.settle()
         net.pass_time(20, beacons=False)
         assert b.uuid in a.core.table.records
@@ -270,13 +270,13 @@ def test_malformed_messages_are_counted_and_do_nothing(frames: list[bytes]) -> N
 @pytest.mark.parametrize("endpoint", ["tcp://10.0.0.1:0", "tipc://{7000, 2}@1.1.2"])
 def test_a_sighting_with_an_unusable_endpoint_is_counted(endpoint: str) -> None:
     a, b, net = two()
-    a.core.sighting(b.sighting(endpoint=endpoint), net.now)
+    a.sighted(b.sighting(endpoint=endpoint), net.now)
     assert (a.core.malformed, drain(a)) == (1, [])
 
 
 def test_after_a_departure_late_beacons_are_ignored() -> None:
     a, b, net = met()
-    a.core.sighting(b.sighting(endpoint=None), net.now)
+    a.sighted(b.sighting(endpoint=None), net.now)
     net.dead.add(b.uuid)
     net.settle()
     net.now += 0.25
@@ -294,23 +294,23 @@ def test_after_a_departure_late_beacons_are_ignored() -> None:
 def test_an_unreachable_cluster_drops_the_peers_reached_through_it() -> None:
     a, b = (SimNode(number, "ab"[number - 1], cluster=in_cluster(number)) for number in (1, 2))
     net = Network(a, b)
-    a.core.sighting(b.sighting(endpoint=in_cluster(2).mailbox, via="tipc"), net.now)
+    a.sighted(b.sighting(endpoint=in_cluster(2).mailbox, via="tipc"), net.now)
     net.settle()
     assert summarize(a.take()) == [("Entered", "b")]
-    a.core.sighting(Sighting(b.uuid, "tipc", None, out_of_reach=True), net.now)
+    a.sighted(Sighting(b.uuid, "tipc", None, out_of_reach=True), net.now)
     net.settle()
     assert summarize(a.take()) == [("Exited", "b", "out of reach")]
     net.sight(a, b)
     net.settle()
     assert a.core.peers()[0].endpoint == b.endpoint
-    a.core.sighting(Sighting(b.uuid, "tipc", None, out_of_reach=True), net.now)
+    a.sighted(Sighting(b.uuid, "tipc", None, out_of_reach=True), net.now)
     net.settle()
     assert a.names() == {"b"}
 
 
 def test_a_withdrawn_service_drops_its_peer_immediately() -> None:
     a, b, net = met()
-    a.core.sighting(Sighting(b.uuid, "tipc", None), net.now)
+    a.sighted(Sighting(b.uuid, "tipc", None), net.now)
     net.settle()
     assert summarize(a.take()) == [("Exited", "b", "withdrawn")]
 
@@ -326,10 +326,10 @@ def test_goodbye_exits_at_once() -> None:
 def test_goodbye_is_sent_only_to_peers_that_support_it() -> None:
     a, _b, net = two()
     for number, via in ((9, "beacon"), (10, "gossip")):
-        a.core.sighting(Sighting(UUID(int=number), via, f"tcp://10.0.0.{number}:1"), net.now)
+        a.sighted(Sighting(UUID(int=number), via, f"tcp://10.0.0.{number}:1"), net.now)
         hello = encode(Hello(f"tcp://10.0.0.{number}:1", name="zyre"), 1)
         a.core.receive([b"\x01" + UUID(int=number).bytes, *hello], net.now)
-        a.core.link_up(UUID(int=number), net.now)
+        a.core.connector.established(UUID(int=number), net.now)
     drain(a)
     a.core.say_goodbye()
     assert [action.uuid for action in drain(a) if isinstance(action, Send)] == [UUID(int=10)]
@@ -372,15 +372,15 @@ def test_buffered_messages_are_delivered_after_the_entered_event() -> None:
     for number, message in enumerate([Hello(b.endpoint, name="b"), WhisperMessage((b"x",))], 1):
         a.core.receive([b"\x01" + b.uuid.bytes, *encode(message, number)], net.now)
     assert (events_of(a), a.core.whisper(b.uuid, [b"y"])) == ([], False)
-    a.core.link_up(b.uuid, net.now)
+    a.core.connector.established(b.uuid, net.now)
     assert summarize(events_of(a)) == [("Entered", "b"), ("Whisper", "b")]
     assert a.core.whisper(b.uuid, [b"y"])
 
 
 def test_a_peer_that_stops_reading_is_dropped() -> None:
     a, b, net = met()
-    a.core.abandon(b.uuid)
-    a.core.abandon(b.uuid)
+    a.core.table.departures.abandon(b.uuid)
+    a.core.table.departures.abandon(b.uuid)
     assert Disconnect(b.uuid) in drain(a)
     net.settle()
     assert summarize(a.take()) == [("Exited", "b", "not responding")]
@@ -425,7 +425,7 @@ def test_a_silent_plain_zre_peer_is_pinged_suspected_and_dropped() -> None:
     a, _b, net = two()
     zyre = UUID(int=9)
     a.core.receive([b"\x01" + zyre.bytes, *encode(Hello("tcp://10.0.0.99:1", name="zyre"), 1)], net.now)
-    a.core.link_up(zyre, net.now)
+    a.core.connector.established(zyre, net.now)
     drain(a)
     assert isinstance(next_event(a.core), Entered)
     a.core.handle_timeout(net.now + 4.0)
@@ -459,7 +459,7 @@ def test_timeouts_are_never_later_than_the_first_deadline() -> None:
 
 def test_replayed_sightings_do_not_move_a_live_peer() -> None:
     a, b, net = met()
-    a.core.sighting(b.sighting(endpoint="tcp://10.6.6.6:7000"), net.now)
+    a.sighted(b.sighting(endpoint="tcp://10.6.6.6:7000"), net.now)
     net.pass_time(10)
     assert a.core.peers()[0].endpoint == b.endpoint
     assert a.take() == []
@@ -468,7 +468,7 @@ def test_replayed_sightings_do_not_move_a_live_peer() -> None:
 def test_the_connect_timeout_grows_when_all_endpoints_fail() -> None:
     a, b, net = two()
     for host in ("10.6.6.6", "10.6.6.7"):
-        a.core.sighting(b.sighting(endpoint=f"tcp://{host}:7000"), net.now)
+        a.sighted(b.sighting(endpoint=f"tcp://{host}:7000"), net.now)
     attempts = []
     for second in range(25):
         a.core.handle_timeout(net.now + second)
@@ -478,7 +478,7 @@ def test_the_connect_timeout_grows_when_all_endpoints_fail() -> None:
 
 def test_a_replayed_beacon_is_superseded_by_the_real_one() -> None:
     a, b, net = two()
-    a.core.sighting(b.sighting(endpoint="tcp://10.6.6.6:7000"), net.now)
+    a.sighted(b.sighting(endpoint="tcp://10.6.6.6:7000"), net.now)
     net.settle()
     net.sight(a, b)
     net.pass_time(1.5, beacons=False)
@@ -509,7 +509,7 @@ def test_other_meshes_are_ignored_and_plain_zre_is_not() -> None:
     zyre = UUID(int=9)
     a.core.receive([b"\x01" + zyre.bytes, *encode(Hello("tcp://10.0.0.9:1", name="zyre"), 1)], net.now)
     assert a.names() == set()
-    a.core.link_up(zyre, net.now)
+    a.core.connector.established(zyre, net.now)
     assert a.names() == {"zyre"}
 
 
@@ -517,9 +517,7 @@ def test_a_flood_of_sightings_is_bounded_and_spares_live_peers() -> None:
     a, _b, net = met()
     for number in range(100, 100 + 3 * MAX_CANDIDATES):
         source = f"10.9.9.{number % 9}"
-        a.core.sighting(
-            Sighting(UUID(int=number), "beacon", f"tcp://{source}:{number}", source=source), net.now
-        )
+        a.sighted(Sighting(UUID(int=number), "beacon", f"tcp://{source}:{number}", source=source), net.now)
     actions = drain(a)
     connected = sum(isinstance(action, Connect) for action in actions)
     dropped = sum(isinstance(action, Disconnect) for action in actions)
@@ -553,7 +551,7 @@ def test_a_plain_zre_peer_that_restarts_exits_and_reenters() -> None:
     a, b, net = two()
     for name in ("b", "b2"):
         a.core.receive([b"\x01" + b.uuid.bytes, *encode(Hello(b.endpoint, name=name), 1)], net.now)
-        a.core.link_up(b.uuid, net.now)
+        a.core.connector.established(b.uuid, net.now)
     dead(a, b, net, 0.0)
     assert summarize(a.take()) == [("Entered", "b"), ("Exited", "b", "restarted"), ("Entered", "b2")]
 
@@ -569,7 +567,7 @@ def test_secret_nodes_meet_with_proven_keys() -> None:
 
 def test_secret_nodes_ignore_sightings_without_a_key() -> None:
     a, b, net = SimNode(1, "a", key=b"A" * 32), SimNode(2, "b"), Network()
-    a.core.sighting(b.sighting(), net.now)
+    a.sighted(b.sighting(), net.now)
     assert drain(a) == []
 
 
@@ -582,7 +580,7 @@ def test_a_member_cannot_take_anothers_uuid() -> None:
     thief = b"T" * 32
     assert not a.core.may_claim(b.uuid, thief)
     assert a.core.may_claim(b.uuid, b"B" * 32)
-    a.core.sighting(Sighting(b.uuid, "beacon", "tcp://10.6.6.6:1", thief), net.now)
+    a.sighted(Sighting(b.uuid, "beacon", "tcp://10.6.6.6:1", thief), net.now)
     net.pass_time(5)
     assert a.take() == []
     assert a.core.peers()[0].endpoint == b.endpoint
@@ -610,7 +608,7 @@ def test_unsupported_zyre_messages_are_ignored() -> None:
 def test_a_forged_goodbye_does_not_remove_a_peer_that_answers() -> None:
     a, b, net = met()
     for _ in range(5):
-        a.core.sighting(b.sighting(endpoint=None), net.now)
+        a.sighted(b.sighting(endpoint=None), net.now)
         net.settle()
         net.pass_time(2.0)
     assert [type(event) for event in a.take()] == []
@@ -619,7 +617,7 @@ def test_a_forged_goodbye_does_not_remove_a_peer_that_answers() -> None:
 
 def test_an_unauthenticated_goodbye_applies_if_the_peer_stays_silent() -> None:
     a, b, net = met()
-    a.core.sighting(b.sighting(endpoint=None), net.now)
+    a.sighted(b.sighting(endpoint=None), net.now)
     net.now += 1.0
     a.core.handle_timeout(net.now)
     net.settle()
@@ -630,9 +628,9 @@ def test_an_unauthenticated_goodbye_applies_if_the_peer_stays_silent() -> None:
 def test_a_goodbye_and_a_disconnect_apply_after_the_last_messages(is_closed_first: bool) -> None:
     a, b, net = met()
     if is_closed_first:
-        a.core.link_lost(b.uuid, net.now)
-    a.core.sighting(b.sighting(endpoint=None), net.now)
-    a.core.link_lost(b.uuid, net.now)
+        a.core.connector.lost(b.uuid, net.now)
+    a.sighted(b.sighting(endpoint=None), net.now)
+    a.core.connector.lost(b.uuid, net.now)
     net.kill(b)
     assert summarize(a.take()) == [("Evasive", "b")] * is_closed_first
     net.now += 0.25
@@ -647,7 +645,7 @@ def dead(a: SimNode, b: SimNode, net: Network, seconds: float, *, beacons: bool 
     while net.now < end:
         net.now += 0.5
         if beacons:
-            a.core.sighting(b.sighting(), net.now)
+            a.sighted(b.sighting(), net.now)
         if net.now >= (a.core.next_timeout() or net.now + 1):
             a.core.handle_timeout(net.now)
     while (event := next_event(a.core)) is not None:
@@ -664,8 +662,8 @@ def test_a_silent_peer_does_not_cause_a_reconnect() -> None:
 def test_losing_a_local_address_drops_the_connection_to_a_plain_zre_peer() -> None:
     a, b, net = two()
     a.core.receive([b"\x01" + b.uuid.bytes, *encode(Hello(b.endpoint, name="b"), 1)], net.now)
-    a.core.link_up(b.uuid, net.now)
-    a.core.relocated(net.now)
+    a.core.connector.established(b.uuid, net.now)
+    a.core.connector.relocated(net.now)
     dead(a, b, net, 2.5)
     assert summarize(a.take()) == [("Entered", "b"), ("Exited", "b", "link lost")]
 
@@ -675,6 +673,6 @@ def test_connections_to_unknown_nodes_are_rate_limited_per_address() -> None:
     for second in range(3):
         for number in range(1000):
             uuid, port = UUID(int=1000 * second + number + 100), 1024 + number
-            a.core.sighting(Sighting(uuid, "beacon", f"tcp://10.9.9.9:{port}", source="10.9.9.9"), net.now)
+            a.sighted(Sighting(uuid, "beacon", f"tcp://10.9.9.9:{port}", source="10.9.9.9"), net.now)
         net.now += 1.0
     assert sum(isinstance(action, Connect) for action in drain(a)) == 150 + 2 * 25

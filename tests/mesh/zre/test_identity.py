@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 
 from covey.mesh.medium import ClusterEndpoints
-from covey.mesh.zre.identity import Claims, OwnNode, Quarantine, is_link_local, is_valid_endpoint
+from covey.mesh.zre.identity import Claims, OwnNode, is_link_local, is_valid_endpoint
 
 
 def test_endpoints_are_those_that_the_peer_can_reach() -> None:
@@ -59,31 +59,6 @@ def test_a_flood_of_claims_evicts_the_least_recently_used() -> None:
     assert len(claims) == 100
     assert claims.get(UUID(int=0)) is not None
     assert claims.get(UUID(int=5)) is None
-
-
-def test_quarantine_lasts_until_it_expires() -> None:
-    quarantine = Quarantine(10)
-    quarantine[UUID(int=1)] = 5.0
-    assert quarantine.is_ignored(UUID(int=1), 4.9)
-    assert not quarantine.is_ignored(UUID(int=1), 5.0)
-    assert len(quarantine) == 0
-    assert not quarantine.is_ignored(UUID(int=2), 0.0)
-
-
-def test_quarantine_can_be_lifted_early() -> None:
-    quarantine = Quarantine(10)
-    quarantine[UUID(int=1)] = 5.0
-    quarantine.pop(UUID(int=1))
-    quarantine.pop(UUID(int=2), None)
-    assert not quarantine.is_ignored(UUID(int=1), 0.0)
-
-
-def test_a_flood_evicts_the_oldest_quarantined_node() -> None:
-    quarantine = Quarantine(100)
-    for number in range(1000):
-        quarantine[UUID(int=number)] = 5.0
-    assert len(quarantine) == 100
-    assert not quarantine.is_ignored(UUID(int=0), 0.0)
 
 
 @pytest.mark.parametrize(

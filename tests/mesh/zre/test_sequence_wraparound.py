@@ -30,7 +30,7 @@ class Plain:
         self.heard: list[bytes] = []
         self.losses = 0
         self.greet()
-        node.core.link_up(THEIRS, 0.0)
+        node.core.connector.established(THEIRS, 0.0)
 
     def greet(self) -> None:
         self.number, self.due, self.is_there = 0, 1, True

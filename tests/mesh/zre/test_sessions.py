@@ -30,7 +30,7 @@ def announced(net: Network, seconds: float) -> None:
     for _ in range(round(2 * seconds)):
         for seer in net.nodes.values():
             for seen in net.nodes.values():
-                seer.core.sighting(Sighting(seen.uuid, "beacon", seen.endpoint, interval=1.0), net.now)
+                seer.sighted(Sighting(seen.uuid, "beacon", seen.endpoint, interval=1.0), net.now)
         net.pass_time(0.5, beacons=False)
 
 
@@ -52,11 +52,11 @@ def test_messages_lost_on_a_dead_connection_are_retransmitted(why: str) -> None:
         b.core.whisper(a.uuid, [number])
     net.settle()
     if why == "we moved":
-        a.core.relocated(net.now)
+        a.core.connector.relocated(net.now)
     elif why == "the peer moved":
         b.host = "10.0.9.9"
-        a.core.moved(b.uuid, b.endpoint, net.now)
-        b.core.relocated(net.now)
+        a.core.connector.moved(b.uuid, b.endpoint, net.now)
+        b.core.connector.relocated(net.now)
     announced(net, 25.0)
     a.core.whisper(b.uuid, [b"4"])
     net.settle()
@@ -67,7 +67,7 @@ def test_a_silent_peer_that_greets_new_connections_is_reconnected() -> None:
     a, b, net = met()
     net.dead_lines |= {(a.uuid, b.uuid), (b.uuid, a.uuid)}
     a.core.whisper(b.uuid, [b"there?"])
-    while a.core.table.last_heard(b.uuid) is not None:
+    while a.core.table.is_alive(b.uuid):
         net.pass_time(0.5, beacons=False)
     a.core.evidence(b.uuid, Evidence.GREETS, net.now)
     net.settle()
@@ -76,7 +76,7 @@ def test_a_silent_peer_that_greets_new_connections_is_reconnected() -> None:
 
 def test_a_multihomed_peer_stays_connected_at_the_address_that_responds() -> None:
     a, b, net = met()
-    a.core.moved(b.uuid, "tcp://10.0.0.9:7000", net.now)
+    a.core.connector.moved(b.uuid, "tcp://10.0.0.9:7000", net.now)
     announced(net, 4.0)
     assert a.mailboxes[b.uuid] == b.endpoint
     assert whispers_to(a) == []
@@ -87,7 +87,7 @@ def test_proof_that_a_peer_moved_does_not_wait_for_a_pending_check() -> None:
     net.dead_lines.add((a.uuid, b.uuid))
     announced(net, 12.0)
     b.host = "10.0.9.9"
-    a.core.moved(b.uuid, b.endpoint, net.now)
+    a.core.connector.moved(b.uuid, b.endpoint, net.now)
     announced(net, 2.5)
     assert a.mailboxes[b.uuid] == b.endpoint
 
@@ -95,9 +95,9 @@ def test_proof_that_a_peer_moved_does_not_wait_for_a_pending_check() -> None:
 def test_a_peer_that_moves_while_its_connection_is_checked_is_followed() -> None:
     a, b, net = met()
     net.dead_lines.add((a.uuid, b.uuid))
-    a.core.relocated(net.now)
+    a.core.connector.relocated(net.now)
     b.host = "10.0.9.9"
-    a.core.moved(b.uuid, b.endpoint, net.now)
+    a.core.connector.moved(b.uuid, b.endpoint, net.now)
     for _ in range(6):
         net.pass_time(0.5, beacons=False)
         a.core.table.heard(b.uuid, None, net.now)
@@ -106,7 +106,7 @@ def test_a_peer_that_moves_while_its_connection_is_checked_is_followed() -> None
 
 def test_an_idle_peer_that_dropped_us_resumes_without_events() -> None:
     a, b, net = met()
-    b.core.abandon(a.uuid)
+    b.core.table.departures.abandon(a.uuid)
     net.sight(b, a)
     announced(net, 1.0)
     assert whispers_to(a) == []
@@ -117,7 +117,7 @@ def test_an_idle_peer_that_dropped_us_resumes_without_events() -> None:
 
 def test_a_peer_that_may_have_missed_messages_exits_and_reenters() -> None:
     a, b, net = met()
-    b.core.abandon(a.uuid)
+    b.core.table.departures.abandon(a.uuid)
     net.settle()
     a.core.whisper(b.uuid, [b"lost"])
     net.settle()
@@ -133,20 +133,20 @@ def test_messages_from_before_a_peer_was_dropped_are_not_duplicated() -> None:
     a, b, net = met()
     a.core.whisper(b.uuid, [b"once"])
     net.settle()
-    b.core.abandon(a.uuid)
-    a.core.link_lost(b.uuid, net.now)
+    b.core.table.departures.abandon(a.uuid)
+    a.core.connector.lost(b.uuid, net.now)
     net.settle()
     assert whispers_to(b, "not responding") == [b"once"]
 
 
 def test_a_peer_that_dropped_us_gets_our_current_groups_despite_a_stale_hello() -> None:
     a, b, net = met()
-    a.core.join("left")
-    a.core.join("g")
-    a.core.leave("left")
+    a.core.change_group("left", is_member=True)
+    a.core.change_group("g", is_member=True)
+    a.core.change_group("left", is_member=False)
     net.settle()
-    b.core.abandon(a.uuid)
-    a.core.link_lost(b.uuid, net.now)
+    b.core.table.departures.abandon(a.uuid)
+    a.core.connector.lost(b.uuid, net.now)
     net.settle()
     assert (b.members("g"), b.members("left")) == ([a.uuid], [])
 
@@ -155,13 +155,13 @@ def test_a_peer_that_dropped_us_gets_our_current_groups_despite_a_stale_hello() 
 def test_a_peer_that_dropped_us_gets_our_subscription_flag_despite_a_stale_hello(subscribes) -> None:
     a, b = SimNode(1, "a"), SimNode(2, "b")
     net = Network(a, b)
-    a.core.set_subscribing(subscribes=not subscribes)
+    a.core.outbound.set_subscribing(subscribes=not subscribes)
     net.sight_all()
     net.settle()
-    a.core.set_subscribing(subscribes=subscribes)
+    a.core.outbound.set_subscribing(subscribes=subscribes)
     net.settle()
-    b.core.abandon(a.uuid)
-    a.core.link_lost(b.uuid, net.now)
+    b.core.table.departures.abandon(a.uuid)
+    a.core.connector.lost(b.uuid, net.now)
     net.settle()
     assert b.core.table.subscribers() == [a.uuid] * subscribes
 
@@ -173,8 +173,8 @@ def test_late_messages_from_an_old_connection_do_not_affect_a_new_session() -> N
     while (action := a.core.next_action()) is not None:
         late.append(action)
     hello = [b"\x01" + a.uuid.bytes, *a.said[b.uuid][0]]
-    a.core.abandon(b.uuid)
-    b.core.abandon(a.uuid)
+    a.core.table.departures.abandon(b.uuid)
+    b.core.table.departures.abandon(a.uuid)
     net.sight_all()
     net.settle()
     for frames in (hello, *([hello[0], *action.frames] for action in late if isinstance(action, Send))):
@@ -187,14 +187,14 @@ def test_late_messages_from_an_old_connection_do_not_affect_a_new_session() -> N
 def test_the_reply_to_an_old_ping_does_not_acknowledge_a_new_one() -> None:
     a, b, net = met()
     net.dead_lines.add((b.uuid, a.uuid))
-    a.core.relocated(net.now)
+    a.core.connector.relocated(net.now)
     net.settle()
     announced(net, 1.0)
-    b.core.relocated(net.now)
+    b.core.connector.relocated(net.now)
     net.dead_lines.add((a.uuid, b.uuid))
-    b.core.link_lost(a.uuid, net.now)
+    b.core.connector.lost(a.uuid, net.now)
     net.settle()
-    a.core.moved(b.uuid, "tcp://10.0.9.9:7000", net.now)
+    a.core.connector.moved(b.uuid, "tcp://10.0.9.9:7000", net.now)
     b.host = "10.0.9.9"
     announced(net, 4.0)
     assert a.mailboxes[b.uuid] == b.endpoint
@@ -203,7 +203,7 @@ def test_the_reply_to_an_old_ping_does_not_acknowledge_a_new_one() -> None:
 def test_nodes_that_dropped_each_other_simultaneously_converge() -> None:
     a, b, net = met()
     for node in (a, b):
-        node.core.abandon(UUID(int=3 - node.uuid.int))
+        node.core.table.departures.abandon(UUID(int=3 - node.uuid.int))
     net.sight_all()
     net.settle()
     for node, other in ((a, b), (b, a)):
@@ -229,7 +229,7 @@ def test_messages_unconfirmed_by_a_lost_peer_are_counted(reason: ExitReason, unc
     assert record.session.unconfirmed == 0
     for word in (b"2", b"3", b"\0covey services 1"):
         a.core.whisper(b.uuid, [word])
-    a.core.table.exit(record, reason)
+    a.core.table._exit(record, reason)
     assert a.core.table.actions[-1] == Disconnect(b.uuid, unconfirmed)
 
 
@@ -238,5 +238,5 @@ def test_the_table_keeps_no_messages_for_peers_that_are_gone() -> None:
     session = a.core.table.records[b.uuid].session
     session.start_retaining()
     session.keep("a message", 9)
-    a.core.table.exit(a.core.table.records[b.uuid], "expired")
+    a.core.table._exit(a.core.table.records[b.uuid], "expired")
     assert a.core.table.former_sessions[b.uuid].retained is None

@@ -11,10 +11,10 @@ import pytest
 from covey.discovery.beacon.sockets import BeaconSockets
 from covey.discovery.sighting import Sighting
 from covey.mesh import Node
-from covey.mesh.connections import membership_host
+from covey.mesh.connections import driver
 from covey.mesh.events import Exited
 from covey.mesh.peers.ping_schedule import PingSchedule
-from covey.mesh.peers.record import LinkState
+from covey.mesh.peers.record import ConnectionState
 from tests.waiting import TIMEOUT, event_of, until
 
 pytestmark = pytest.mark.integration
@@ -25,7 +25,7 @@ async def nodes(enter, monkeypatch):
     """Return two nodes that have not met. Broadcasts are lost, and no routine ping can repair a missed change."""
     monkeypatch.setattr(BeaconSockets, "send", lambda *_: True)
     monkeypatch.setattr(PingSchedule, "first_ping_at", lambda *_: inf)
-    monkeypatch.setattr(membership_host, "is_local_address", lambda _host: False)
+    monkeypatch.setattr(driver, "is_local_address", lambda _host: False)
     return await enter("watcher"), await enter("joiner")
 
 
@@ -56,7 +56,9 @@ async def test_a_change_that_is_made_before_a_node_becomes_a_peer_reaches_it(nod
     connections = joiner._running.connections
     take_step = getattr(connections.announcer, step)
     monkeypatch.setattr(
-        connections.announcer, step, lambda *given: (take_step(*given), connections.join("g"))
+        connections.announcer,
+        step,
+        lambda *given: (take_step(*given), connections.change_group("g", is_member=True)),
     )
     await introduce(watcher, joiner)
     await until(lambda: groups_seen_by(watcher) == [{"g"}])
@@ -99,8 +101,12 @@ async def test_a_peer_that_is_met_while_its_hello_is_in_flight_may_still_publish
     async with watcher.subscribe("t"):
         hellos, release = hold(monkeypatch, connections.core, "receive")
         key = publisher._running.public_key
-        connections.sighted(Sighting(publisher.uuid, "manual", publisher.endpoint, key))
-        await until(lambda: hellos and connections.table.records[publisher.uuid].link is LinkState.UP)
+        connections.greet(Sighting(publisher.uuid, "manual", publisher.endpoint, key))
+        await until(
+            lambda: (
+                hellos and connections.table.records[publisher.uuid].connection.state is ConnectionState.UP
+            )
+        )
         await introduce(watcher, publisher)
         await until(watcher.peers)
         release()
@@ -157,7 +163,7 @@ async def test_nodes_whose_first_meeting_failed_can_meet_again(nodes, monkeypatc
     await until(lambda: all(results for results, _ in checks))
     for node, (_, release) in zip(nodes, checks, strict=True):
         table = node._running.connections.table
-        table.exit(*table.records.values(), "expired")
+        table._exit(*table.records.values(), "expired")
         node._running.connections.process_actions()
         release()
     await meet(*nodes)

@@ -1,0 +1,257 @@
+"""Makes the dials and probes that `peers/dialing.py` plans. A connection gets the same options whichever route wins."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from covey.discovery.relay.sockets import abandon, first_connected
+from covey.discovery.relay.wire import Target
+from covey.endpoint import parse_tcp
+from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport
+from covey.transports.transport import ListeningSocket, StreamOptions, StreamTransport
+
+from ..peers.actions import Evidence
+from ..peers.path import Relay
+from .port_owner import has_other_owner
+
+if TYPE_CHECKING:
+    from covey.discovery.relay.client import Hub
+
+    from ..peers.record import PeerRecord
+    from .dial_back import DialBacks
+    from .driver import PeerDriver
+
+_POLL_INTERVAL = 0.3
+"""Seconds until a dial-back is considered again, after it was held back or the peer has not answered its hub."""
+
+
+class Dialer:
+    """Connects to nodes by any route.
+
+    Args:
+        dial_backs: requests connections by datagram; None if that is disabled.
+
+    Attributes:
+        on_relayed: called with the member that relays a new connection.
+    """
+
+    def __init__(self, driver: PeerDriver, dial_backs: DialBacks | None) -> None:
+        self.on_relayed: Callable[[UUID], None] = lambda _hub: None
+        self.driver, self._dialing, self._dial_backs = driver, driver.membership.dialing, dial_backs
+
+    def transport(self, uuid: UUID, target: Target, direct: StreamTransport) -> StreamTransport:
+        """Return a transport that connects to a peer by `direct`, or by a dial-back."""
+        return _PeerTransport(self, uuid, target, direct)
+
+    async def dial_back(
+        self,
+        uuid: UUID,
+        target: Target,
+        timeout: float | None = None,
+        notified: Callable[[], None] = lambda: None,
+        *,
+        asks_peers: bool = True,
+    ) -> tuple[socket.socket, Hub | None]:
+        """Ask a peer for a connection, through hubs and by datagram. `timeout` applies to the latter.
+
+        The other arguments, the result and the errors are those of `RelayClient.call`.
+        """
+        dial_backs, client = self._dial_backs, self.driver.relays
+        if dial_backs is None:
+            raise ConnectionRefusedError("relaying is forbidden")
+
+        async def by_datagram() -> tuple[socket.socket, Hub | None]:
+            return await dial_backs.request(uuid, target, timeout), None
+
+        if client is None:
+            return await by_datagram()
+        others = self._hubs_among_peers() if asks_peers else ()
+        return await first_connected([client.call(uuid, target, others, notified), by_datagram()])
+
+    async def is_at_hub(self, uuid: UUID, *, asks_peers: bool) -> bool:
+        """Whether a node is registered at a hub, even if it does not answer now."""
+        if (client := self.driver.relays) is None:
+            return False
+        try:
+            sock, _ = await client.call(uuid, Target.MAILBOX, self._hubs_among_peers() if asks_peers else ())
+        except OSError as error:
+            return isinstance(error, ConnectionAbortedError)
+        sock.close()
+        return True
+
+    def _hubs_among_peers(self) -> list[Hub]:
+        from covey.discovery.relay.client import Hub  # Most short commands never need the relay's modules.
+
+        hubs = []
+        for record, port in self._dialing.hubs_among_peers():
+            host = parse_tcp(record.endpoint, for_bind=False).host
+            hubs.append(
+                Hub((socket.AF_INET6 if ":" in host else socket.AF_INET, (host, port)), uuid=record.uuid)
+            )
+        return hubs
+
+    # -- probes
+
+    async def probe(
+        self,
+        uuid: UUID,
+        at_port: Callable[[], Awaitable[Evidence]],
+        timeout: float,
+        interim: Callable[[Evidence], None],
+    ) -> Evidence:
+        """Probe a silent peer. Implements `ProbeRoute`."""
+        if (record := self.driver.table.records.get(uuid)) is None:
+            return Evidence.SILENT
+        if (plan := self._dialing.plan_probe(record)).at_port:
+            found, plan = await at_port(), self._dialing.plan_probe(record)
+            if (
+                found is Evidence.REFUSED
+                and plan.asks_hubs
+                and await self.is_at_hub(uuid, asks_peers=plan.asks_peers)
+            ):
+                self._dialing.found_at_hub(record)
+                return Evidence.ACCEPTS
+            return found
+        if plan.is_silent and (client := self.driver.relays) and (hub := client.own_hub_of(uuid)):
+            # A dial-back would also time out if this process is starved of CPU.
+            if not await hub.probe(uuid, timeout):
+                return Evidence.SILENT
+            interim(Evidence.ACCEPTS)
+        return await self._probe_by_dial_back(record, timeout, interim, asks_peers=plan.asks_peers)
+
+    async def _probe_by_dial_back(
+        self, record: PeerRecord, timeout: float, interim: Callable[[Evidence], None], *, asks_peers: bool
+    ) -> Evidence:
+        """A dial-back takes several round trips, so it continues while its timeouts count as failed probes."""
+        clock, accepted = self.driver.clock, partial(interim, Evidence.ACCEPTS)
+
+        async def keep_asking() -> tuple[socket.socket, Hub | None]:
+            while True:
+                with suppress(ConnectionAbortedError):  # It is registered at a hub, but does not answer.
+                    return await self.dial_back(
+                        record.uuid, Target.MAILBOX, timeout, accepted, asks_peers=asks_peers
+                    )
+                accepted()
+                await asyncio.sleep(_POLL_INTERVAL)
+
+        asking = asyncio.create_task(keep_asking(), name="probe by dial-back")
+        try:
+            while record.is_suspect:
+                ends_at = clock() + timeout
+                await asyncio.wait((asking,), timeout=timeout)
+                if asking.done():
+                    asking.result()
+                    return Evidence.GREETS
+                is_confirmable = (client := self.driver.relays) is not None and client.hubs_confirm_notices
+                if (
+                    is_confirmable
+                    and not record.silence.is_open
+                    and self._dialing.plan_probe(record).is_silent
+                ):
+                    interim(Evidence.SILENT)
+        except OSError:
+            # A hub that does not know the peer proves nothing: either of them may be reconnecting.
+            await asyncio.sleep(ends_at - clock())
+        finally:
+            abandon(asking)
+        return Evidence.SILENT
+
+
+class _PeerTransport:
+    """Dials one connection to a peer, and again after each loss. Implements `StreamTransport`."""
+
+    def __init__(self, dialer: Dialer, uuid: UUID, target: Target, direct: StreamTransport) -> None:
+        self._dialer, self._driver, self._dialing = dialer, dialer.driver, dialer.driver.membership.dialing
+        self._uuid, self._target, self._direct = uuid, target, direct
+        self._direct_at = -inf
+        """When the last direct connection was made."""
+
+    async def listen(self, endpoint: str, options: StreamOptions) -> list[ListeningSocket]:
+        return await self._direct.listen(endpoint, options)
+
+    def check(self, endpoint: str, *, for_bind: bool) -> str:
+        return self._direct.check(endpoint, for_bind=for_bind)
+
+    def prepare(self, sock: socket.socket, options: StreamOptions) -> None:
+        self._direct.prepare(sock, options)
+
+    def peer_address(self, sock: socket.socket) -> str:
+        return self._direct.peer_address(sock)
+
+    async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
+        uuid, direct_failed = self._uuid, asyncio.Event()
+        delay, head_start = self._dialing.delays(uuid, self._direct_at)
+        routes = [
+            self._connect(endpoint, options, delay, direct_failed),
+            self._dial_back(head_start, direct_failed),
+        ]
+        try:
+            sock, (is_direct, hub) = await first_connected(routes)
+        except OSError as error:
+            self._dialing.failed(uuid, error)
+            raise
+        relay = None if hub is None or hub.uuid == uuid else Relay(hub.uuid, hub.host)
+        self._dialing.connected(uuid, self._target, relay, is_direct=is_direct)
+        if relay is not None and relay.uuid is not None:
+            self._dialer.on_relayed(relay.uuid)
+        if is_direct:
+            self._direct_at = self._driver.clock()
+        if not is_direct or (
+            (record := self._driver.table.records.get(uuid)) is not None and record.is_remote
+        ):
+            # These options find a dead path within seconds. A user timeout overrides keepalive, so it shrinks, too.
+            options = replace(options, **WATCHED_PATH, tcp_maxrt=min(options.tcp_maxrt, WATCHED_MAXRT))
+        if sock.family in (socket.AF_INET, socket.AF_INET6):
+            try:
+                TcpTransport().prepare(sock, options)
+            except OSError:
+                sock.close()
+                raise
+        return sock
+
+    async def _connect(
+        self, endpoint: str, options: StreamOptions, delay: float, failed: asyncio.Event
+    ) -> tuple[socket.socket, tuple[bool, Hub | None]]:
+        if delay:
+            await asyncio.sleep(delay)
+        sock = None
+        try:
+            sock = await self._direct.dial(endpoint, options)
+            if (query := self._dialing.owner_query(self._uuid, self._direct_at)) and await has_other_owner(
+                *query
+            ):
+                raise ConnectionRefusedError("another node has its port")
+        except BaseException:
+            failed.set()
+            if sock is not None:
+                sock.close()
+            raise
+        return sock, (True, None)
+
+    async def _dial_back(
+        self, head_start: float, direct_failed: asyncio.Event
+    ) -> tuple[socket.socket, tuple[bool, Hub | None]]:
+        if head_start:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(head_start):
+                    await direct_failed.wait()
+        while not self._dialing.may_dial_back(self._uuid):  # noqa: ASYNC110 - many events end the backoff
+            await asyncio.sleep(_POLL_INTERVAL)
+        try:
+            sock, hub = await self._dialer.dial_back(self._uuid, self._target)
+        except OSError:
+            if direct_failed.is_set() or not head_start:
+                self._driver.arrivals.resolve(self._uuid)
+            raise
+        # Only a dial-back is progress: the kernel accepts direct connections even for a stopped program.
+        self._driver.arrivals.progressed(self._uuid)
+        return sock, (False, hub)

@@ -1,0 +1,237 @@
+"""Interprets every sign that a node has left or failed, and chooses the reason. Only this module makes peers exit.
+
+A goodbye that may be forged, or may have overtaken the peer's last messages, counts only if the peer does not refute
+it in time. A connected peer refutes it by answering a PING, and any other by a datagram or an open port.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Mapping
+from math import inf
+from typing import Protocol, get_args
+from uuid import UUID
+
+from covey.bounded import BoundedTable
+from covey.discovery.announce.wire import Suspicion
+from covey.discovery.sighting import Sighting
+
+from ..peer import ExitReason, ExpulsionReason, Timings
+from .actions import Action, Evidence, Probe, SendPing
+from .ping_schedule import PingSchedule
+from .record import ConnectionState, PeerRecord
+
+_log = logging.getLogger(__name__)
+# fmt: off
+#                          unit         meaning
+_PING_TIMEOUT = 1.0      # seconds      in which a connected peer can refute its goodbye; at most `evasive`
+_TIMEOUT = 0.3           # intervals    in which any other peer can
+_OPEN_PORT_GRACE = 0.7   # intervals    after that at which the goodbye is ignored if the peer's port is still open
+_CLOSING = 0.1           # intervals    until a port that still greeted is probed again; it may be closing
+_MEMORY = 5.0            # intervals    after the goodbye in which the peer's end still confirms it
+_MAX_EARLY = 64          # nodes        whose goodbye came before they entered
+_MAX_IGNORED = 2048      # nodes        that have left, or belong to another mesh
+# fmt: on
+_FORGEABLE = frozenset({"beacon", "etcd"})
+"""Backends whose goodbyes anybody can send in an open mesh."""
+_EXPIRING = frozenset({"mdns", "etcd"})
+"""Backends whose goodbye may only mean that a record expired; it is ignored while the connection works."""
+FINAL_REASONS = frozenset[ExitReason]({"goodbye", "withdrawn", "replaced", *get_args(ExpulsionReason)})
+"""A peer that has exited for one of these reasons is not looked for again."""
+
+
+class Detector(Protocol):
+    """The part of the failure detector that verifies departures."""
+
+    schedule: PingSchedule
+
+    def plan(self, record: PeerRecord, at: float) -> None:
+        """Schedule the next check of a peer."""
+
+    def reported(self, uuid: UUID, reporter: UUID | str, suspicion: Suspicion, now: float) -> None:
+        """Verify a report about a peer."""
+
+
+class Departures:
+    """Decides whether and why the nodes in `records` exit. All times are monotonic seconds."""
+
+    def __init__(
+        self,
+        records: Mapping[UUID, PeerRecord],
+        actions: deque[Action],
+        timings: Timings,
+        detector: Detector,
+        remove: Callable[[PeerRecord, ExitReason], None],
+    ) -> None:
+        self._records, self._actions, self._timings = records, actions, timings
+        self._detector, self._interval, self._exit = detector, detector.schedule.interval, remove
+        self._early: BoundedTable[UUID, None] = BoundedTable(_MAX_EARLY)
+        """Nodes whose goodbye arrived before they entered; the reply that proved their presence may predate it."""
+        self.ignored_until: BoundedTable[UUID, float] = BoundedTable(_MAX_IGNORED)
+        """Until when sightings of a node cause no connection, unless it sends HELLO."""
+
+    # -- goodbyes
+
+    def reported(self, sighting: Sighting, now: float, *, is_protected: bool) -> bool:
+        """Handle a backend's report that a node has left or is out of reach; return whether it has certainly left."""
+        uuid, via, record = sighting.uuid, sighting.via, self._records.get(sighting.uuid)
+        if sighting.out_of_reach:
+            if record is not None and record.is_on_tipc:
+                self._exit(record, "out of reach")
+            elif record is not None and via == "etcd" and not record.is_connected:
+                self._detector.reported(uuid, via, Suspicion.UNREACHABLE, now)
+            return False
+        is_forgeable = via in _FORGEABLE and not is_protected
+        is_certain = via != "mdns" and not is_forgeable
+        state = ConnectionState.NONE if record is None else record.connection.state
+        is_peer = record is not None and record.is_ready
+        if via in _EXPIRING and state is ConnectionState.UP:
+            return is_certain
+        if via == "mdns" and is_peer and state is ConnectionState.NONE:
+            return False  # A record that was not renewed in time proves nothing.
+        if record is not None and is_peer and _needs_verifying(record, via, is_forgeable=is_forgeable):
+            self.verify(uuid, now)
+            return is_certain
+        if is_forgeable and state is ConnectionState.NONE:
+            self._early[uuid] = None
+        self.left(uuid, now, "withdrawn" if via == "tipc" else "goodbye")
+        return is_certain
+
+    def left(self, uuid: UUID, now: float, reason: ExitReason = "goodbye") -> None:
+        """Remove a node that has certainly left, and ignore the sightings that may predate that."""
+        self.ignored_until[uuid] = now + self._timings.departed
+        if (record := self._records.get(uuid)) is not None:
+            self._exit(record, reason)
+
+    def verify(self, uuid: UUID, now: float) -> None:
+        """Start verifying a goodbye, now or when the node enters."""
+        record = self._records.get(uuid)
+        if record is None or not record.is_ready:
+            self._early[uuid] = None
+        elif (leaving := record.leaving).confirm_at == inf:
+            _log.debug("%s (%s): its goodbye is being verified", uuid, record.name)
+            leaving.said_at, leaving.has_open_port = now, False
+            if record.is_connected:
+                timeout = (
+                    self._timings.last_messages
+                    if record.is_broken
+                    else min(_PING_TIMEOUT, self._timings.evasive)
+                )
+                leaving.confirm_at, leaving.refuting_ping = now + timeout, record.session.pings_sent + 1
+                self._actions.append(SendPing(uuid))
+            else:
+                leaving.confirm_at = now + _TIMEOUT * self._interval(record)
+                self._probe(record)
+            self._detector.plan(record, leaving.confirm_at if record.is_connected else now)
+
+    def entered(self, record: PeerRecord, now: float) -> None:
+        """Verify the goodbye of a new peer if that has arrived already."""
+        if self._early.pop(record.uuid, False) is None:
+            self.verify(record.uuid, now)
+
+    def answered(self, record: PeerRecord, ping: float = 0) -> None:
+        """Handle the reply to a PING, or by default any other sign of life."""
+        if record.leaving.confirm_at < inf and ping >= record.leaving.refuting_ping:
+            _log.debug("%s (%s) has refuted its goodbye", record.uuid, record.name)
+            record.leaving.confirm_at, record.leaving.refuting_ping = inf, 0
+
+    def probed(self, record: PeerRecord, found: Evidence, now: float) -> bool:
+        """Handle the result of a probe; return False if it does not concern a goodbye."""
+        leaving = record.leaving
+        if found is Evidence.REFUSED and not record.is_connected and self.is_leaving(record, now):
+            self.left(record.uuid, now)  # The last messages of a connected peer may still be unread.
+            return True
+        if leaving.confirm_at < inf and not leaving.refuting_ping:
+            leaving.has_open_port = found in (Evidence.ACCEPTS, Evidence.GREETS)
+            leaving.reprobe_at = now + _CLOSING * self._interval(record) if found is Evidence.GREETS else inf
+        return leaving.confirm_at < inf
+
+    def connection_lost(self, record: PeerRecord, now: float) -> bool:
+        """Handle a broken connection; return whether it confirms a goodbye."""
+        if (leaving := record.leaving).confirm_at == inf:
+            return False
+        if record.speaks_covey:  # Its last messages and its GOODBYE may still be unread.
+            leaving.confirm_at = min(leaving.confirm_at, now + self._timings.last_messages)
+            self._detector.plan(record, leaving.confirm_at)
+        else:
+            self.left(record.uuid, now)
+        return True
+
+    def advance(self, record: PeerRecord, now: float) -> None:
+        """Take the next step in verifying a goodbye."""
+        leaving = record.leaving
+        if now >= leaving.confirm_at and not leaving.has_open_port:
+            self.left(record.uuid, now)
+        elif now >= leaving.confirm_at + _OPEN_PORT_GRACE * self._interval(record):
+            self.answered(record)
+        elif now >= leaving.reprobe_at and not leaving.refuting_ping:
+            self._probe(record)
+
+    def paused(self, record: PeerRecord, seconds: float) -> None:
+        """Give a peer more time to refute its goodbye, because this process was not running."""
+        record.leaving.confirm_at += seconds
+
+    def is_leaving(self, record: PeerRecord, now: float) -> bool:
+        """Whether a peer's goodbye is being verified, or seemed to be refuted only a moment ago.
+
+        Its last pings arrive on another socket and may be read after the goodbye, and a busy peer closes its port late.
+        """
+        return record.leaving.confirm_at < inf or now < record.leaving.said_at + _MEMORY * self._interval(
+            record
+        )
+
+    def _probe(self, record: PeerRecord) -> None:
+        record.leaving.reprobe_at = inf
+        if not record.is_left_to_hub:
+            self._actions.append(Probe(record.uuid, record.endpoint, _TIMEOUT * self._interval(record)))
+
+    # -- failures
+
+    def failed(self, record: PeerRecord, now: float) -> None:
+        """Remove a node that the failure detector has given up."""
+        if self.is_leaving(record, now):
+            self.left(record.uuid, now)
+        else:
+            is_lost = record.is_broken or record.silence.evidence is Evidence.REFUSED
+            self._exit(record, "link lost" if is_lost else "expired")
+
+    def connection_dead(self, record: PeerRecord) -> None:
+        """Remove a plain ZRE peer whose connection has failed a check. Its session cannot move to a new one."""
+        self._exit(record, "moved" if record.connection.moved_to else "link lost")
+
+    def session_broken(self, record: PeerRecord, *, by_hello: bool) -> None:
+        """Remove a peer that has sent a HELLO which cannot resume its session, or else has skipped a message."""
+        self._exit(record, "restarted" if by_hello else "messages lost")
+
+    def abandon(self, uuid: UUID) -> None:
+        """Remove a peer that reads nothing, or whose state an internal error has left uncertain."""
+        if (record := self._records.get(uuid)) is not None:
+            self._exit(record, "not responding")
+
+    def replace(self, record: PeerRecord | None, *, unless_up: bool, is_proven: bool = False) -> None:
+        """Remove the previous owner of an endpoint that a new node now uses; `unless_up` spares a connected one.
+
+        Machines behind NAT can have the same address, and a report may be outdated. A node that announces itself is
+        therefore removed only if both have proved that address by a datagram. Otherwise a probe asks for the owner.
+        """
+        if record is None:
+            return
+        is_spared = unless_up and (record.connection.state is ConnectionState.UP or not record.path.is_direct)
+        is_disproved = is_proven and record.path.is_direct and record.is_ready
+        if not is_spared and (record.health.interval is None or is_disproved):
+            self._exit(record, "replaced")
+
+    def expel(self, public_key: bytes, reason: ExitReason) -> None:
+        """Remove all nodes with a key that is no longer accepted."""
+        for record in [record for record in self._records.values() if record.public_key == public_key]:
+            self._exit(record, reason)
+
+
+def _needs_verifying(record: PeerRecord, via: str, *, is_forgeable: bool) -> bool:
+    """Whether a peer's goodbye may be forged, or may have overtaken its last messages on its own connection."""
+    if not record.is_connected:
+        return is_forgeable
+    if record.is_broken:
+        return record.speaks_covey and via != "tipc"
+    return via == "beacon" and (record.speaks_covey or is_forgeable)

@@ -1,0 +1,138 @@
+"""Decides how a connection to a node is dialed, and how a silent peer is probed.
+
+A direct connection races a *dial-back*: a request, by datagram or through hubs, that the node connect to this one or to
+the hub. The address of a peer behind NAT leads to a router or another machine, so its port cannot be probed. It gets a
+dial-back instead, and its kernel's acknowledgement of the hub's message takes the place of an open port.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from uuid import UUID
+
+from covey.discovery.announce.retry_schedule import RetrySchedule
+from covey.discovery.sighting import announces
+from covey.values import Value
+
+from ..headers import HEADER_HUB
+from .host import MembershipHost
+from .path import MAILBOX, Relay
+from .record import ConnectionState, PeerRecord, PeerState
+from .table import PeerTable
+
+# fmt: off
+#                        seconds
+_HEAD_START = 0.3      # that the more promising route gets before the other one is tried, too
+_SHORT_LIVED = 5.0     # within which a direct connection that ends may have led to another machine with that address
+_OWNER_TIMEOUT = 1.0   # for a port to say whose it is, plus two round trips
+_REACHED_WITHIN = 1.2  # within which a node is usually reached after it was announced
+_RELAYED_WITHIN = 2.5  # likewise through hubs. Commands wait less, because hubs may list exited ones for a minute
+# fmt: on
+_MAX_HUBS = 4
+"""Maximum number of peers that are used as hubs for one dial-back."""
+
+
+class ProbePlan(Value):
+    """How to probe a peer."""
+
+    at_port: bool = True
+    """Whether to connect to its port, instead of requesting a dial-back."""
+    asks_hubs: bool = True
+    """Whether a closed port counts only if no hub knows the peer."""
+    asks_peers: bool = False
+    """Whether some peers that run a hub are used, besides this node's own hubs."""
+    is_silent: bool = False
+    """Whether datagrams show that it is silent. Only then does a timeout count, as TCP backs off too far under loss."""
+
+
+class Dialing:
+    """Plans the dials and probes that the host makes, and takes their results."""
+
+    def __init__(self, table: PeerTable, retries: RetrySchedule, host: MembershipHost) -> None:
+        self._table, self._detector, self._retries, self._host = table, table.detector, retries, host
+
+    def delays(self, uuid: UUID, last_direct_at: float) -> tuple[float, float]:
+        """Return the seconds before the direct attempt, and before the dial-back unless that attempt fails sooner."""
+        if self._host.clock() < last_direct_at + _SHORT_LIVED:
+            return (0.0 if self._detector.hubs is None else _HEAD_START), 0.0
+        if (record := self._table.records.get(uuid)) is None:
+            return 0.0, _HEAD_START
+        has_failed = record.path.is_indirect or record.path.failure is not None
+        return 0.0, 0.0 if has_failed else _HEAD_START + record.path.rtt
+
+    def may_dial_back(self, uuid: UUID) -> bool:
+        """Whether to request a dial-back now. Those to a reported node that has never answered back off."""
+        record = self._table.records.get(uuid)
+        if record is None or record.is_ready or record.hello_size or record.health.interval is not None:
+            return True
+        return record.path.failure is None or self._retries.dial_back.take(uuid, self._host.clock())
+
+    def owner_query(self, uuid: UUID, last_direct_at: float) -> tuple[str, UUID, float] | None:
+        """Return the endpoint, owner and timeout of a query if a direct connection may lead to another node."""
+        record = self._table.records.get(uuid)
+        if record is None or not announces(uuid) or record.is_on_tipc:
+            return None
+        is_heard_there = record.health.interval is not None and record.path.is_direct
+        if is_heard_there and not record.is_evasive and last_direct_at == -inf:
+            return None
+        return record.endpoint, uuid, _OWNER_TIMEOUT + 2 * record.path.rtt
+
+    def hubs_among_peers(self) -> list[tuple[PeerRecord, int]]:
+        """Return a few peers that run a hub which this node can connect to, each with the hub's port."""
+        ports = ((record, record.headers.get(HEADER_HUB, "")) for record in self._table.ready())
+        return [
+            (record, int(port))
+            for record, port in ports
+            if port.isdecimal() and len(port) <= len("65535") and int(port) < 1 << 16
+            if not (record.is_on_tipc or "%" in record.endpoint or MAILBOX in record.path.relays)
+        ][:_MAX_HUBS]
+
+    def connected(self, uuid: UUID, target: int, relay: Relay | None, *, is_direct: bool) -> None:
+        """Handle a new connection to a node, which is direct, dialed back, or relayed by a hub."""
+        if (record := self._table.records.get(uuid)) is None:
+            return
+        record.path.connected(target, relay, is_direct=is_direct)
+        now = self._host.clock()
+        if not is_direct:
+            # Only a running process dials back. Without this, it could exit during the handshake.
+            self._detector.handle_indirect_ack(uuid, now)
+            self._retries.check_port.add(uuid, now)
+            if target == MAILBOX and self._host.is_hub_of(uuid):
+                self._detector.monitor(record, now)
+        elif record.state is PeerState.SIGHTED and record.place is not None and record.speaks_covey:
+            self._table.enter(record, now)  # Its port check has only timed out, as it does on a slow path.
+        self._host.flush()
+
+    def failed(self, uuid: UUID, error: OSError) -> None:
+        """Handle a dial for which no route has worked."""
+        if (record := self._table.records.get(uuid)) is not None:
+            record.path.set_failure(error)
+        self._host.stop_expecting(uuid)
+
+    def unreached(self) -> list[PeerRecord]:
+        """Return the nodes that were announced some time ago, and cannot be reached or do not connect back."""
+        before = self._host.clock() - (_RELAYED_WITHIN if self._host.has_relays() else _REACHED_WITHIN)
+        return [
+            record
+            for record in self._table.records.values()
+            if record.state is PeerState.SIGHTED and record.met_at < before
+            if record.path.failure is not None or record.connection.state is ConnectionState.UP
+        ]
+
+    def plan_probe(self, record: PeerRecord) -> ProbePlan:
+        """Return how to probe a peer now."""
+        is_client = record in self._detector.ring.hub_clients
+        if not record.path.is_indirect:
+            # Every node probes a killed process. Its neighbours ask the hubs before they report it, so others need not.
+            is_first = record.is_watched or not record.silence.reporters
+            return ProbePlan(asks_hubs=is_first, asks_peers=not self._host.has_relays())
+        # Behind NAT, only the mapping to a hub is sure to be alive.
+        is_pinged_directly = record.path.hub is None and (is_client or not record.is_off_link)
+        is_silent = (record.health.is_on_ring and is_pinged_directly) or bool(record.silence.reporters)
+        # Any other peer was met through this node's own hubs, and a partition can make dozens of them suspect.
+        return ProbePlan(at_port=False, asks_peers=record.is_connected or is_client, is_silent=is_silent)
+
+    def found_at_hub(self, record: PeerRecord) -> None:
+        """Handle a peer whose port is closed although a hub knows it. A firewall may have begun to reject this node."""
+        if self._detector.hubs is not None:
+            self._detector.hubs.try_detour(record)

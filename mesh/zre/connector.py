@@ -1,0 +1,228 @@
+"""Opens the connections to peers, and replaces those that are dead although their peer is alive.
+
+::
+
+    a new address of the peer    ──┐                ┌── an answer ──► all is well
+    a lost address of this node  ──┼──► PING ──► wait ── no answer, but it is heard otherwise ──► connect again
+    a long silence               ──┤                └── it is not heard at all ──► the failure detector decides
+    a router in between          ──┘
+
+A peer has at most one such check outstanding, and a more urgent one replaces it.
+"""
+
+from __future__ import annotations
+
+import logging
+from math import inf
+from uuid import UUID
+
+from covey.unexpected import note
+
+from ..peer import Timings
+from ..peers.actions import Connect, Introduce, Redial
+from ..peers.record import ConnectionState, PeerRecord, PeerState
+from ..peers.session import PeerSession
+from .outbound import Outbound
+
+_log = logging.getLogger(__name__)
+_PING_TIMEOUT = 2.0
+"""PING timeout in seconds after an event that may have broken the connection."""
+_IDLE_PING_TIMEOUT = 5.0
+"""PING timeout in seconds for a routine check, which allows for slow TCP on a lossy link."""
+_RECONNECT_TIMEOUT = 10.0
+"""Seconds after which a stalled connection attempt to a live peer is restarted."""
+_IDLE_CHECK, _UNACKED_CHECK = 15.0, 0.1
+"""Idle seconds after which a connection is checked. The second value applies while application messages are
+unacknowledged; they count as undelivered if the peer is lost."""
+_REMOTE_CHECK = 2.0
+"""Announcement intervals between checks of a connection to a remote peer. Its messages arrive on a separate
+connection, so they do not prove that ours has survived a NAT timeout or address change."""
+_SCAN_INTERVAL = 0.25
+"""Minimum seconds between scans of all connections while none is due. The detector's timers are far more frequent."""
+_MAX_DOUBLINGS = 3
+"""The connect timeout doubles after each round in which all endpoints fail, up to this many times. A dial-back and a
+handshake take five round trips or more, so a fixed timeout would abort every attempt on a slow path."""
+MAX_CANDIDATES = 256
+"""Maximum nodes that are sighted but not yet peers; beyond that, the oldest is evicted."""
+
+
+class Connector:
+    """Keeps the state of each connection. `scan_at` is when to call `handle_timeout`, in monotonic seconds."""
+
+    def __init__(self, outbound: Outbound, timings: Timings) -> None:
+        self.scan_at, self._scanned_at = inf, -inf
+        self._outbound, self._table, self._timings = outbound, outbound.table, timings
+
+    # -- new connections
+
+    def greet(self, record: PeerRecord, now: float, session: int = 0) -> PeerRecord:
+        """Add a new record, connect to its node and send HELLO; `session` is the peer's, if this answers its HELLO."""
+        candidates = [other for other in self._table.records.values() if other.state is PeerState.SIGHTED]
+        if len(candidates) >= MAX_CANDIDATES:
+            unreached = (
+                other for other in candidates if other.connection.state is ConnectionState.CONNECTING
+            )
+            self._table.drop(next(unreached, candidates[0]))
+        self._table.add(record)
+        self._table.detector.watch(record, now)
+        self._open(record, now, session)
+        return record
+
+    def connect(self, uuid: UUID, now: float, session: int = 0) -> None:
+        """Connect to a node that has a record, unless it has a connection."""
+        if (record := self._table.records.get(uuid)) is not None and not record.is_connected:
+            self._open(record, now, session)
+            self._table.actions.append(Introduce(uuid))
+
+    def _open(self, record: PeerRecord, now: float, session: int) -> None:
+        record.session, record.connection.concluded_at = PeerSession(), now
+        self._change(record, ConnectionState.CONNECTING, now)
+        self._table.actions.append(Connect(record.uuid, record.endpoint, record.public_key))
+        record.session.hear(session)
+        self._outbound.send_hello(record)
+
+    def _change(self, record: PeerRecord, state: ConnectionState, now: float) -> None:
+        _log.debug("%s: connection %s -> %s", record.uuid, record.connection.state.value, state.value)
+        record.connection.state, record.connection.since = state, now
+        self.wake_for(record)
+
+    # -- events
+
+    def established(self, uuid: UUID, now: float) -> None:
+        """Handle an established connection. A node becomes a peer once it has also sent HELLO."""
+        if (record := self._table.records.get(uuid)) is not None:
+            record.connection.is_remote = record.is_remote
+            record.endpoints.use(record.endpoint)
+            if record.hello_size and not record.is_ready:
+                self._table.enter(record, now)
+            self._change(record, ConnectionState.UP, now)
+
+    def lost(self, uuid: UUID, now: float) -> None:
+        """Handle a broken connection, which is being re-established."""
+        record = self._table.records.get(uuid)
+        if record is None or record.connection.state is not ConnectionState.UP:
+            return
+        if not record.is_ready:
+            self._table.drop(
+                record
+            )  # Our HELLO may have been lost with the connection, and later messages need it.
+            return
+        self._change(record, ConnectionState.LOST, now)
+        if self._table.departures.connection_lost(record, now):
+            return
+        if record.connection.moved_to:
+            self._conclude(record, now)
+            return
+        if record.speaks_covey:
+            self._table.actions.append(Redial(uuid, record.endpoint))
+        self._table.detector.connection_lost(record, now)
+        self._outbound.ping(record)
+
+    def moved(self, uuid: UUID, endpoint: str, now: float) -> None:
+        """Handle proof that a peer has an address other than its connection's; both may work."""
+        record = self._table.records.get(uuid)
+        if record is not None and record.is_ready and record.is_connected:
+            record.connection.moved_to = endpoint
+            if record.connection.state is ConnectionState.UP:
+                self._check(record, now, _PING_TIMEOUT)
+            else:
+                self._conclude(record, now)
+
+    def relocated(self, now: float) -> None:
+        """Handle the loss of a local address by checking the connections that may have used it."""
+        for record in self._table.ready():
+            if record.connection.state is ConnectionState.UP:
+                self._check(record, now, _PING_TIMEOUT)
+
+    def greeted(self, record: PeerRecord, now: float) -> None:
+        """Handle a greeting from a silent peer on a probe connection, which suggests that the old one is dead."""
+        if record.speaks_covey and record.connection.state is ConnectionState.UP and record.is_evasive:
+            self._reconnect(record, now)
+
+    def answered(self, record: PeerRecord, ping: float) -> None:
+        """Handle the reply to a PING. A new session counts as the reply to all of them."""
+        if ping >= (connection := record.connection).ping:
+            connection.answer_by, connection.had_outage, connection.moved_to = inf, False, ""
+        self._table.departures.answered(record, ping)
+
+    # -- checks
+
+    def _check(self, record: PeerRecord, now: float, timeout: float) -> None:
+        if now + timeout < (connection := record.connection).answer_by:
+            connection.checked_at, connection.answer_by = now, now + timeout
+            connection.ping = self._outbound.ping(record)
+            self._table.detector.expect_reply(record, now)
+            self.wake_for(record)
+
+    def _conclude(self, record: PeerRecord, now: float) -> None:
+        connection = record.connection
+        connection.answer_by, connection.concluded_at = inf, now
+        if connection.moved_to:
+            record.endpoints.use(connection.moved_to)
+        elif record.health.heard_at <= connection.checked_at:
+            connection.had_outage = True
+            return  # The peer is silent everywhere, which the failure detector handles.
+        if record.speaks_covey:
+            connection.moved_to = ""
+            self._reconnect(record, now)
+        else:
+            self._table.departures.connection_dead(record)
+
+    def _reconnect(self, record: PeerRecord, now: float) -> None:
+        self._change(record, ConnectionState.CONNECTING, now)
+        self._table.actions.append(Redial(record.uuid, record.endpoint))
+
+    # -- time
+
+    def wake_for(self, record: PeerRecord) -> None:
+        """Bring `scan_at` forward to a connection's next deadline."""
+        self.scan_at = min(self.scan_at, self._check_at(record), self._redirect_at(record))
+
+    def _check_at(self, record: PeerRecord) -> float:
+        connection = record.connection
+        if not (record.is_ready and record.speaks_covey):
+            return connection.answer_by
+        if connection.state is not ConnectionState.UP:
+            return min(connection.answer_by, connection.since + _RECONNECT_TIMEOUT)
+        if connection.answer_by < inf:
+            return connection.answer_by
+        idle = _IDLE_CHECK if record.session.is_confirmed else _UNACKED_CHECK
+        due = max(record.session.received_at, connection.concluded_at) + idle
+        if not connection.is_remote:
+            return due
+        period = _REMOTE_CHECK * max(1.0, record.health.interval or 0.0)
+        return min(due, max(connection.checked_at, connection.since) + period)
+
+    def _redirect_at(self, record: PeerRecord) -> float:
+        """Return when to try the next endpoint for a connection that is not established yet, or infinity."""
+        if record.connection.state is not ConnectionState.CONNECTING or len(record.endpoints.candidates) == 1:
+            return inf
+        return record.connection.since + self._timings.retry * (
+            1 << min(record.endpoints.rounds, _MAX_DOUBLINGS)
+        )
+
+    def handle_timeout(self, now: float) -> None:
+        """Try further endpoints, check idle connections, and act on checks that have timed out."""
+        if now < min(self.scan_at, self._scanned_at + _SCAN_INTERVAL):
+            return
+        self.scan_at, self._scanned_at = inf, now
+        for record in [record for record in self._table.records.values() if record.is_connected]:
+            try:
+                self._advance(record, now)
+            except Exception as error:  # An error with one peer must not stop the checks of others.
+                note("a connection timer", error)
+                self._table.departures.abandon(record.uuid)
+
+    def _advance(self, record: PeerRecord, now: float) -> None:
+        if now >= self._redirect_at(record):
+            record.endpoints.turn(self._outbound.own.rank)
+            record.connection.since = now
+            self._table.actions.append(Connect(record.uuid, record.endpoint, record.public_key))
+        if now >= record.connection.answer_by:
+            self._conclude(record, now)
+        elif now >= self._check_at(record) and record.connection.state is ConnectionState.UP:
+            self._check(record, now, _IDLE_PING_TIMEOUT)
+        elif now >= self._check_at(record):
+            self._reconnect(record, now)
+        if record.state is not PeerState.GONE:
+            self.wake_for(record)
