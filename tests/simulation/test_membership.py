@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import time
 
 import pytest
 
@@ -316,6 +317,10 @@ async def test_timeouts_follow_the_round_trip_time_of_each_peer(world, layout, r
     await asyncio.sleep(3)
     distant.block(15)
     await asyncio.sleep(25)
+    # If the distant member heard a later packet, its slow indirect ack would restart the probes.
+    record = mesh.members[1].node._running.connections.table.records[near.node.uuid]
+    while time.monotonic() > record.health.heard_at + 0.01:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
     near.host.interface.loss = 1
     await mesh.loses(near, 4.0, [mesh.members[1]])
     assert "far" not in [report.peer for report in mesh.exits]
