@@ -215,7 +215,7 @@ class Invariants:
                 "views", f"{run.name} has {other.name} in {set(peer.groups)}, not {set(other.node.groups)}"
             )
         # That a publisher does not wait would show only in a race, so this looks at whom it would wait for.
-        awaited = run.process.call(run.node._running.topics._host.subscribing_peers)
+        awaited = run.process.call(lambda: run.node._running.topics._host.subscribing_peers())
         if other.streams and peer.uuid not in awaited:
             self._fail("listeners", f"{run.name} would not wait for {other.name}, which subscribes")
 

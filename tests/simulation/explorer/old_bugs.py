@@ -38,6 +38,18 @@ OLD_BUGS = {
         "if is_stream and",
         "if False and",
     ),
+    # A subscription that awaits its replay also gets live messages, which come early and then again.
+    "dc2add13-order": (
+        "covey.mesh.topics.subscribing.source:TopicSource.pipe_opened",
+        "if not self._is_plain:",
+        "if self.session.checkpoint and not self._is_plain:",
+    ),
+    # A session ends if its connection breaks between HELLO and SUBSCRIBE, so the next gap is not counted.
+    "dc2add13-session": (
+        "covey.mesh.topics.publishing.subscriber:TopicSubscriber.may_resume",
+        " or self.is_resuming",
+        "",
+    ),
     # A message that came again before a second cut counts as missed.
     "4eafaecf": (
         "covey.mesh.topics.subscribing.session:TopicSession.unreplayed_losses",
@@ -53,11 +65,15 @@ OLD_BUGS = {
 }
 
 
+def _function_of(member):
+    return member.fget if isinstance(member, property) else member
+
+
 def bring_back(name):
     path, fixed, faulty = OLD_BUGS[name]
-    function = pkgutil.resolve_name(path)
+    function = _function_of(pkgutil.resolve_name(path))
     source = textwrap.dedent(inspect.getsource(function))
     assert source.count(fixed) == 1, f"{path} has changed; update {name} in {__file__}"
     code = compile(source.replace(fixed, faulty), f"<{name}>", "exec", __future__.annotations.compiler_flag)
     exec(code, function.__globals__, defined := {})
-    function.__code__ = defined[function.__name__].__code__
+    function.__code__ = _function_of(defined[function.__name__]).__code__
