@@ -15,7 +15,7 @@ from .connections.manager import Connections
 _log = logging.getLogger(__name__)
 _QUIET_PERIOD = 0.1
 """Seconds without a new peer after which a leaving node stops waiting for further subscribers."""
-_CALL_TIME = 3.0
+_DIAL_BACK_TIME = 3.0
 """Seconds that a leaving node allows for a connection through a hub, if whispers or shouts wait for it."""
 _FLUSH_RESERVE = 0.2
 """Seconds of `Timings.leaving` that are reserved for sending queued messages."""
@@ -103,10 +103,10 @@ class Shutdown:
             if has_published:
                 await connections.topics.wait_for_newcomers(lambda: False)
             with suppress(TimeoutError):
-                async with asyncio.timeout_at(started_at + _CALL_TIME):
-                    await connections.outgoing.wait_reached(partial(_is_being_called, connections))
+                async with asyncio.timeout_at(started_at + _DIAL_BACK_TIME):
+                    await connections.outgoing.wait_reached(partial(_needs_dial_back, connections))
         self._deadline += self._loop.time() - started_at
 
 
-def _is_being_called(connections: Connections, uuid: UUID) -> bool:
+def _needs_dial_back(connections: Connections, uuid: UUID) -> bool:
     return connections.table.is_alive(uuid) and connections.table.records[uuid].path.is_indirect

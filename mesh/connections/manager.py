@@ -10,7 +10,6 @@ is something to send or a peer connects.
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -47,7 +46,6 @@ if TYPE_CHECKING:
     from .probe import Prober
     from .zre_io import ZreIo
 
-_log = logging.getLogger(__name__)
 _ARRIVAL_POLL_INTERVAL = 0.05
 """Seconds by which `settled_at` stays ahead while nodes are arriving."""
 _MAX_LOOKUPS = 32
@@ -335,7 +333,6 @@ class Connections(PeerDriver):
         self._prober.probe(probe.uuid, probe.endpoint, probe.timeout)
 
     def _handle_probe_result(self, uuid: UUID, found: Evidence) -> None:
-        _log.debug("probed %s: %s", uuid, found.value)
         (self.core if self.is_open else self.table.detector).evidence(uuid, found, self.clock())
         self.process_actions()
         self.membership.probed(uuid)

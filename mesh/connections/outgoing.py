@@ -337,7 +337,7 @@ class OutgoingConnections:
         tasks: the group for these tasks.
         routing_id: this node's routing ID.
         security_for: returns the security of a connection for a peer's key.
-        on_link: called with uuid, and whether the connection works, after each change.
+        on_change: called with uuid, and whether the connection works, after each change.
         on_stuck: called with a peer that has stopped reading.
 
     Attributes:
@@ -353,13 +353,13 @@ class OutgoingConnections:
         tasks: asyncio.TaskGroup,
         routing_id: bytes,
         security_for: Callable[[bytes | None], Security | None],
-        on_link: Callable[[UUID, bool], None],
+        on_change: Callable[[UUID, bool], None],
         on_stuck: Callable[[UUID], None],
     ) -> None:
         self._tasks = tasks
         self._routing_id = routing_id
         self._security_for = security_for
-        self._on_link = on_link
+        self._on_change = on_change
         self._on_stuck = on_stuck
         self.undelivered = 0
         self.at_once = False
@@ -402,8 +402,8 @@ class OutgoingConnections:
             self._routing_id,
             self._security_for(action.public_key),
             action.endpoint,
-            lambda: self._link_changed(uuid, connection, is_up=True),
-            lambda: self._link_changed(uuid, connection, is_up=False),
+            lambda: self._report_change(uuid, connection, is_up=True),
+            lambda: self._report_change(uuid, connection, is_up=False),
             self.on_event,
             lambda default: self.transport_for(uuid, default),
             silent_for=lambda: self.silent_for(uuid),
@@ -421,7 +421,7 @@ class OutgoingConnections:
         if connection.is_dead:
             connection.redial(endpoint)
         else:
-            asyncio.get_running_loop().call_soon(lambda: self._link_changed(uuid, connection, is_up=True))
+            asyncio.get_running_loop().call_soon(lambda: self._report_change(uuid, connection, is_up=True))
 
     def replace_unconfirmed(self, uuid: UUID, endpoint: str, in_flight: int) -> bool:
         """Replace an established connection if that loses no message; return whether it was replaced.
@@ -439,10 +439,10 @@ class OutgoingConnections:
         if (connection := self._connections.get(uuid)) is not None:
             connection.redial(connection.endpoint)
 
-    def _link_changed(self, uuid: UUID, connection: OutgoingConnection, *, is_up: bool) -> None:
+    def _report_change(self, uuid: UUID, connection: OutgoingConnection, *, is_up: bool) -> None:
         # A replaced connection may still break; that says nothing about the new one.
         if self._connections.get(uuid) is connection:
-            self._on_link(uuid, is_up)
+            self._on_change(uuid, is_up)
             self._changed.set()
 
     def sent(self) -> dict[bytes, tuple[int, int]]:

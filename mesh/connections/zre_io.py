@@ -74,7 +74,7 @@ class ZreIo:
             tasks,
             own.routing_id,
             config.client_security,
-            self._on_link_change,
+            self._on_change,
             self._table.departures.abandon,
         )
         core.post = self._post
@@ -145,7 +145,7 @@ class ZreIo:
             note("a message to a peer", error)
             self._table.departures.abandon(uuid)
 
-    def _on_link_change(self, uuid: UUID, is_up: bool) -> None:  # noqa: FBT001 - the callback's signature
+    def _on_change(self, uuid: UUID, is_up: bool) -> None:  # noqa: FBT001 - the callback's signature
         if is_up and uuid in self._table.records:
             self._driver.arrivals.progressed(uuid)
         handle = self.core.connector.established if is_up else self.core.connector.lost

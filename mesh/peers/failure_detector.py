@@ -16,6 +16,7 @@ positives. Plain ZRE nodes have fixed timeouts instead.
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Callable, Iterable
 from math import inf
@@ -46,6 +47,7 @@ from .reporter import FailureReporter
 from .ring import Ring
 from .timer_heap import TimerHeap
 
+_log = logging.getLogger(__name__)
 # fmt: off
 #                          unit         meaning
 _SUSPECT_PINGS = 10      # pings        unanswered before a peer is suspect
@@ -323,6 +325,7 @@ class FailureDetector:
             return False
         silence.report, record.health.reported_at = suspicion, now
         interval = self.schedule.interval(record)
+        _log.debug("%s: reported as %s by %s", record.uuid, suspicion.name.lower(), reporter)
         is_excess = suspicion is Suspicion.UNREACHABLE and self._mass_failure.count_report(now)
         if not record.is_evasive:
             record.health.silent_since = max(record.health.silent_since, now - SUSPECT_AFTER * interval)
@@ -336,6 +339,7 @@ class FailureDetector:
 
     def evidence(self, uuid: UUID, found: Evidence, now: float) -> None:
         """Handle the result of a probe."""
+        _log.debug("%s: probed: %s", uuid, found.value)
         record = self._peers.records.get(uuid)
         if record is None or self._peers.departures.probed(record, found, now):
             return

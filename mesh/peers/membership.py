@@ -151,10 +151,12 @@ class Membership(AnnouncementListener):
         announcer.forget(uuid, now + (self._timings.departed if reason == "goodbye" else 0.0))
         self._host.stop_expecting(uuid)
         self.finder.closed(uuid)
+        when = "when it is reported again, or contacts this node"
         if reason in FINAL_REASONS or not record.path.sightings:
             self.finder.forget(uuid)
         elif reason not in (None, "restarted"):
             when = self.finder.lost(record, place if record.via == "beacon" else None, now)
+        if reason is not None:
             _log.debug("%s (%s) will be tried again %s", uuid, record.name, when)
 
     # -- from backends and connections

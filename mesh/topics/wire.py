@@ -22,7 +22,7 @@ Kinds from 48 on belong to multicast (`multicast/wire.py`).
     MISSED     5  count(8) topic                                lost messages; an empty topic means unknown
     MARK      24  time(8)                                       starts a checkpoint
     SINCE     25  count(8) topic                                published since the checkpoint, and not replayed
-    CLOCK      6  asked(8) time(8)                              answers HELLO and ASK_CLOCK
+    CLOCK      6  sent_at(8) time(8)                            answers HELLO and ASK_CLOCK
     COUNTERS  13  subscription(4) time(8) MessagePack           counters of topics, once a second
     NODE      14  subscription(4) time(8) MessagePack           counters of the node, once a second
     FORGET     8  topic                                         its kept values and last words are deleted

@@ -141,7 +141,7 @@ async def test_messages_for_a_peer_that_exits_before_it_is_reached_are_counted(
         b._running.ports.close()
         await a.whisper(b.uuid, b"too")
         await a.whisper(b.uuid, b"late")
-        a._running.connections.open().sighted(Sighting(b.uuid, "beacon", None))
+        a._running.sighted(Sighting(b.uuid, "beacon", None))
         events = await next_of(stream, 2)
         assert isinstance(events[1], Exited)
         assert a.statistics().undelivered == 2
