@@ -182,11 +182,11 @@ class Member:
             self.window = min(self._max_window, self.window + growth)
         self._round_start, self._lost, self.was_full = self.heard, 0, False
 
-    def tick(self, asked: int, *, holds_others: float) -> bool:
+    def tick(self, ack_mark: int, *, holds_others: float) -> bool:
         """Advance the timeouts, and return whether to send it POLL.
 
         Args:
-            asked: all members were asked to acknowledge the datagrams before this number.
+            ack_mark: all members were asked to acknowledge the datagrams before this number.
             holds_others: the weight of this tick if the member is holding up others that could take more; otherwise 0.
         """
         is_admitted = self.first_frame is not None
@@ -197,8 +197,8 @@ class Member:
                 self.failure = Failure.UNREACHED if self._unheard_ticks > _MAX_UNREACHED else None
                 return False
         elif self.is_started:
-            self._unheard_ticks = self._unheard_ticks + 1 if self.heard < asked else 0
-            self._stalled_ticks = self._stalled_ticks + 1 if self.received < asked else 0
+            self._unheard_ticks = self._unheard_ticks + 1 if self.heard < ack_mark else 0
+            self._stalled_ticks = self._stalled_ticks + 1 if self.received < ack_mark else 0
         self.holding = self.holding + holds_others if holds_others else max(0, self.holding - 1)
         if self._stalled_ticks > (_MAX_STALLED_CONGESTED if self.is_congested else _MAX_STALLED):
             self.fail(Failure.STUCK)

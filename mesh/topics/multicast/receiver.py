@@ -111,7 +111,7 @@ class FeedReceiver:
         """Datagram numbers: the first that is not verified, not in `_pieces`, and not seen. The first two are 0
         until the first KEY."""
         self._gaps: list[tuple[int, int]] = []
-        self._asked = self._reported = self._completed = self._published = 0
+        self._ack_mark = self._reported = self._completed = self._published = 0
         self._report_due: Status | None = Status.OK
 
     @property
@@ -291,9 +291,9 @@ class FeedReceiver:
         end = _HEADER + wire.HEARTBEAT_BODY.size
         if len(datagram) < end:
             return
-        asked, published, epoch = wire.HEARTBEAT_BODY.unpack_from(datagram, _HEADER)
+        ack_mark, published, epoch = wire.HEARTBEAT_BODY.unpack_from(datagram, _HEADER)
         self._note_sent(number, number)
-        self._ask(min(asked, number))
+        self._ask(min(ack_mark, number))
         if self._epochs and published > self._published:
             name, _, opener = self._epochs[-1]
             if epoch == name and (opener is None or opener.is_count_proven(published, datagram[end:])):
@@ -307,8 +307,8 @@ class FeedReceiver:
             self._heard = end
 
     def _ask(self, number: int) -> None:
-        if number > self._asked:
-            self._asked, self._report_due = number, self._report_due or Status.OK
+        if number > self._ack_mark:
+            self._ack_mark, self._report_due = number, self._report_due or Status.OK
 
     def _store(self, number: int, datagram: bytes) -> None:
         stored = self._stored
@@ -393,7 +393,7 @@ class FeedReceiver:
         if self._report_due is not None:
             return True
         received, reported = self._received, self._reported
-        has_news = self._gaps or reported < self._asked <= received or received - reported >= _REPORT_STEP
+        has_news = self._gaps or reported < self._ack_mark <= received or received - reported >= _REPORT_STEP
         return bool(has_news) and self.is_listening
 
     def take_report(self) -> bytes | None:

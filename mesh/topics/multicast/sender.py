@@ -106,7 +106,7 @@ class FeedSender:
         self._full: set[Member] = set()
         """The members whose reports the next record is waiting for."""
         self._epoch = bytes(EPOCH_SIZE)
-        self._next = self._asked = self._announced = self._sent_at_tick = self._burst_start = 1
+        self._next = self._ack_mark = self._announced = self._sent_at_tick = self._burst_start = 1
         """Datagram numbers: the next one to send, and its value at the last report request, the last heartbeat, the
         last tick, and the start of the current burst."""
         self._limit = self._ask_step = self._announced_messages = self._ask_until = 0
@@ -258,8 +258,8 @@ class FeedSender:
     def request_reports(self) -> None:
         """Have members report the frames written so far as soon as they get them."""
         self._ask_until = self.queue.frames
-        if not self.queue and self._asked < self._next:
-            self._asked, self._wants_heartbeat = self._next, True
+        if not self.queue and self._ack_mark < self._next:
+            self._ack_mark, self._wants_heartbeat = self._next, True
 
     @property
     def frames_at_fastest(self) -> int:
@@ -294,9 +294,9 @@ class FeedSender:
                 member.was_full = True
             # If this process is killed now, members know how many messages they are missing.
             self._wants_heartbeat |= (
-                self._asked < self._next or self._announced_messages < self.queue.published
+                self._ack_mark < self._next or self._announced_messages < self.queue.published
             )
-            self._asked = self._next
+            self._ack_mark = self._next
         return self._heartbeat() if self._wants_heartbeat else None
 
     @property
@@ -335,11 +335,11 @@ class FeedSender:
         flags = LAST
         if (
             (taken < self._ask_until and entries)
-            or self._next - self._asked >= self._ask_step
+            or self._next - self._ack_mark >= self._ask_step
             or self._ticks >= self._ask_at
         ):
             flags |= ASK  # This needs no heartbeat, because a missing report reveals a loss at the end.
-            self._asked = self._announced = self._next
+            self._ack_mark = self._announced = self._next
             self._ask_at = self._ticks + _REPORT_REQUEST_INTERVAL
         datagrams = _split(self.feed, first, record, piece, flags)
         self._held.append(_Record(first, self._next, datagrams, entries, self._ticks))
@@ -350,7 +350,7 @@ class FeedSender:
         self._wants_heartbeat, self._announced = False, self._next
         proof = self._sealer.prove_count(published) if self._sealer is not None and self._key_ticks else b""
         head = DATAGRAM.pack(self.feed, self._next, HEARTBEAT)
-        return head + wire.HEARTBEAT_BODY.pack(self._asked, published, self._epoch) + proof
+        return head + wire.HEARTBEAT_BODY.pack(self._ack_mark, published, self._epoch) + proof
 
     # -- time
 
@@ -363,11 +363,11 @@ class FeedSender:
 
     def lagging(self) -> list[Member]:
         """Return the members whose timeouts are running."""
-        asked = self._asked
+        ack_mark = self._ack_mark
         return [
             member
             for member in self.members
-            if member.received < asked or member.holding or not member.is_reached
+            if member.received < ack_mark or member.holding or not member.is_reached
         ]
 
     @property
@@ -395,7 +395,7 @@ class FeedSender:
         for member in lagging:
             if not self.queue:
                 member.holding = 0
-            if member.tick(self._asked, holds_others=blame * (member in holding)):
+            if member.tick(self._ack_mark, holds_others=blame * (member in holding)):
                 self._send_urgent(member, bytes((Kind.POLL,)))
             self._wants_probe |= member.needs_probe
             self._wants_heartbeat |= member.is_reached and member.is_overdue and self._ticks % 2 == 0
@@ -413,8 +413,8 @@ class FeedSender:
         is_burst = self._idle_ticks >= _BURST_TAIL_TICKS and self._next - self._burst_start >= _BURST
         if is_burst:
             self._burst_start = self._next
-        if self._idle_ticks >= _TAIL_TICKS and self._ticks >= self._ask_at and self._asked < self._next:
-            self._asked, self._ask_at, self._wants_heartbeat = (
+        if self._idle_ticks >= _TAIL_TICKS and self._ticks >= self._ask_at and self._ack_mark < self._next:
+            self._ack_mark, self._ask_at, self._wants_heartbeat = (
                 self._next,
                 self._ticks + _REPORT_REQUEST_INTERVAL,
                 True,

@@ -4,7 +4,7 @@
 
     datagrams
     data       feed(4) number(8) flags(1) piece                 a piece of a record
-    heartbeat  feed(4) number(8) flags(1) asked(8) published(8) epoch(2) proof    `number`: the next data datagram
+    heartbeat  feed(4) number(8) flags(1) ack_mark(8) published(8) epoch(2) proof    `number`: the next data datagram
     probe      feed(4) number(8) flags(1) zeros                 as large as a data datagram can be
 
     record     epoch(2) content                                 in a protected mesh, the content is sealed
