@@ -220,6 +220,9 @@ class ZreCore:
             # HELLO that they were not received.
             if not record.is_ready and now >= record.met_at + self._timings.evasive:
                 self._greet_again(record, now, now)
+            elif record.is_ready and isinstance(message, PingOk) and record.session.pings_sent > 1:
+                # It has read our HELLO, but takes it for the answer to one that an earlier record of ours received.
+                self._departures.session_broken(record, by_hello=False)
         elif not record.session.is_past(first):
             try:
                 self._handle_message(record, message, sequence, now)

@@ -10,9 +10,11 @@ import pytest
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 SEEDS = [
-    "1-4",
     "100 --nodes 2",  # an outage of an hour
     # These have found faults, in covey or in the model.
+    "2,3",
+    "122,129",
+    "1131",
     "17,45 --nodes 3",
     "3,5 --nodes 2 --faults congest",
     "405,451 --nodes 2 --faults flap congest stop silence",

@@ -215,8 +215,10 @@ class Invariants:
                 "views", f"{run.name} has {other.name} in {set(peer.groups)}, not {set(other.node.groups)}"
             )
         # That a publisher does not wait would show only in a race, so this looks at whom it would wait for.
+        if not (run.published and other.streams):
+            return
         awaited = run.process.call(lambda: run.node._running.topics._host.subscribing_peers())
-        if other.streams and peer.uuid not in awaited:
+        if peer.uuid not in awaited:
             self._fail("listeners", f"{run.name} would not wait for {other.name}, which subscribes")
 
     async def _check_requests(self, run, runs):

@@ -27,11 +27,15 @@ OLD_BUGS = {
     # A peer that resumes from an old HELLO keeps its outdated subscription flag.
     "4bf9a69a": (
         "covey.mesh.zre.core:ZreCore._resume_session",
-        "self._outbound.send_subscription_flag(record)",
+        "self.outbound.send_subscription_flag(record)",
         "pass",
     ),
     # An unanswered HELLO is never repeated. 3566aa19 refined this fix, so both are undone.
-    "71fbd005": ("covey.mesh.zre.core:ZreCore.sighting", "self._is_hello_unanswered(record, now)", "False"),
+    "71fbd005": ("covey.mesh.zre.core:ZreCore.sighting", "and is_unanswered", "and False"),
+    # A node that leaves during a handshake beyond the link says no goodbye there.
+    "e7f2619c": ("covey.discovery.announce.announcer:Announcer.off_link_places", ", *answered]", "]"),
+    # A changed advertisement is not repeated to a peer beyond the link that has missed it.
+    "0011556a": ("covey.discovery.announce.announcer:Announcer.is_outdated", "known is not None", "False"),
     # Losses are not counted if a connection breaks before the first checkpoint.
     "dc2add13": (
         "covey.mesh.topics.subscribing.requests:Requests._request_totals",
@@ -49,6 +53,12 @@ OLD_BUGS = {
         "covey.mesh.topics.publishing.subscriber:TopicSubscriber.may_resume",
         " or self.is_resuming",
         "",
+    ),
+    # A HELLO that a relay has held up takes a session back to an earlier state.
+    "dc2add13-late": (
+        "covey.mesh.topics.publishing.request_handler:RequestHandler._handle_hello",
+        "self._has_newer_connection(subscriber, session)",
+        "False",
     ),
     # A message that came again before a second cut counts as missed.
     "4eafaecf": (
