@@ -95,14 +95,9 @@ class Directory:
         self._others: OrderedDict[UUID, NodeRecord] = OrderedDict()
         self._by_endpoint: dict[str, UUID] = {}
         """The node that was last seen at each endpoint."""
-        self.refused = 0
-        """The number of unknown nodes that were ignored because of the limit."""
 
     def __len__(self) -> int:
         return len(self._connected) + len(self._others)
-
-    def __contains__(self, uuid: object) -> bool:
-        return uuid in self._connected or uuid in self._others
 
     def get(self, uuid: UUID) -> NodeRecord | None:
         """Return a node's record, or None if it is unknown."""
@@ -195,7 +190,6 @@ class Directory:
         changes: list[Change] = []
         if len(self) >= self._limit:
             if not self._others:
-                self.refused += 1
                 return []
             changes.append(self._evict_oldest())
         empty = NodeRecord(sighting.uuid, (), None, None, {}, (), now, now, is_connected=False)

@@ -116,13 +116,9 @@ class Announcer:
         self._transmit: Callable[[], None] | None = None
         self._repeat: Callable[[], None] | None = None
 
-    def attach(self, transmit: Callable[[], None], repeat: Callable[[], None]) -> None:
-        """Set the callbacks: `transmit` sends queued datagrams, `repeat` announces a changed advertisement."""
+    def attach(self, transmit: Callable[[], None] | None, repeat: Callable[[], None] | None) -> None:
+        """Set or remove the callbacks: `transmit` sends queued datagrams, `repeat` announces a change."""
         self._transmit, self._repeat = transmit, repeat
-
-    def detach(self) -> None:
-        """Remove the callbacks."""
-        self._transmit = self._repeat = None
 
     def transmit(self) -> None:
         """Send the datagrams that other methods have queued."""
@@ -437,7 +433,6 @@ class Announcer:
             self.listener.rejoined()
 
     def _challenge(self, notice: Notice, place: Place, now: float) -> None:
-        """Query an unknown node, unless it was just queried."""
         challenge = self._challenges.get(notice.uuid)
         if challenge is not None and challenge.was_just_sent(notice, now):
             return
@@ -591,7 +586,6 @@ class Announcer:
         self._post(uuid, place, self._body(wire.KIND_ADVERTISEMENT, flags, echo, content, now))
 
     def _post(self, uuid: UUID, place: Place, body: bytes) -> None:
-        """Queue a datagram for one node, or pass it to a hub."""
         if (datagram := self._seal_for(uuid, body)) is None:
             return
         if place.relay is None:

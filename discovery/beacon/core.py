@@ -254,7 +254,6 @@ class BeaconCore:
         return {modes[self._turn % len(modes)]} if modes else set()
 
     def _record_sender(self, beacon: Beacon, now: float, mode: Mode) -> None:
-        """Record the sender, and schedule an answer to a new node."""
         if beacon.port == 0:
             self._audience.left(beacon.uuid)
         elif self._announcer is not None and announces(beacon.uuid):

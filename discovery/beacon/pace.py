@@ -87,6 +87,7 @@ class Pace:
         self._last_sent = self._last_answer = -inf
         self._regular = self._answer = inf
         self._burst: list[float] = []
+        self.last_was_answer = False
 
     def start(self, now: float) -> None:
         """Schedule a beacon now, then the burst and the regular ones."""
@@ -145,17 +146,13 @@ class Pace:
         burst_due = self._pop_due_burst(now)
         if now < self._regular and now < self._answer and not burst_due:
             return False
-        if now >= self._answer:
+        self.last_was_answer = now >= self._answer
+        if self.last_was_answer:
             self._last_answer = now
         self._answer = inf
         self._last_sent = now
         self._regular = now + self._pause()
         return True
-
-    @property
-    def last_was_answer(self) -> bool:
-        """Whether the last beacon was an answer to a new node."""
-        return self._last_answer == self._last_sent > -inf
 
     def _pause(self) -> float:
         """Return the time until the next regular beacon.

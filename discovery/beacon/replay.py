@@ -19,11 +19,7 @@ class ReplayGuard(BoundedTable[UUID, int]):
         return max(0, self.get(sender, -1) - sequence)
 
     def accept(self, sender: UUID, sequence: int, *, again: bool = False) -> bool:
-        """Return whether a sequence is higher than all earlier ones of `sender`, and store it.
-
-        Args:
-            again: whether to accept a repeat of the highest one, which cached records need.
-        """
+        """Return whether a sequence is the sender's highest yet, and store it. Cached records may repeat it `again`."""
         if sequence < self.get(sender, -1) + (not again):
             return False
         self[sender] = sequence

@@ -141,7 +141,6 @@ class BeaconService:
         self._has_no_network = False
 
     async def __aenter__(self) -> Self:
-        """Start announcing and listening."""
         self._core.on_replay = self.replayed or self._core.on_replay
         try:
             self._routes = self._plan_or_wait(may_raise=True)
@@ -178,11 +177,10 @@ class BeaconService:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Send a goodbye and stop."""
         if self._watch is not None:
             self._watch.stop()
         if self._announcer is not None:
-            self._announcer.detach()
+            self._announcer.attach(None, None)
             places = self._announcer.off_link_places()
             for datagram, place in product(self._core.goodbyes() if places else (), places):
                 self._sockets.answer(datagram, place)
@@ -215,8 +213,7 @@ class BeaconService:
     def _plan(self) -> tuple[Route, ...]:
         """Return the current routes. Raises InterfaceError if there are none."""
         wants_ipv6 = None if self._modes is None else Mode.MULTICAST_V6 in self._modes
-        found = current_interfaces(self._pins, ipv6=wants_ipv6)
-        if not found:
+        if not (found := current_interfaces(self._pins, ipv6=wants_ipv6)):
             return ()
         routes = plan_routes(found, list(Mode) if self._modes is None else self._modes)
         if not routes and not self.is_only_backend:

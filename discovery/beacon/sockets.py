@@ -198,7 +198,6 @@ class BeaconSockets:
                 self._read(udp)
 
     def _read_batch(self, udp: UdpSocket) -> int:
-        """Read datagrams up to the limit, and return their number."""
         sources: list[str] = []
         anywhere = self.anywhere and udp in self._own.values()
         for _ in range(_DATAGRAMS_PER_WAKEUP):
@@ -246,7 +245,6 @@ class BeaconSockets:
         self._pauses[udp] = loop.call_later(pause, self._readable, udp)
 
     def _watch_flood(self, udp: UdpSocket, sources: list[str]) -> None:
-        """Count the sources of a wake-up that hit the read limit."""
         loop = asyncio.get_running_loop()
         if udp not in self._flood_filters:
             from .flood_filter import FloodFilter

@@ -118,10 +118,6 @@ class GossipCore:
             self.clients.remove(client)
             self._enqueue(client, [_INVALID])
 
-    def client_gone(self, client: bytes) -> None:
-        """Remove a client that has disconnected."""
-        self.clients.remove(client)
-
     def _add_client(self, client: bytes, now: float) -> None:
         self.clients.add(client)
         self._sync(client, now)
@@ -167,8 +163,8 @@ class GossipCore:
 
     def remote_disconnected(self, number: int) -> None:
         """Stop sending to a hub until it reconnects."""
-        if number in self._remotes:
-            self._remotes[number].disconnected()
+        if (remote := self._remotes.get(number)) is not None:
+            remote.is_connected, remote.ping_at = False, inf
             self._send_interests()
 
     def remote_removed(self, number: int) -> None:

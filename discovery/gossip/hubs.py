@@ -346,7 +346,6 @@ class HubConnections:
     def _start_session(
         self, client: _Client, metadata: Mapping[str, bytes], tasks: asyncio.TaskGroup
     ) -> None:
-        """Register at the hub's relay, and exchange all tuples."""
         client.process = metadata.get(PROCESS, b"")
         if self._relays is not None and RELAY in metadata:
             # This comes first, so that the node can be called as soon as others learn of it.

@@ -47,11 +47,6 @@ class Remote:
         self.interval = min(self.interval, self._ceiling)
         self.ping_at = now + self.interval
 
-    def disconnected(self) -> None:
-        """Note that the hub is not connected."""
-        self.is_connected = False
-        self.ping_at = inf
-
     def pong(self) -> None:
         """Record that the hub still knew us after this interval."""
         if self.accepts_interest:

@@ -132,7 +132,6 @@ class GossipSource:
         """The endpoints that our hub has bound."""
 
     async def __aenter__(self) -> Self:
-        """Bind the hub, publish this node, and start connecting."""
         addresses = [parse_tcp(endpoint, for_bind=False) for endpoint in self._network.connect]
         check_host(self._network.host)
         try:
@@ -317,7 +316,7 @@ class GossipSource:
             tasks.create_task(self._watch_clients(self._router.events()), name="gossip clients")
             async for client, *frames in self._router:
                 if frames == [b""]:
-                    self._core.client_gone(client)
+                    self._core.clients.remove(client)
                 elif self._relay is not None and frames[0].startswith(RELAYED):
                     with self._contained:
                         self._handle_request(self._router, self._relay, client, frames[0])
@@ -357,7 +356,6 @@ class GossipSource:
     # -- messages
 
     def _flush(self) -> None:
-        """Report new tuples, and send the queued frames."""
         now = self._now()
         while (news := self._core.next_news()) is not None:
             self.reporter.handle_tuple(*news, now)
@@ -387,7 +385,7 @@ class GossipSource:
         except CoveyError as error:
             _logger.debug("gossip: %s", error)
             if isinstance(to, bytes):
-                self._core.client_gone(to)
+                self._core.clients.remove(to)
 
     def _handle_timeout(self) -> None:
         with self._contained:

@@ -20,10 +20,9 @@ from covey.errors import CoveyError, ProtocolError
 
 from . import wire
 from .datagrams import DatagramClient, DatagramSwitch
-from .invitations import Invitations
 from .passing import Splice, WorkShare
 from .sockets import Reception, send_answer, wait_closed
-from .switchboard import ANSWER_TIMEOUT, MAX_PAIRS, MAX_PENDING_CALLS, Switchboard
+from .switchboard import ANSWER_TIMEOUT, MAX_PAIRS, MAX_PENDING_CALLS, Invitations, Switchboard
 from .wire import HEAD_SIZE, CallAnswer, CallMember, HubSealing, Invite, Target, Wait, decode, encode
 
 _INVITATION_TIMEOUT = 600.0

@@ -49,6 +49,7 @@ class Sources:
         self._config = config
         self._context = context
         self._sighted = sighted
+        self._wants_hubs = config.media is None and config.discover.queries_local_hubs
         self._added_seeds: set[str] = set()
         self._announcement: Announcement | None = None
         self._exchange: PeerExchange | None = None
@@ -185,10 +186,6 @@ class Sources:
         """Seconds that a goodbye would currently take."""
         return float(sum(getattr(source, "farewell", 0.0) for source in self._running))
 
-    @property
-    def _wants_hubs(self) -> bool:
-        return self._config.media is None and self._config.discover.queries_local_hubs
-
 
 async def configured_media(discover: Discover, context: DiscoveryContext) -> tuple[Medium, ...]:
     """Return the configured backends that this machine supports. Raises ResourceError if it lacks the only one."""
@@ -286,7 +283,6 @@ class DelayedMdns:
             await asyncio.Event().wait()
 
     async def _wait_jitter(self) -> None:
-        """Wait for a random delay whose range grows with the number of peers."""
         import random
 
         fraction, loop = random.random(), asyncio.get_running_loop()

@@ -51,14 +51,10 @@ class TipcCluster(ListeningMedium):
         return ClusterEndpoints(self._names.mailbox(uuid, node), self._names.topics(uuid, node))
 
     def _on_event(self, event: TopologyEvent) -> None:
-        match event:
-            case NodeUp(node=node):
-                self._report(events.NodeUp(format_node(node), node_identity(node)))
-            case NodeDown(node=node):
-                self._report(events.NodeDown(format_node(node), node_identity(node)))
-            case LinkUp(node=node, bearer=bearer):
-                name = link_name(node, bearer)
-                self._report(events.LinkUp(format_node(node), node_identity(node), name))
-            case LinkDown(node=node, bearer=bearer):
-                name = link_name(node, bearer)
-                self._report(events.LinkDown(format_node(node), node_identity(node), name))
+        if isinstance(event, NodeUp | NodeDown):
+            node_event = events.NodeUp if isinstance(event, NodeUp) else events.NodeDown
+            self._report(node_event(format_node(event.node), node_identity(event.node)))
+        elif isinstance(event, LinkUp | LinkDown):
+            link_event = events.LinkUp if isinstance(event, LinkUp) else events.LinkDown
+            name = link_name(event.node, event.bearer)
+            self._report(link_event(format_node(event.node), node_identity(event.node), name))

@@ -26,7 +26,7 @@ def test_a_first_sighting_creates_a_record() -> None:
     assert [(place.endpoint, place.interface) for place in change.record.endpoints] == [
         ("tcp://10.0.0.1:1", "eth0")
     ]
-    assert A in directory
+    assert directory.get(A) is not None
     assert len(directory) == 1
 
 
@@ -64,7 +64,7 @@ def test_goodbye_forgets_a_node_once() -> None:
     directory.receive_sighting(seen(A), 1.0)
     assert kinds(directory, seen(A, None)) == [ChangeKind.DEPARTED]
     assert kinds(directory, seen(A, None)) == []
-    assert A not in directory
+    assert directory.get(A) is None
 
 
 def test_goodbye_of_a_connected_node_leaves_the_decision_to_the_owner() -> None:
@@ -72,7 +72,7 @@ def test_goodbye_of_a_connected_node_leaves_the_decision_to_the_owner() -> None:
     directory.receive_sighting(seen(A), 1.0)
     directory.node_connected(A)
     assert kinds(directory, seen(A, None)) == [ChangeKind.DEPARTED]
-    assert A in directory
+    assert directory.get(A) is not None
     assert [change.kind for change in directory.node_departed(A)] == [ChangeKind.DEPARTED]
     assert directory.node_departed(A) == []
 
@@ -85,7 +85,7 @@ def test_forged_nodes_evict_each_other_but_never_connected_ones() -> None:
         directory.receive_sighting(seen(UUID(int=100 + number), f"tcp://10.0.0.2:{number}"), 1.0)
     assert len(directory) == 100
     assert len(directory._by_endpoint) <= 100
-    assert A in directory
+    assert directory.get(A) is not None
 
 
 def test_refuses_newcomers_when_full_of_connected_nodes() -> None:
@@ -94,7 +94,7 @@ def test_refuses_newcomers_when_full_of_connected_nodes() -> None:
         directory.receive_sighting(seen(uuid, f"tcp://10.0.0.{uuid.int}:1"), 0.0)
         directory.node_connected(uuid)
     assert directory.receive_sighting(seen(C), 1.0) == []
-    assert directory.refused == 1
+    assert directory.get(C) is None
 
 
 def test_endpoints_of_one_node_are_bounded() -> None:
@@ -135,7 +135,7 @@ def test_a_restarted_node_supersedes_its_old_record() -> None:
         (ChangeKind.SUPERSEDED, A),
         (ChangeKind.APPEARED, B),
     ]
-    assert A not in directory
+    assert directory.get(A) is None
 
 
 def test_a_node_with_a_second_endpoint_loses_only_the_superseded_one() -> None:
@@ -153,8 +153,8 @@ def test_a_connected_node_is_not_superseded() -> None:
     directory.receive_sighting(seen(A), 0.0)
     directory.node_connected(A)
     assert kinds(directory, seen(B)) == [ChangeKind.APPEARED]
-    assert A in directory
-    assert B in directory
+    assert directory.get(A) is not None
+    assert directory.get(B) is not None
 
 
 def test_endpoints_are_forgotten_with_their_nodes() -> None:

@@ -224,7 +224,7 @@ def peers_that_gossip(data: bytes) -> None:
             case 1:
                 core.remote_disconnected(number)
             case 2:
-                core.client_gone(client)
+                core.clients.remove(client)
             case 3:
                 core.remote_message(number, frame, now)
             case _:

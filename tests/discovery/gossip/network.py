@@ -37,7 +37,7 @@ class Network:
     def kill(self, node: int) -> None:
         del self.cores[node]
         for core in self.cores.values():
-            core.client_gone(node.to_bytes(4))
+            core.clients.remove(node.to_bytes(4))
             core.remote_removed(node)
 
     def run(self, seconds: int) -> None:

@@ -130,7 +130,7 @@ def test_a_tuple_that_was_omitted_as_expired_is_sent_when_it_is_refreshed(hello_
 def test_a_client_that_was_dropped_gets_what_it_missed_despite_the_rate_limit() -> None:
     hub = GossipCore()
     hub.client_message(b"slow", encode(ControlMessage.HELLO), 0.0)
-    hub.client_gone(b"slow")
+    hub.clients.remove(b"slow")
     hub.remote_message(0, encode(Publish("k", "v")), 1.0)
     hub.client_message(b"slow", encode(ControlMessage.HELLO), 2.0)
     while (now := hub.next_timeout()) < 20.0:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from covey.discovery.relay.invitations import MAX_GUESSES, MAX_INVITATIONS, Invitations
+from covey.discovery.relay.switchboard import MAX_GUESSES, MAX_INVITATIONS, Invitations
 
 
 def test_a_new_machine_is_joined_once():
