@@ -317,6 +317,8 @@ class Feeds:
                 for subscriber in newcomers:
                     if feed.can_serve(subscriber):
                         feed.offer(subscriber, next(self._member_ids))
+                if existing is None:
+                    feed.opened_at = self._loop.time()  # On a busy machine, the offers may have taken long.
 
     def _heaviest(self) -> list[_Load]:
         return nlargest(
