@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, Protocol
 
 import covey
+from covey.mesh import preload
 from tests.lan.unprivileged import MAX_BUFFER_SIZE
 
 Publish = Callable[[bytes], Awaitable[object]]
@@ -37,6 +38,9 @@ class Covey:
     """A secret mesh with default arguments, apart from `options`."""
 
     def __init__(self, **options: Any) -> None:
+        # Otherwise all nodes would import these on the same two cores, just as the first load begins.
+        for name in (*preload.CONNECTING, *preload.PROTECTED, *preload.BULK_CIPHERS):
+            importlib.import_module(name)
         self._node = partial(covey.Node, secret=covey.Secret.generate(), **options)
 
     @asynccontextmanager

@@ -101,6 +101,10 @@ class Pace:
         """Whether the feed gets less of a busy link than each of its members' connections would."""
         return self._gain < 1
 
+    def forgive(self) -> None:
+        """Note that connections would have done no better so far."""
+        self.delay, self._paused = min(self.delay, 0.0), 0.0
+
     def begin_recovery(self) -> None:
         """Note that the cause of the delay is gone. This counts once until the feed has caught up."""
         if not self._is_recovering:
@@ -141,4 +145,5 @@ class Pace:
     def _advance(self, elapsed: float, gain: float) -> None:
         self.delay = max(self.delay + elapsed * (1 - gain), -_MAX_LEAD)
         if not self.is_waiting:
-            self.delay, self._paused, self._is_recovering = min(self.delay, 0.0), 0.0, False
+            self.forgive()
+            self._is_recovering = False

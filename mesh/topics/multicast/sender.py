@@ -88,6 +88,7 @@ class FeedSender:
         queue: the frames that have not been sent yet.
         output: frames for the members' connections, in order.
         is_held: whether the last tick found some members holding up the others.
+        is_current: set by the owner while the queue is young, so that saving reports matters more than speed.
     """
 
     def __init__(self, feed: int, size: int, sealer: Sealer | None) -> None:
@@ -109,9 +110,11 @@ class FeedSender:
         self._next = self._ack_mark = self._announced = self._sent_at_tick = self._burst_start = 1
         """Datagram numbers: the next one to send, and its value at the last report request, the last heartbeat, the
         last tick, and the start of the current burst."""
-        self._limit = self._ask_step = self._announced_messages = self._ask_until = 0
+        self._limit = self._window = self._announced_messages = self._ask_until = 0
         self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
-        self._wants_heartbeat = self._wants_probe = self._has_new_reports = self.is_held = False
+        self._wants_heartbeat = self._wants_probe = self._has_new_reports = self.is_held = self.is_current = (
+            False
+        )
 
     # -- members
 
@@ -225,7 +228,7 @@ class FeedSender:
         del self._held[: bisect_right(self._held, received, key=_END_OF)]
         del self._first_heard[: bisect_right(self._first_heard, received, key=_HEARD_OF)]
         self._limit = min([member.limit for member in started], default=self._next + MAX_WINDOW)
-        self._ask_step = min([member.window for member in started], default=MAX_WINDOW) // 2
+        self._window = min([member.window for member in started], default=MAX_WINDOW)
 
     def _send_urgent(self, member: Member, frame: bytes) -> None:
         self.output.append(Output(member, frame, is_urgent=True))
@@ -293,10 +296,10 @@ class FeedSender:
             for member in self._full:
                 member.was_full = True
             # If this process is killed now, members know how many messages they are missing.
-            self._wants_heartbeat |= (
-                self._ack_mark < self._next or self._announced_messages < self.queue.published
-            )
-            self._ack_mark = self._next
+            self._wants_heartbeat |= self._announced_messages < self.queue.published
+            # The answers to the last request may make enough room.
+            if self._ack_mark < self._next and self._ack_mark + self._window < end:
+                self._ack_mark, self._wants_heartbeat = self._next, True
         return self._heartbeat() if self._wants_heartbeat else None
 
     @property
@@ -305,6 +308,12 @@ class FeedSender:
         return self._next + min(
             MAX_PIECES, (self.queue.size + _MAX_FRAMING * len(self.queue)) // self.size + 3
         )
+
+    @property
+    def _ask_step(self) -> int:
+        """The datagrams between requests for reports. Asking only once per window leaves the link idle meanwhile."""
+        is_large = self.queue.size > self._window * self.size
+        return self._window - MAX_PIECES + 1 if self.is_current and is_large else self._window // 2
 
     def _members_without_room(self) -> set[Member]:
         end = self._record_end

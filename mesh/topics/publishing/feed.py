@@ -48,6 +48,8 @@ _QUEUEING_AFTER = 0.1
 """After this many seconds of that, the interface's queue may be what delays the members' reports."""
 _DRAIN_GRACE = 0.1
 """Seconds for which a new feed waits for the other connections, after the first has delivered its backlog."""
+_CURRENT_FOR = 0.05
+"""Seconds for which frames may wait before a feed asks for more reports in order to keep the link busy."""
 _JOIN_TIME = 0.03
 """Seconds that members get to join a new group, and switches to learn of it."""
 
@@ -451,6 +453,7 @@ class MulticastFeed:
         if self._must_move:
             # A switch would go on flooding the port of a former member for seconds, or for as long as it is stopped.
             self._move(int.from_bytes(os.urandom(4)))
+        sender.is_current = sender.queue.age(now) < _CURRENT_FOR
         socket, has_room = self._socket, not self._yields and now >= self._moving_until
         while not socket.is_blocked and (datagrams := sender.next_datagrams(has_room=has_room)):
             sent += len(datagrams)
@@ -472,7 +475,11 @@ class MulticastFeed:
             self._on_room(self)
 
     def _resume_pace(self, now: float, *, is_link_busy: bool) -> None:
-        if self.pace.is_waiting and now >= self.pace.share.sampled_at + TICK:
+        if (
+            self.pace.is_waiting
+            and (is_link_busy or self._yields)
+            and now >= self.pace.share.sampled_at + TICK
+        ):
             if self._yields:
                 self.pace.share.reset()
             self.pace.share.record(now, self._traffic(), self)
@@ -518,6 +525,8 @@ class MulticastFeed:
         for member in sender.lagging():
             member.is_congested = is_link_full or _is_congested(self.slots[member].pipe)
         blame = _LEAVING_BLAME if self.is_leaving else _AHEAD_BLAME if self.pace.is_ahead else 1.0
+        if not any(member.has_joined for member in self.slots):
+            self.pace.forgive()  # Subscribers that cannot answer an offer would not have read their connections either.
         can_send = not (self._socket.is_blocked or self._yields)
         for member in sender.tick(ticks, blame=blame * can_send, is_link_busy=is_link_busy):
             if member in self.slots:
