@@ -85,7 +85,7 @@ class WaitQueue:
         self._waiters.clear()
 
 
-class _Waiter(asyncio.Future[None]):
+class ResumingFuture(asyncio.Future[None]):
     """A future whose task can resume immediately instead of in the next event loop iteration."""
 
     _resume: tuple[Callable[[Any], object], Context | None] = lambda _: None, None
@@ -93,6 +93,7 @@ class _Waiter(asyncio.Future[None]):
     def add_done_callback(
         self, callback: Callable[[Any], object], /, *, context: Context | None = None
     ) -> None:
+        """Add a callback, and remember it as the one that resumes the task."""
         self._resume = callback, context
         super().add_done_callback(callback, context=context)
 
@@ -125,14 +126,14 @@ class ResumingQueue(WaitQueue):
 
     __slots__ = ()
 
-    waiter_type = _Waiter
+    waiter_type = ResumingFuture
 
     def resume(self, count: int) -> None:
         """Wake the first `count` coroutines; if no task is running, the first one resumes before this returns."""
         waiters = self._waiters
         while waiters:
             first = waiters.popleft()
-            assert isinstance(first, _Waiter)
+            assert isinstance(first, ResumingFuture)
             try:
                 if not first.done():
                     if waiters:

@@ -126,6 +126,16 @@ class PeerDriver(MembershipHost, ABC):
             note("queries to peers", error)
         self.timer.set(max(self._next_timeout(), self.clock()))
 
+    def process_message(self, wake_at: float) -> None:
+        """Do the same after a peer's message. Most are whispers that leave the detector's `wake_at` as it was."""
+        table = self.table
+        events = table.events
+        if len(events) == 1 and type(events[0]) is Whisper and not (table.actions or table.changes):
+            self._report(events.popleft())
+            if not (events or table.actions or table.changes or table.detector.wake_at < wake_at):
+                return
+        self.process_actions()
+
     def _report(self, event: AnyEvent) -> None:
         try:
             self._on_event(event)

@@ -197,7 +197,8 @@ class Connections(PeerDriver):
         Args:
             at_once: whether to write it now, instead of with the other messages of this iteration of the event loop.
         """
-        self.reach(uuid)
+        if (record := self.table.records.get(uuid)) is None or not record.is_connected:
+            self.reach(uuid)
         outgoing, scan_at = self.outgoing, self.core.connector.scan_at
         outgoing.at_once = at_once
         try:

@@ -113,8 +113,9 @@ class ZreIo:
     def _receive(self, batch: Sequence[Sequence[bytes]]) -> None:
         now = self._driver.clock()
         for frames in batch:
+            wake_at = self._table.detector.wake_at
             self.core.receive(frames, now)
-            self._driver.process_actions()
+            self._driver.process_message(wake_at)
 
     def perform(self, action: Action) -> None:
         """Open, close or write to an outgoing connection."""

@@ -48,6 +48,10 @@ class ConnectionState(enum.Enum):
     """Broken, and being re-established."""
 
 
+# Every message is tested for these, and an enum's members are slow to look up.
+_READY, _UNCONNECTED = (PeerState.ALIVE, PeerState.EVASIVE), ConnectionState.NONE
+
+
 class Connection:
     """Our connection to a node's mailbox, and its latest check."""
 
@@ -196,7 +200,7 @@ class PeerRecord:
     @property
     def is_ready(self) -> bool:
         """Whether it is a peer: it has proved its presence and is not gone."""
-        return self.state is PeerState.ALIVE or self.state is PeerState.EVASIVE
+        return self.state in _READY
 
     @property
     def is_evasive(self) -> bool:
@@ -206,7 +210,7 @@ class PeerRecord:
     @property
     def is_connected(self) -> bool:
         """Whether there is a connection to it, or one is being made."""
-        return self.connection.state is not ConnectionState.NONE
+        return self.connection.state is not _UNCONNECTED
 
     @property
     def speaks_covey(self) -> bool:

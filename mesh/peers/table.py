@@ -51,6 +51,7 @@ _GRACEFUL = frozenset({"goodbye", "withdrawn"})
 _MAX_EARLY, _MAX_EARLY_BYTES = 10_000, 16 << 20
 """Maximum messages and bytes buffered from a node that we have not reached yet. Beyond that, it enters anyway."""
 _NOBODY = UUID(int=0)
+_ALIVE, _GONE = Liveness.ALIVE, PeerState.GONE
 
 
 class PeerTable:
@@ -103,18 +104,18 @@ class PeerTable:
 
     def value(self, record: PeerRecord) -> Peer:
         """Return a record as a `Peer` for applications."""
-        liveness = Liveness.EVASIVE if record.is_shown_evasive else Liveness.ALIVE
-        return Peer(
-            uuid=record.uuid,
-            name=record.name,
-            endpoint=record.endpoint,
-            headers=record.headers,
-            groups=frozenset(record.groups),
-            via=record.via,
-            last_seen=record.health.heard_at + self._wall_offset(),
-            liveness=Liveness.GONE if record.state is PeerState.GONE else liveness,
-            public_key=record.public_key,
-            services=record.services,
+        liveness = Liveness.EVASIVE if record.is_shown_evasive else _ALIVE
+        return Peer(  # Each message needs one, and keywords are slow.
+            record.uuid,
+            record.name,
+            record.endpoints.candidates[0],
+            record.headers,
+            frozenset(record.groups),
+            record.via,
+            record.health.heard_at + self._wall_offset(),
+            Liveness.GONE if record.state is _GONE else liveness,
+            record.public_key,
+            record.services,
             path=record.path.text,
         )
 

@@ -18,6 +18,7 @@ from covey.errors import (
     ServiceError,
     SocketClosed,
 )
+from covey.messaging.waiting import ResumingFuture
 
 from ..peer import Liveness, Peer
 from .deadlines import Deadlines
@@ -135,13 +136,18 @@ class OpenCall:
 class _AwaitedCall(OpenCall):
     """A call for which a task waits."""
 
-    __slots__ = ("outcome",)
-    outcome: asyncio.Future[Answer | Exception]
+    __slots__ = ("outcome", "waiter")
+    outcome: Answer | Exception
+    waiter: asyncio.Future[None]
 
-    def resolve(self, outcome: Answer | Exception) -> bool:
-        if self.outcome.done():
+    def resolve(self, outcome: Answer | Exception, *, at_once: bool = False) -> bool:
+        if (waiter := self.waiter).done():
             return False
-        self.outcome.set_result(outcome)
+        self.outcome = outcome
+        if at_once and type(waiter) is ResumingFuture:
+            waiter.resume()
+        else:
+            waiter.set_result(None)
         return True
 
 
@@ -255,21 +261,21 @@ class Caller:
                 yield provider
 
     async def _call_provider(self, call: _AwaitedCall, data: bytes, encoding: int, deadline: float) -> Answer:
-        call.outcome = self._loop.create_future()
+        call.waiter = self._loop.create_future() if self._waiting else ResumingFuture()
         timeout = deadline - self._loop.time()
         if not 0 < timeout <= MAX_TIMEOUT:
             timeout = 0.0 if timeout > 0 else 0.001  # 0 means no limit.
         self._deadlines.add(call, deadline)
         try:
             self.send(call, data, encoding, timeout)
-            outcome = await call.outcome
+            await call.waiter
         except asyncio.CancelledError:
             self.cancel(call)
             raise
         finally:
             self._deadlines.discard(call)
             self.end(call)
-        if isinstance(outcome, Answer):
+        if isinstance(outcome := call.outcome, Answer):
             return outcome
         if isinstance(outcome, TimeoutError):
             self.cancel(call)
@@ -364,6 +370,14 @@ class Caller:
         """Handle an answer; ignore it unless it comes from the called peer."""
         call = self._waiting.get(answer.number)
         if call is None or call.peer.uuid.int != peer.uuid.int or not call.resolve(answer):
+            self.late += 1
+
+    def handle_only_answer(self, peer: Peer, answer: Answer) -> None:
+        """Handle an answer that came alone. If no other call is open, its task continues before this returns."""
+        call = self._waiting.get(answer.number) if len(self._waiting) == 1 else None
+        if type(call) is not _AwaitedCall or call.peer.uuid.int != peer.uuid.int:
+            self.handle_answer(peer, answer)
+        elif not call.resolve(answer, at_once=True):
             self.late += 1
 
     def handle_failure(self, peer: Peer, failure: Failure) -> None:

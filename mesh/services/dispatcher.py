@@ -159,6 +159,9 @@ class ServiceDispatcher:
         except ProtocolError:
             self._connections.core.malformed += 1
             return
+        if len(messages) == 1 and type(answer := messages[0]) is Answer:
+            self.caller.handle_only_answer(peer, answer)
+            return
         sender.will_flush = True
         try:
             for message in messages:

@@ -33,18 +33,21 @@ class Outbound:
 
     def send(self, record: PeerRecord, message: Message, post: Post | None = None) -> None:
         """Sequence a message and queue a `Send`, or pass it straight to `post` if no action is pending."""
-        content = message.content if isinstance(message, _CONTENT) else None
-        sequence = record.session.next_sequence(
-            is_content=content is not None, is_own=content is not None and not is_application_message(content)
-        )
+        session, speaks_covey = record.session, record.speaks_covey
+        if isinstance(message, _CONTENT):
+            sequence = session.next_sequence(
+                is_content=True, is_own=not is_application_message(message.content)
+            )
+        else:
+            sequence = session.next_sequence()
         frames = encode(message, sequence)
-        if record.speaks_covey and not isinstance(message, Hello):
-            frames[0] += record.session.mark
+        if speaks_covey and type(message) is not Hello:
+            frames[0] += session.mark
         if post is None or self.table.actions:
             self.table.actions.append(Send(record.uuid, frames))
         else:
             post(record.uuid, frames)
-        if not record.speaks_covey:
+        if not speaks_covey:
             self._retain_across_wrap(record, message, sequence)
 
     def _retain_across_wrap(self, record: PeerRecord, message: Message, sequence: int) -> None:
