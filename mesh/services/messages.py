@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from struct import Struct
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
 
@@ -136,7 +136,14 @@ class Started(Value, tag=_STARTED, array_like=True):
 
 
 ServiceMessage: TypeAlias = "Offers | Request | Answer | Failure | Forget | Started"
-_encode_bundle = msgspec.msgpack.Encoder().encode
+
+
+def _as_builtin(value: Any) -> str | float:
+    """Convert a name or a timeout whose type msgspec refuses, such as NumPy's. It would fail the whole bundle."""
+    return str.__str__(value) if isinstance(value, str) else float(value)
+
+
+_encode_bundle = msgspec.msgpack.Encoder(enc_hook=_as_builtin).encode
 _decode_bundle = msgspec.msgpack.Decoder(
     Annotated[list[Request | Answer | Forget | Started], msgspec.Meta(max_length=MAX_BUNDLED)]
 ).decode

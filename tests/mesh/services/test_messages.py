@@ -139,3 +139,8 @@ def test_a_bundle_holds_the_same_messages_as_single_whispers(messages: list[Serv
 def test_a_bundle_has_the_limits_of_single_whispers(messages: object) -> None:
     with pytest.raises(ProtocolError):
         decode_bundle([SERVICE_PREFIX, b"\7" + msgspec.msgpack.encode(messages)])
+
+
+def test_a_bundle_accepts_subclasses_of_names_and_timeouts() -> None:
+    name, seconds = type("Name", (str,), {})("echo"), type("Seconds", (float,), {})(1.5)
+    assert decode_bundle(encode_bundle([Request(1, name, seconds, b"")])) == [Request(1, "echo", 1.5, b"")]
