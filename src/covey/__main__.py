@@ -11,7 +11,7 @@ _SHORT_COMMANDS = frozenset({"call", "find", "get", "peers", "pub"})
 
 def main() -> int:
     """Run the command line and return its exit status."""
-    is_short = not _SHORT_COMMANDS.isdisjoint(sys.argv[1:3])
+    is_short = next((word for word in sys.argv[1:] if not word.startswith("-")), "") in _SHORT_COMMANDS
     # Imports create many long-lived objects, which every collection would traverse. A short command needs none.
     gc.set_threshold(200_000 if is_short else 50_000)
     from covey.system.limits import raise_file_limit
@@ -31,10 +31,11 @@ def main() -> int:
 
 
 def _is_finished() -> bool:
-    """Whether the exit of the interpreter would neither wait for a thread nor write a profile."""
+    """Whether the exit of the interpreter would neither wait for a thread nor return to a profiler or debugger."""
     import threading
 
-    return sum(not thread.daemon for thread in threading.enumerate()) == 1 and not sys.getprofile()
+    is_observed = sys.getprofile() or sys.gettrace() or "cProfile" in sys.modules
+    return sum(not thread.daemon for thread in threading.enumerate()) == 1 and not is_observed
 
 
 if __name__ == "__main__":

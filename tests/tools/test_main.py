@@ -252,3 +252,20 @@ def test_a_full_disk_is_reported_once() -> None:
     command = f"{sys.executable} -m covey interfaces > /dev/full"
     done = subprocess.run(["sh", "-c", command], env=covey_environment(), capture_output=True, text=True)
     assert (done.returncode, done.stderr.count("\n")) == (2, 1)
+
+
+@pytest.mark.parametrize(
+    ("words", "is_short"),
+    [("get a", True), ("-v -v pub a", True), ("sub get", False), ("serve call -- cat", False), ("", False)],
+)
+def test_only_the_command_itself_makes_a_process_short_lived(words, is_short, monkeypatch):
+    from covey.__main__ import main
+
+    marks = []
+    for name in ("gc.set_threshold", "gc.freeze", "os._exit", "covey.tools.main.run"):
+        monkeypatch.setattr(name, lambda *_: 0)
+    monkeypatch.setattr("covey.system.limits.raise_file_limit", lambda: None)
+    monkeypatch.setattr("covey.mesh.preload.expect_short_life", lambda: marks.append(1))
+    monkeypatch.setattr("sys.argv", ["covey", *words.split()])
+    main()
+    assert bool(marks) == is_short
