@@ -89,6 +89,7 @@ CASES: dict[str, Stream | Calls] = {
     "100-topics": Stream(DICT, 10, 2000, topics=100),
     "100-topics-keep": Stream(DICT, 10, 2000, topics=100, keep=True),
     "100-topics-50Hz": Stream(DICT, 25, 100, topics=100, rate=50),
+    "dict-1kHz": Stream(DICT, 300, 1, rate=1000),
     "dict-100Hz": Stream(DICT, 60, 1, rate=100),
     "small-array": Stream(_array((64,), "f4"), 10, 1000),
     "frame-30Hz": Stream(_array((480, 640, 3), "u1"), 15, 1, rate=30),
