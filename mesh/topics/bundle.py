@@ -7,6 +7,7 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
+from .pattern import MAX_TOPIC_BYTES
 from .wire import MAX_TIME, WITH_NUMBER, Kind
 
 MAX_BUNDLE_BYTES: Final = 1 << 20
@@ -22,7 +23,7 @@ class Columns(NamedTuple):
         times, encodings, contents: one item for each message.
     """
 
-    topics: Sequence[bytes]
+    topics: Sequence[Annotated[bytes, msgspec.Meta(max_length=MAX_TOPIC_BYTES)]]
     indices: Sequence[Annotated[int, msgspec.Meta(ge=0)]]
     times: Sequence[Annotated[int, msgspec.Meta(ge=0, le=MAX_TIME)]]
     encodings: bytes
@@ -51,6 +52,6 @@ def read_bundle(frame: bytes) -> Columns:
         raise ValueError(f"an invalid bundle: {error}") from error
     count = WITH_NUMBER.unpack_from(frame)[1]
     has_topics = len(indices) == count and max(indices) < len(topics) if indices else len(topics) == 1
-    if not (has_topics and 0 < count == len(times) == len(encodings) == len(contents)):
+    if not (has_topics and 0 < len(topics) <= count == len(times) == len(encodings) == len(contents)):
         raise ValueError("the columns of a bundle do not match")
     return columns

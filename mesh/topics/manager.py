@@ -123,7 +123,8 @@ class Topics:
         """Implement `Node.publish_many`; each run is an encoding and the consecutive messages that use it."""
         table = self.start_publishing()
         if wait:
-            await self.wait_for_room(topic, sum(sum(map(len, run)) for _, run in runs))
+            size = sum(sum(map(len, run)) for _, run in runs)
+            await self.wait_for_room(topic, size, sum(len(run) for _, run in runs))
         count = 0
         for kind, run in runs:
             count = table.publish_many(topic, run, kind | WAITED * wait)
@@ -141,10 +142,10 @@ class Topics:
             topic, content, kind, time.time_ns() if sent is None else int(sent * 1e9)
         )
 
-    async def wait_for_room(self, topic: str, size: int) -> None:
-        """Wait until every subscriber of a topic can take another message, of `size` bytes."""
+    async def wait_for_room(self, topic: str, size: int, count: int = 1) -> None:
+        """Wait until every subscriber of a topic has room, before `count` messages with `size` bytes in total."""
         first = self._first_subscribers
-        if (first is None or not first.done()) and self.publisher.table.recent.is_filling(size):
+        if (first is None or not first.done()) and self.publisher.table.recent.is_filling(size, count):
             # The replay buffer is about to evict messages that connecting subscribers still lack.
             if first is None:
                 first = self._tasks.create_task(self._wait_for_first_subscribers(), name="first subscribers")

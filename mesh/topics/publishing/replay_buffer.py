@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import chain, takewhile
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any
 
 from covey.transports.link import Message
@@ -26,6 +26,9 @@ _INDEX_LIFETIME = 1.0
 """Seconds for which the index by topic is kept. Subscriptions come in bursts, and it holds on to evicted frames."""
 _MAX_AGE = 30.0
 """Seconds after which frames are released."""
+_MAX_UNCOUNTED_HEAD = 200
+"""A bundle has each topic's name once, but the frames that replace it repeat the name. Long ones count for each."""
+_head_of = attrgetter("head")
 
 
 class ReplayBuffer:
@@ -58,8 +61,10 @@ class ReplayBuffer:
 
     def add_bundle(self, bundle: Bundle, frame: bytes) -> None:
         """Append the frame of a bundle. Retaining its many small objects would evict the CPU cache."""
-        count = len(bundle.times)
-        entry = bundle.times[-1], bundle.distinct, frame, len(frame), count
+        count, size = len(bundle.times), len(frame)
+        if max(map(len, map(_head_of, bundle.distinct))) > _MAX_UNCOUNTED_HEAD:
+            size += sum(map(len, map(_head_of, bundle.topics)))
+        entry = bundle.times[-1], bundle.distinct, frame, size, count
         entries = [entry] if count > 1 else _unbundle(entry)
         self._bundled += count - 1
         self.add(entries, entries[0][3])
@@ -95,11 +100,11 @@ class ReplayBuffer:
             self._index_expiry.cancel()
         self._by_topic, self._indexed_until, self._index_expiry = {}, 0, None
 
-    def is_filling(self, size: int) -> bool:
-        """Return whether `size` more bytes would exceed half the size limit, or half the frame limit is exceeded."""
+    def is_filling(self, size: int, count: int = 1) -> bool:
+        """Return whether `count` more messages with `size` bytes in total would exceed half of a limit."""
         return (
             2 * (self._bytes + size) > self._max_bytes
-            or 2 * (len(self._entries) + self._bundled) > _MAX_FRAMES
+            or 2 * (len(self._entries) + self._bundled + count) > _MAX_FRAMES
         )
 
     def expand(self) -> None:

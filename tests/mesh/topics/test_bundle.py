@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import AsyncExitStack
+from itertools import count
 from random import Random
 from uuid import UUID
 
@@ -30,6 +31,8 @@ def test_a_bundle_is_read_back_and_counted():
     "change",
     [
         {"topics": []},
+        {"topics": [b"a", bytes(1 << 16)]},
+        {"topics": [b"a", b"b", b"c", b"d"]},
         {"indices": []},
         {"indices": [0, 2, 0]},
         {"indices": [0, -1, 0]},
@@ -106,3 +109,63 @@ async def test_every_subscription_gets_its_messages_once_and_in_order(path, seed
         assert publisher.table.published == len(sent)
     if path in ("bundles", "older subscriber"):
         assert bool(bundles) == (path == "bundles")
+
+
+@pytest.fixture
+def steady_clock(monkeypatch):
+    """Give each turn a thousand messages, however busy the machine is."""
+    monkeypatch.setattr(table, "monotonic_ns", count(1000, 1000).__next__)
+
+
+async def publish_all(publisher, messages):
+    counts = []
+    for topic, data in messages:
+        if (receivers := publisher.table.publish(topic, data)) < 0:
+            await asyncio.sleep(0)
+        counts.append(max(receivers, ~receivers))
+    publisher.table.flush()
+    return counts
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        pytest.param(lambda n: ("a" if n else "b", bytes(8)), id="after another topic"),
+        pytest.param(lambda n: ("a" if n % 300 else "b", bytes(8)), id="another topic in between"),
+        pytest.param(lambda n: ("a", bytes(n // 300 % 2)), id="sizes that rarely change"),
+    ],
+)
+async def test_a_long_burst_that_fits_in_blocks_can_be_replayed(message, steady_clock):
+    async with TopicPublisher(linger=0) as publisher:
+        await publish_all(publisher, map(message, range(30_000)))
+        assert sum(published_in(entry[2])[1] for entry in publisher.table.recent.frames) == 30_000
+
+
+async def test_bundles_with_long_topic_names_keep_to_the_size_of_the_replay_buffer(steady_clock):
+    async with TopicPublisher(linger=0) as publisher:
+        names = ["a" * 2000, "b" * 2000]
+        await publish_all(publisher, ((names[n % 2], b"") for n in range(5000)))
+        assert 0 < sum(len(entry[2]) for entry in publisher.table.recent.frames) <= 2 << 20
+
+
+async def test_one_large_step_with_wait_counts_as_filling_the_replay_buffer():
+    async with TopicPublisher(linger=0) as publisher:
+        assert [publisher.table.recent.is_filling(20_000, count) for count in (10, 20_000)] == [False, True]
+
+
+async def test_a_long_burst_stops_counting_a_subscriber_whose_queue_is_full(steady_clock):
+    async with TopicPublisher(linger=0) as publisher, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
+        reader = TopicReader(tasks)
+        reader.peer_entered(Peer(UUID(int=1), "a", ""), await publisher.bind("tcp://127.0.0.1:*"))
+        async with Subscription("", reader.open, reader.remove) as subscription:
+            await reader.wait_complete(subscription)
+            (pipe,) = publisher.table.subscribers
+
+            def messages():
+                for number in range(5000):
+                    pipe.full = number > 1500
+                    yield "a", b""
+
+            counts = await publish_all(publisher, messages())
+        await reader.close()
+    assert (counts[0], counts[-1]) == (1, 0)
