@@ -133,7 +133,7 @@ class Endpoints:
     """The endpoints at which a node may be reached.
 
     Attributes:
-        rounds: how often all of them have been tried in vain.
+        rounds: how often all of them have failed.
     """
 
     def __init__(self, endpoint: str) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from math import inf
+from random import Random
 from statistics import median
 
 from covey.discovery.beacon.pace import BeaconSettings
@@ -34,7 +35,8 @@ class _Simulation:
         self._network = self._cluster.network
         self._network.loss, self._network.latency = scenario.loss, scenario.latency
         self._schedule = self._cluster.schedule
-        self._random = self._network.random
+        # Faults have their own generator, so that a change in the traffic does not change the scenario.
+        self._random = Random(f"faults {scenario.seed}")
         self._started, self._healed = Convergence(0.0), Convergence(0.0)
         self._detected: list[float] = []
         self._counts: Counter[str] = Counter()
