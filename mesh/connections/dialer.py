@@ -205,9 +205,8 @@ class _PeerTransport:
             self._dialer.on_relayed(relay.uuid)
         if is_direct:
             self._direct_at = self._driver.clock()
-        if not is_direct or (
-            (record := self._driver.table.records.get(uuid)) is not None and record.is_remote
-        ):
+        record = self._driver.table.records.get(uuid)
+        if not is_direct or (record is not None and record.is_remote):
             # These options find a dead path within seconds. A user timeout overrides keepalive, so it shrinks, too.
             options = replace(options, **WATCHED_PATH, tcp_maxrt=min(options.tcp_maxrt, WATCHED_MAXRT))
         if sock.family in (socket.AF_INET, socket.AF_INET6):

@@ -88,13 +88,8 @@ class PeerDirectory:
         """Handle a sighting from a discovery backend."""
         changes = self.directory.receive_sighting(sighting, now)
         # For a connected peer, the failure detector decides when it is gone, not the backends.
-        self._report(
-            [
-                change
-                for change in changes
-                if change.kind is not ChangeKind.DEPARTED or not change.record.is_connected
-            ]
-        )
+        gone = ChangeKind.DEPARTED
+        self._report([one for one in changes if one.kind is not gone or not one.record.is_connected])
         if self._sweep is None:
             self._schedule_sweep(now)
 
@@ -116,15 +111,13 @@ class PeerDirectory:
             reader.end()
         for handle in self._namesakes.values():
             handle.cancel()
-        self._namesakes.clear()
         if self._sweep is not None:
             self._sweep.cancel()
 
     def _schedule_sweep(self, now: float) -> None:
-        due = self.directory.next_timeout()
-        self._sweep = (
-            None if due is None else self._loop.call_at(max(due, now + _MIN_SWEEP), self._sweep_silent)
-        )
+        self._sweep = None
+        if (due := self.directory.next_timeout()) is not None:
+            self._sweep = self._loop.call_at(max(due, now + _MIN_SWEEP), self._sweep_silent)
 
     def _sweep_silent(self) -> None:
         now = self._loop.time()
@@ -137,15 +130,13 @@ class PeerDirectory:
             if change.kind is ChangeKind.CONFLICT:
                 _log.warning("two nodes claim the uuid %s; the second one is ignored", change.record.uuid)
             elif change.kind is ChangeKind.NAMESAKE:
-                self._schedule_namesake(change.record.uuid)
+                if (uuid := change.record.uuid) not in self._namesakes:
+                    self._namesakes[uuid] = self._loop.call_later(self._namesake_after, self._confirm, uuid)
                 continue
             self._emit(change)
 
-    def _schedule_namesake(self, uuid: UUID) -> None:
-        if uuid not in self._namesakes:
-            self._namesakes[uuid] = self._loop.call_later(self._namesake_after, self._report_namesake, uuid)
-
-    def _report_namesake(self, uuid: UUID) -> None:
+    def _confirm(self, uuid: UUID) -> None:
+        """Report a duplicate name if it has lasted."""
         del self._namesakes[uuid]
         record = self.directory.get(uuid)
         if record is not None and self.directory.has_namesake(uuid):

@@ -122,9 +122,7 @@ class FailureDetector:
         self.has_calls: Callable[[UUID], bool] = lambda _uuid: False
         self.hubs: Hubs | None = None
         self.ring = Ring(own)
-        self._peers = peers
-        self._timings = timings
-        self._rtt = rtt
+        self._peers, self._timings, self._rtt = peers, timings, rtt
         self.schedule = PingSchedule(own, self.ring, timings, intervals, rtt)
         self._reporter = FailureReporter(self.ring, self.schedule, peers.records, peers.actions)
         self._pinger = Pinger(self.ring, self.schedule, peers.records, peers.actions)
@@ -250,11 +248,7 @@ class FailureDetector:
     # -- reasons to check a peer
 
     def ping_all(self, now: float, *, on_link: bool = False) -> None:
-        """Ping all unconnected off-link peers until they answer, which also gives them our advertisement.
-
-        Args:
-            on_link: include the peers on the link.
-        """
+        """Ping the unconnected peers beyond the link, or also `on_link`, which gives them our advertisement."""
         self.ping((record for record in self._peers.records.values() if on_link or record.is_off_link), now)
 
     def ping(self, records: Iterable[PeerRecord], now: float) -> None:

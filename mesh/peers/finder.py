@@ -78,7 +78,7 @@ class Finder:
             self.retries.find: self._find,
             self.retries.meet: self._query_through_hub,
             self.retries.check_port: self._retry_port,
-            self.retries.query_udp: self._retry_udp,
+            self.retries.query_udp: self._query_udp,
         }
 
     def _reset_lookup_limits(self) -> None:
@@ -328,15 +328,16 @@ class Finder:
                 self._use_hub(record)
         else:
             path.change(Cause.PORT_OPEN)
-            self._query_udp(record, now)
+            self._query_udp(record.uuid, 0, now)
         if path.is_indirect != was_indirect:
             self._host.reroute(record)
         if was_indirect and failure is None:
             self.retries.check_port.retry_all(now)
 
-    def _query_udp(self, record: PeerRecord, now: float) -> None:
+    def _query_udp(self, uuid: UUID, _number: int, now: float) -> None:
         """Try UDP if this node is the one to do so. With UDP, a hub detects this node's failure sooner."""
-        uuid, path, place = record.uuid, record.path, _place_of(record.endpoint)
+        record = self._table.records.get(uuid)
+        path, place = (record.path, _place_of(record.endpoint)) if record else (Path(uuid), None)
         is_hub = self.forwarding is not None and self.forwarding.datagrams.is_hub(uuid)
         is_responsible = is_hub or (path.prefers_udp and not path.is_indirect)
         if path.hub is not None and place is not None and is_responsible:
@@ -437,12 +438,6 @@ class Finder:
         for sighting in silent:
             with contained("a referred node"):
                 self._host.greet(sighting)
-
-    def _retry_udp(self, uuid: UUID, _number: int, now: float) -> None:
-        if (record := self._table.records.get(uuid)) is not None:
-            self._query_udp(record, now)
-        else:
-            self.retries.query_udp.cancel(uuid)
 
     def _retry_port(self, uuid: UUID, _number: int, _now: float) -> None:
         if (record := self._table.records.get(uuid)) and (record.path.is_indirect or record.path.relays):

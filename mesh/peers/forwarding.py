@@ -275,9 +275,8 @@ class Forwarding(DatagramListener):
                 self._leave_hub(hub, now)
 
     def _topics_through(self, hub: UUID) -> list[PeerRecord]:
-        return [
-            one for one in self._table.ready() if (relay := one.path.relays.get(TOPICS)) and relay.uuid == hub
-        ]
+        relays = ((record, record.path.relays.get(TOPICS)) for record in self._table.ready())
+        return [record for record, relay in relays if relay is not None and relay.uuid == hub]
 
     def _leave_relay(self, hub: UUID) -> None:
         """Move the topics that a silent hub relays, once there is another hub.
