@@ -131,8 +131,7 @@ class Directory:
 
     def node_connected(self, uuid: UUID, name: str = "") -> list[Change]:
         """Mark a node as connected, with its name; unknown nodes are ignored."""
-        record = self._others.pop(uuid, None)
-        if record is None:
+        if (record := self._others.pop(uuid, None)) is None:
             return []
         self._connected[uuid] = record = replace(record, is_connected=True, name=name)
         return [Change(ChangeKind.NAMESAKE, record)] if name and self._namesakes(record) else []
@@ -156,8 +155,7 @@ class Directory:
 
     def node_disconnected(self, uuid: UUID, now: float) -> None:
         """Mark a node as no longer connected; the record stays for `timeout`."""
-        record = self._connected.pop(uuid, None)
-        if record is not None:
+        if (record := self._connected.pop(uuid, None)) is not None:
             is_long = sum(map(len, record.headers.values())) > _MAX_KEPT_HEADERS
             headers = {} if is_long else record.headers
             self._others[uuid] = replace(record, is_connected=False, last_seen=now, headers=headers)
@@ -187,11 +185,10 @@ class Directory:
         return Change(ChangeKind.FORGOTTEN, record)
 
     def _add(self, sighting: Sighting, endpoint: str, now: float) -> list[Change]:
-        changes: list[Change] = []
-        if len(self) >= self._limit:
-            if not self._others:
-                return []
-            changes.append(self._evict_oldest())
+        is_full = len(self) >= self._limit
+        if is_full and not self._others:
+            return []
+        changes = [self._evict_oldest()] if is_full else []
         empty = NodeRecord(sighting.uuid, (), None, None, {}, (), now, now, is_connected=False)
         self._others[sighting.uuid] = record = self._merged(empty, sighting, endpoint, now)
         return [*changes, *self._index_endpoint(sighting.uuid, endpoint), Change(ChangeKind.APPEARED, record)]

@@ -241,7 +241,8 @@ class Completeness:
             return None
         nodes = [record.uuid for record in connections.table.ready()]
         nodes += [uuid for uuid in connections.announcer.being_verified() if uuid not in connections.table]
-        if uses_several_links and place.relay is None and is_local_address(place.host):
+        is_local = uses_several_links and place.relay is None and is_local_address(place.host)
+        if is_local or connections.announcer.links() <= {"", place.interface}:
             return nodes
         # Our neighbours on other links, such as this machine's containers, may be out of its reach.
         return [uuid for uuid in nodes if connections.announcer.link_of(uuid) in ("", place.interface)]

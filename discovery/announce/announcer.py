@@ -170,6 +170,11 @@ class Announcer:
         node = self._known.get(uuid) or self._challenges.get(uuid)
         return "" if node is None or node.is_off_link else node.place.interface
 
+    def links(self) -> set[str]:
+        """Return the interfaces on which nodes were heard or queried."""
+        queried = {challenge.place.interface for challenge in self._challenges.values()}
+        return queried | {known.place.interface for known in self._known.values()}
+
     def being_verified(self) -> list[UUID]:
         """Return the nodes that have just announced themselves, and are about to prove their presence."""
         return [uuid for uuid, challenge in self._challenges.items() if challenge.is_promising]

@@ -53,7 +53,7 @@ class CensusExchange:
         if notice.flags & WANTS_CENSUS:
             self._requests[notice.uuid] = notice.flags
         elif self._requests:
-            self._requests.pop(notice.uuid, None)
+            self.drop_request(notice.uuid)
 
     def drop_request(self, uuid: UUID) -> None:
         """Send a node no census until it asks again."""

@@ -254,7 +254,8 @@ class BeaconService:
         if routes != self._routes:
             names = ", ".join(dict.fromkeys(route.interface.name for route in routes))
             _logger.info("beacon: now on %s", names or "nothing")
-            has_lost_address = not _addresses(self._routes) <= _addresses(routes)
+            kept = {route.interface.address for route in routes}
+            has_lost_address = any(route.interface.address not in kept for route in self._routes)
             self._use_routes(routes)
             if has_lost_address and self._announcer is not None:
                 self._announcer.listener.relocated()
@@ -358,7 +359,3 @@ class BeaconService:
 
 def _now() -> float:
     return asyncio.get_running_loop().time()
-
-
-def _addresses(routes: tuple[Route, ...]) -> set[str]:
-    return {route.interface.address for route in routes}

@@ -152,8 +152,7 @@ class BeaconSockets:
         Datagrams to a vanished host on the link occupy the send buffer until ARP gives up. While the buffer is half
         full, silent hosts therefore get no more, which leaves room for the healthy ones.
         """
-        udp = self._own.get(6 if ":" in place.host else 4)
-        if udp is None:
+        if (udp := self._own.get(6 if ":" in place.host else 4)) is None:
             return False
         unanswered = self._unanswered[place.host] = self._unanswered.get(place.host, 0) + 1
         if unanswered > _MAX_UNANSWERED and udp.is_congested():

@@ -71,7 +71,7 @@ class SightingReporter:
             if isinstance(record, Discard):
                 self.counts[record.value] += 1
             elif record.uuid != self._own:
-                problem = self._check(key, value, record)
+                problem = self._refusal(key, value, record)
                 self.counts[problem or "found"] += 1
                 if not problem:
                     self._report(key, value, record, now)
@@ -105,8 +105,7 @@ class SightingReporter:
         nodes = ((key, sighting.uuid) for key, (_, sighting) in self._reports.items())
         return [key for key, uuid in nodes if uuid in self._watched or uuid in also]
 
-    def _check(self, key: str, value: str, record: Record) -> str | None:
-        """Return why a tuple is refused, or None."""
+    def _refusal(self, key: str, value: str, record: Record) -> str | None:
         if record.sequence is None:
             # An open tuple's key is the UUID, so a second key is another spelling of it.
             return Discard.MALFORMED.value if self._keys.get(record.uuid, key) != key else None

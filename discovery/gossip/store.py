@@ -28,7 +28,6 @@ class TupleChange(enum.Enum):
     REFRESHED = "refreshed"
     """The same value with a later expiry."""
     KNOWN = "known"
-    """No change."""
 
 
 class _Tuple(Struct):

@@ -44,7 +44,6 @@ MAX_TTL = 0xFFFFFFFF
 HUB_ID_SIZE = 16
 MAX_HUBS = 16
 MAX_WATCHED = 1024
-"""Maximum number of keys in an INTEREST."""
 
 _DIGEST_SIZE = 4
 _HEADER = struct.Struct("!HBB")
@@ -56,9 +55,7 @@ class ControlMessage(enum.IntEnum):
     HELLO = 1
     """A client requests all tuples, and then the new ones."""
     PING = 3
-    """A client is alive."""
     PONG = 4
-    """A hub is alive."""
     INVALID = 5
     """The hub has forgotten this client, which must send HELLO again."""
 

@@ -43,7 +43,6 @@ class Hub(Struct, eq=False):
 
     Attributes:
         nonce: the value that it expects in requests.
-        uuid: its node's UUID, if known.
         sees: the `host:port` at which it sees this node; empty until it has confirmed the registration.
         send: sends a frame on the gossip connection; None unless the hub forwards datagrams.
     """

@@ -21,7 +21,7 @@ from covey.errors import CoveyError, ProtocolError
 from . import wire
 from .datagrams import DatagramClient, DatagramSwitch
 from .passing import Splice, WorkShare
-from .sockets import Reception, send_answer, wait_closed
+from .sockets import Reception
 from .switchboard import ANSWER_TIMEOUT, MAX_PAIRS, MAX_PENDING_CALLS, Invitations, Switchboard
 from .wire import HEAD_SIZE, CallAnswer, CallMember, HubSealing, Invite, Target, Wait, decode, encode
 
@@ -204,7 +204,7 @@ class RelayHub(Reception):
         if not self._admits(request):
             await _refuse(sock, CallAnswer.UNKNOWN)
         elif isinstance(request, CallMember) and request.callee == self._own:
-            await send_answer(sock, CallAnswer.JOINED)
+            await self._loop.sock_sendall(sock, bytes((CallAnswer.JOINED,)))
             self._adopt(sock, request.target, _address_of(sock))
         elif not self._board.reserve(request.uuid):
             await _refuse(sock, CallAnswer.BUSY)
@@ -250,7 +250,7 @@ class RelayHub(Reception):
             await _refuse(sock, CallAnswer.BUSY)
             return
         try:
-            await send_answer(sock, CallAnswer.WAITING)
+            await self._loop.sock_sendall(sock, bytes((CallAnswer.WAITING,)))
             other = await _wait_for_partner(sock, partner, _INVITATION_TIMEOUT)
         finally:
             self._invitations.withdraw(invite.number, partner)
@@ -289,7 +289,7 @@ class RelayHub(Reception):
 
 async def _wait_for_partner(sock: socket.socket, partner: _Partner, timeout: float) -> socket.socket | None:
     """Return the result of `partner`. Raises EOFError if it takes too long, or `sock` is closed by its other end."""
-    closed = asyncio.create_task(wait_closed(sock), name="relay connection without a partner")
+    closed = asyncio.create_task(_wait_closed(sock), name="relay connection without a partner")
     try:
         try:
             await asyncio.wait((partner, closed), timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
@@ -306,8 +306,13 @@ async def _wait_for_partner(sock: socket.socket, partner: _Partner, timeout: flo
     return partner.result()
 
 
+async def _wait_closed(sock: socket.socket) -> None:
+    with suppress(OSError):
+        await asyncio.get_running_loop().sock_recv(sock, 1)  # The other end has nothing to send.
+
+
 async def _refuse(sock: socket.socket, answer: CallAnswer) -> None:
-    await send_answer(sock, answer)
+    await asyncio.get_running_loop().sock_sendall(sock, bytes((answer,)))
     sock.close()
 
 

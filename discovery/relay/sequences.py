@@ -38,9 +38,8 @@ class ReplayWindow:
     def accept(self, sender: UUID, sequence: int) -> bool:
         """Return whether a number is new, and record it."""
         recent = self._recent.get(sender, [])
-        if recent and (sequence in recent or sequence < recent[-1] - _WINDOW):
-            return False
-        if len(recent) == _WINDOW_SIZE and sequence < recent[0]:
+        is_evicted = len(recent) == _WINDOW_SIZE and sequence < recent[0]
+        if recent and (is_evicted or sequence in recent or sequence < recent[-1] - _WINDOW):
             return False
         insort(recent, sequence)
         self._recent[sender] = recent[-_WINDOW_SIZE:]

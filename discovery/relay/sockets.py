@@ -6,7 +6,6 @@ import asyncio
 import logging
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import suppress
 from typing import Any, TypeVar
 
 from covey.errors import CoveyError
@@ -106,11 +105,6 @@ async def send_request(
     return answer
 
 
-async def send_answer(sock: socket.socket, answer: CallAnswer) -> None:
-    """Send the reply to a request. Raises OSError if the connection broke."""
-    await asyncio.get_running_loop().sock_sendall(sock, bytes((answer,)))
-
-
 async def read_exactly(sock: socket.socket, size: int) -> bytes:
     """Return the next `size` bytes. Raises EOFError or OSError if the connection ends before."""
     loop, data = asyncio.get_running_loop(), b""
@@ -150,9 +144,3 @@ def abandon(attempt: asyncio.Future[tuple[socket.socket, T]]) -> None:
 
     attempt.add_done_callback(close)
     attempt.cancel()
-
-
-async def wait_closed(sock: socket.socket) -> None:
-    """Return when the other end closes a connection on which it has nothing to send."""
-    with suppress(OSError):
-        await asyncio.get_running_loop().sock_recv(sock, 1)

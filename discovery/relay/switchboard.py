@@ -45,12 +45,10 @@ class Switchboard:
             started_at: when this hub started, Unix time.
             is_peer: whether the sender has proven to the hub's node that it is running.
         """
+        is_current = request.nonce == self.nonce
         if request.nonce is None:
-            if not isinstance(request, Wait) and not self._is_fresh(request, started_at, is_peer=is_peer):
-                return False
-        elif request.nonce != self.nonce:
-            return False
-        if not self._replay.accept(request.uuid, request.sequence):
+            is_current = isinstance(request, Wait) or self._is_fresh(request, started_at, is_peer=is_peer)
+        if not is_current or not self._replay.accept(request.uuid, request.sequence):
             return False
         if isinstance(request, Wait):
             self._last_wait[request.uuid] = max(request.sequence, self._last_wait.get(request.uuid, 0))
