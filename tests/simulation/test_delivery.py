@@ -140,3 +140,18 @@ async def test_messages_dropped_before_a_checkpoint_do_not_hide_later_losses(wor
         dropped = await pair.check()
         await pair.outage(80)
         assert await pair.check() > dropped
+
+
+@pytest.mark.parametrize("turns", range(2))
+@simulated
+async def test_a_subscription_that_opens_as_the_connection_breaks_gets_nothing_twice(world, turns):
+    pair = await Pair.start(world)
+    await pair.publisher.run(pair.publisher.node.publish("t/kept", [0], keep=True))
+    pair.subscribe()
+    await asyncio.sleep(3)
+    received = pair.subscribe()
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    pair.subscriber.host.reset_connections()
+    assert await pair.check() == 0
+    assert [message.topic for message in received].count("t/kept") == 1
