@@ -193,6 +193,7 @@ class Faults:
 
     async def _reset(self, member, _seconds):
         with self._disturbing(member.host):
+            self._scenario.signal("reset", member.run)
             member.host.reset_connections()
 
     async def _throttle(self, member, seconds):
@@ -252,7 +253,7 @@ class Faults:
                 with self._cut_after(host, int(10 ** random.uniform(2.5, 5.3))) as was_cut:
                     await asyncio.wait([was_cut], timeout=1.5)
                     await asyncio.sleep(random.choice((0.1, 0.1, 1)))
-                host.reset_connections()
+                await self._reset(member, 0)
 
     @contextmanager
     def _cut_after(self, host, size):

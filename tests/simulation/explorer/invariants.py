@@ -45,7 +45,7 @@ class Stream:
         self._label = f"{run.name} {subscription.pattern!r}{' latest' * subscription.latest}"
         self._reported = Counter()
         self._counting = set()
-        self._met_at = {}
+        self._met_at, self._opened_at = {}, run.scenario.now
         self._scenario.timeline.note(f"{self._label} subscribes")
 
     def check(self, message):
@@ -75,8 +75,11 @@ class Stream:
             self._check_gap(message, key, number, sent_at)
             self.last[key] = number
         # "If a node that was declared dead returns, its kept values are delivered again."
-        elif not (message.kept and not message.stored and publisher.name in self._run.exits):
+        elif not (message.kept and not message.stored and self._has_seen_exit(publisher)):
             self._fail("order", message, number, last)
+
+    def _has_seen_exit(self, publisher):
+        return self._run.exits.get(publisher.name, -inf) >= self._opened_at
 
     def _check_gap(self, message, key, number, sent_at):
         reported, is_mixed = self._reported.pop(key), key[1].endswith("/mixed")

@@ -137,11 +137,14 @@ async def subscribe_briefly(run):
             stream = Stream(run, subscription)
             run.scenario.signal("subscribed", run)
             with suppress(TimeoutError):
-                async with asyncio.timeout(run.random.uniform(0.1, 20)):
+                async with asyncio.timeout(run.random.uniform(0.1, 10)):
                     await _read(run, stream, subscription)
         run.scenario.signal("unsubscribed", run)
-        await run.pause(4)
-        if run.scenario.is_healed or run.random.random() < 0.4:
+        if run.random.random() < 0.5:
+            await run.pause(4)
+        else:  # This aims the request at a fault, as other faults are aimed at requests.
+            await asyncio.wait([run.scenario.next_signal("reset")], timeout=10)
+        if run.scenario.is_healed or run.random.random() < 0.25:
             return
 
 
