@@ -60,6 +60,8 @@ OLD_BUGS = {
         "self._has_newer_connection(subscriber, session)",
         "False",
     ),
+    # A request that a broken connection has not sent goes out twice, and so does its catch-up.
+    "29611352": ("covey.mesh.topics.subscribing.source:TopicSource.pipe_interrupted", "pipe.reset()", "pass"),
     # A message that came again before a second cut counts as missed.
     "4eafaecf": (
         "covey.mesh.topics.subscribing.session:TopicSession.unreplayed_losses",
