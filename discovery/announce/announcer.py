@@ -106,8 +106,8 @@ class Announcer:
         self._challenges: BoundedTable[UUID, Challenge] = BoundedTable(_MAX_CHALLENGES)
         self._off_link: BoundedTable[UUID, None] = BoundedTable(_MAX_KNOWN)
         """The nodes that were introduced by others, and whose broadcasts have not arrived since."""
-        self._timed: BoundedTable[UUID, tuple[bytes, float | None]] = BoundedTable(_MAX_CHALLENGES)
-        """The token of the last query to each node, and when it was first sent there; None once it is echoed."""
+        self._timed: BoundedTable[int, tuple[bytes, float | None]] = BoundedTable(_MAX_CHALLENGES)
+        """By `UUID.int`, the token of the last query, and when it was first sent there; None once it is echoed."""
         self._departed = DepartedNodes(_MAX_KNOWN)
         self._outgoing: list[tuple[Place, bytes]] = []
         self._content = b""
@@ -399,9 +399,9 @@ class Announcer:
 
     def _time_reply(self, notice: Notice, now: float) -> None:
         """Time the first echo of a token. A query that has one may be the answer to a broadcast instead."""
-        token, sent_at = self._timed.get(notice.uuid, (NO_TOKEN, None))
+        token, sent_at = self._timed.get(notice.uuid.int, (NO_TOKEN, None))
         if sent_at is not None and token == notice.echo:
-            self._timed[notice.uuid] = token, None
+            self._timed[notice.uuid.int] = token, None
             if not notice.flags & WANTS_REPLY:
                 self.listener.timed(notice.uuid, now - sent_at)
 
@@ -583,10 +583,10 @@ class Announcer:
 
     def _send_advertisement(self, uuid: UUID, place: Place, flags: int, echo: bytes, now: float) -> None:
         flags, content, token = flags | self._flags, self._content, self._tokens.current(now)
-        if flags & WANTS_REPLY and self._timed.get(uuid, (NO_TOKEN,))[0] != token:
-            self._timed[uuid] = token, now
+        if flags & WANTS_REPLY and self._timed.get(uuid.int, (NO_TOKEN,))[0] != token:
+            self._timed[uuid.int] = token, now
         room = wire.census_room(content, self._room)
-        if echo != NO_TOKEN and (census := self.census.census_for(uuid, place, room)):
+        if echo != NO_TOKEN and (census := self.census.census_for(uuid, place, room, now)):
             flags, content = flags | wire.HAS_CENSUS, content + wire.encode_census(census)
         self._post(uuid, place, self._body(wire.KIND_ADVERTISEMENT, flags, echo, content, now))
 

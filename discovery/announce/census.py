@@ -19,6 +19,8 @@ from .wire import USES_SEVERAL_LINKS, WANTS_CENSUS, Census, Notice
 
 _MAX_NODES = 1024
 """Maximum number of nodes whose request or census is remembered."""
+_LARGE_MESH, _REUSE_TIME = 16, 0.1
+"""A list of this many members is reused for so many seconds. Otherwise the start of a mesh would have cubic cost."""
 
 
 class CensusExchange:
@@ -39,10 +41,13 @@ class CensusExchange:
         self.members: Callable[[Place, bool], Sequence[UUID] | None] = lambda _place, _several: None
         self.on_census: Callable[[], None] = lambda: None
         self.links: set[str] = set()
-        self._requests: BoundedTable[UUID, int] = BoundedTable(_MAX_NODES)
+        self._requests: BoundedTable[int, int] = BoundedTable(_MAX_NODES)  # `UUID.int` hashes faster.
         self._received: BoundedTable[UUID, Census] = BoundedTable(_MAX_NODES)
         self._listed: set[int] = set()
         self._departed: set[int] = set()
+        self._members: dict[int, int] = {}
+        self._audience: object = None
+        self._reuse_until = -inf
 
     def request_flags(self, now: float) -> int:
         """Return the flags to add to this node's advertisements."""
@@ -51,22 +56,28 @@ class CensusExchange:
     def handle_request(self, notice: Notice) -> None:
         """Record whether the sender of an advertisement wants a census."""
         if notice.flags & WANTS_CENSUS:
-            self._requests[notice.uuid] = notice.flags
+            self._requests[notice.uuid.int] = notice.flags
         elif self._requests:
             self.drop_request(notice.uuid)
 
     def drop_request(self, uuid: UUID) -> None:
         """Send a node no census until it asks again."""
-        self._requests.pop(uuid, None)
+        self._requests.pop(uuid.int, None)
 
-    def census_for(self, uuid: UUID, place: Place, limit: int) -> Census | None:
+    def census_for(self, uuid: UUID, place: Place, limit: int, now: float) -> Census | None:
         """Return the census to send to a node, with at most `limit` fingerprints; None to send none."""
-        flags = self._requests.get(uuid, 0)
-        members = self.members(place, bool(flags & USES_SEVERAL_LINKS)) if flags and limit >= 0 else None
-        if members is None:
+        if not (flags := self._requests.get(uuid.int, 0)) or limit < 0:
             return None
-        others = [member for member in members if member.int != uuid.int]
-        return Census(len(others), tuple(map(fingerprint, others[max(0, len(others) - limit) :])))
+        several = bool(flags & USES_SEVERAL_LINKS)
+        audience = place.interface, place.relay, place.host * several
+        if audience != self._audience or now >= self._reuse_until:
+            if (members := self.members(place, several)) is None:
+                return None
+            self._audience, self._members = audience, {member.int: fingerprint(member) for member in members}
+            self._reuse_until = now + _REUSE_TIME * (len(members) >= _LARGE_MESH)
+        others = self._members.copy()
+        others.pop(uuid.int, None)
+        return Census(len(others), tuple(others.values())[max(0, len(others) - limit) :])
 
     def handle_census(self, notice: Notice, link: str, now: float) -> None:
         """Store the census in a verified member's notice, if any. `link` is empty if it is not a neighbour."""
@@ -84,6 +95,7 @@ class CensusExchange:
     def forget(self, uuid: UUID) -> None:
         """Stop expecting a node that has left."""
         self.drop_request(uuid)
+        self._members.pop(uuid.int, None)
         if fingerprint(uuid) in self._listed:
             self._departed.add(fingerprint(uuid))
 

@@ -18,7 +18,8 @@ from __future__ import annotations
 import enum
 from binascii import crc32
 from collections.abc import Mapping
-from struct import Struct
+from functools import lru_cache
+from struct import Struct, pack, unpack
 from types import MappingProxyType
 from typing import TYPE_CHECKING, TypeAlias
 from uuid import UUID
@@ -137,6 +138,12 @@ class Census(Value):
     fingerprints: tuple[int, ...]
 
 
+@lru_cache(2048)
+def uuid_of(raw: bytes) -> UUID:
+    """Return the UUID with these bytes. Creating one is slow, and so is comparing two that are merely equal."""
+    return UUID(bytes=raw)
+
+
 class Notice:
     """A datagram's header and still encoded content. One is created per datagram, so it is kept cheap.
 
@@ -151,7 +158,7 @@ class Notice:
 
     def __init__(self, head: tuple[int, int, bytes, int, bytes, bytes], content: bytes) -> None:
         self.kind, self.flags, raw, self.sequence, self.token, self.echo = head
-        self.uuid = UUID(bytes=raw)
+        self.uuid = uuid_of(raw)
         self.content, self.census = _split_census(content) if self.flags & HAS_CENSUS else (content, None)
 
     @property
@@ -195,7 +202,7 @@ def census_room(content: bytes, room: int) -> int:
 
 def encode_census(census: Census) -> bytes:
     """Return the bytes to append to an advertisement. They are read from the end."""
-    fingerprints = b"".join(map(_SHORT.pack, census.fingerprints))
+    fingerprints = pack(f"!{len(census.fingerprints)}H", *census.fingerprints)
     return fingerprints + _CENSUS_END.pack(min(census.count, 0xFFFF), len(census.fingerprints))
 
 
@@ -203,7 +210,7 @@ def _split_census(content: bytes) -> tuple[bytes, Census | None]:
     end = len(content) - _CENSUS_END.size
     if end < 0 or (start := end - _SHORT.size * content[-1]) < 0:
         raise ProtocolError("a census that is longer than its datagram")
-    fingerprints = tuple([value for (value,) in _SHORT.iter_unpack(content[start:end])])
+    fingerprints = unpack(f"!{content[-1]}H", content[start:end])
     return content[:start], Census(_CENSUS_END.unpack_from(content, end)[0], fingerprints)
 
 
@@ -253,6 +260,7 @@ def present_in(beacon: bytes) -> bytes:
     return beacon[4:20] if len(beacon) == _BEACON and beacon[20:] != _GOODBYE else b""
 
 
+@lru_cache(128)  # Meeting a node decodes its advertisement up to three times.
 def decode_advertisement(content: bytes) -> Advertisement:
     """Return the advertisement at the start of a notice's content. Raises ProtocolError if it is invalid."""
     fields = Fields(content, "an advertisement")

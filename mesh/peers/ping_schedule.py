@@ -14,11 +14,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import ceil, floor, inf
-from typing import NamedTuple
 from uuid import UUID
 
 from covey.discovery.beacon.pace import phase_of
 from covey.rtt import RttEstimator
+from covey.values import Value
 
 from ..peer import Timings
 from .record import ConnectionState, PeerRecord, PeerState
@@ -45,7 +45,7 @@ _MAX_SAMPLE = 1.6        # averages     at which a sample is capped, so that one
 # fmt: on
 
 
-class OwnIntervals(NamedTuple):
+class OwnIntervals(Value, gc=False):
     """This node's current intervals, in seconds."""
 
     announcement: float = 1.0

@@ -22,12 +22,12 @@ connection's key before any message arrives here (`may_claim`), and a HELLO with
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from functools import lru_cache
 from math import inf
 from uuid import UUID
 
 from msgspec.structs import replace
 
+from covey.discovery.announce.wire import uuid_of
 from covey.discovery.sighting import Sighting
 from covey.errors import ProtocolError
 from covey.rate_limits import RateLimits
@@ -189,7 +189,7 @@ class ZreCore:
         if len(identity) != IDENTITY_LENGTH or not identity.startswith(IDENTITY_PREFIX):
             self.malformed += 1
             return
-        uuid = _uuid_in(bytes(identity))
+        uuid = uuid_of(bytes(identity[1:]))
         if uuid.int == self._own.uuid.int:
             return
         try:
@@ -420,11 +420,6 @@ class ZreCore:
         for record in self.table.records.values():
             if record.is_connected and (record.speaks_covey or not record.is_ready or record.via != "beacon"):
                 self.outbound.send(record, Goodbye())
-
-
-@lru_cache(MAX_PEERS)
-def _uuid_in(identity: bytes) -> UUID:
-    return UUID(bytes=identity[1:])
 
 
 def _is_missing_change(record: PeerRecord, message: Message) -> bool:
