@@ -82,6 +82,10 @@ class NodeTopicHost(TopicHost):
         # Nodes that are not reached yet may subscribe, too.
         return [*peers, *self._connections.arrivals.expected()]
 
+    def may_subscribe(self, uuid: UUID) -> bool:
+        record = self._connections.table.records.get(uuid)
+        return record is not None and record.is_ready and not record.has_no_subscriptions
+
     def announce_publishing(self) -> None:
         self._connections.announce(is_silent=False)
 

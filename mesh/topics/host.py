@@ -77,6 +77,10 @@ class TopicHost:
         """Return the peers that announce at least one subscription."""
         return ()
 
+    def may_subscribe(self, uuid: UUID) -> bool:
+        """Whether a node is a peer, even an evasive one, that has not ended its subscriptions."""
+        return False
+
     def announce_publishing(self) -> None:
         """Announce that this node publishes, so that subscribers connect to it."""
 

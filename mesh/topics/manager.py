@@ -181,16 +181,16 @@ class Topics:
     async def drain(self) -> None:
         """Before leaving, wait until subscribers have the `wait=True` messages, for as long as they make progress."""
 
-        def is_reconnecting() -> bool:
+        def count_reconnecting() -> int:
             away = {absence.node for absence in self.publisher.table.away.values() if absence.got_reliable}
             away -= {
                 subscriber.node
                 for subscriber in self.publisher.table.subscribers.values()
                 if subscriber.patterns
             }
-            return bool(away) and any(uuid.bytes in away for uuid in self._host.subscribing_peers())
+            return sum(self._host.may_subscribe(UUID(bytes=node)) for node in away if len(node) == 16)
 
-        await self.publisher.drain(is_reconnecting)
+        await self.publisher.drain(count_reconnecting)
 
     def forget(self, topic: str) -> None:
         """Delete the kept values and the last words of a topic."""

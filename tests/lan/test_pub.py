@@ -30,6 +30,8 @@ async def test_a_subscriber_that_dies_makes_it_fail_although_another_gets_every_
     while not first.done():
         await pub.write("early\n")
         await asyncio.wait([first], timeout=0.2)
+    await pub.write("live\n")  # So far, a subscriber that connected late may have got only replayed lines.
+    await doomed.read_until("live")
     doomed.kill()
     await pub.write("late\n")
     await healthy.read_until("late")

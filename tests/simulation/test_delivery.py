@@ -155,3 +155,26 @@ async def test_a_subscription_that_opens_as_the_connection_breaks_gets_nothing_t
     pair.subscriber.host.reset_connections()
     assert await pair.check() == 0
     assert [message.topic for message in received].count("t/kept") == 1
+
+
+@pytest.mark.parametrize("delay", [0.0, "until it is evasive", 3.0])
+@pytest.mark.parametrize("is_killed", [True, False])
+@simulated
+async def test_a_leaving_publisher_counts_a_subscriber_that_died_but_not_one_that_left(
+    world, is_killed, delay
+):
+    lan = world.link()
+    publisher, subscriber = [await world.host(name, lan).start_node() for name in ("publisher", "subscriber")]
+    await subscriber.enter(subscriber.call(subscriber.node.subscribe, "t"))
+    await publisher.run(publisher.node.wait_subscribed("t"))
+    await publisher.run(publisher.node.publish("t", 1, wait=True))
+    socket, uuid = publisher.node._running.topics.publisher, subscriber.node.uuid
+    await asyncio.sleep(1)
+    subscriber.kill() if is_killed else await subscriber.exit()
+    if isinstance(delay, str):
+        await until(lambda: not publisher.node._running.connections.table.is_alive(uuid), interval=0.002)
+    else:
+        await asyncio.sleep(delay)
+    await publisher.run(publisher.node.publish("t", 2, wait=True))
+    await publisher.exit()
+    assert socket.lost_receivers == is_killed
