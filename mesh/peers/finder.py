@@ -401,12 +401,13 @@ class Finder:
             if number == _MAX_LINK_QUERIES:
                 self.forget(uuid)
             return
-        if now > expires_at and (is_dead or not elsewhere or self._has_hub or self._reported_at > expires_at):
+        has_backend = (self._has_hub or self._reported_at > expires_at) and not path.is_manual
+        if now > expires_at and (is_dead or not elsewhere or has_backend):
             _log.debug("%s: given up until it is reported again", uuid)
             self.retries.find.cancel(uuid)
             return
         # A node that returns to a hub is reported from there, so only other cases need frequent attempts.
-        if not is_dead and (is_suggested or not self._has_hub):
+        if not is_dead and (is_suggested or path.is_manual or not self._has_hub):
             self.retries.find.hasten(uuid, now + _URGENT_RETRY)
         _log.debug("%s: attempt %d to find it again", uuid, number)
         if path.is_indirect and uuid not in self._table.records:

@@ -98,6 +98,8 @@ class Path:
 
     sightings: tuple[Sighting, ...] = ()
     """One for each of its endpoints, the newest first."""
+    is_manual = False
+    """Whether the application has named it, so that no backend will report it again."""
     on_link: Place | None = None
     """Its address on the link, if it was last heard there."""
     lost_at = reported_at = -inf
@@ -182,6 +184,7 @@ class Path:
         others = [other for other in self.sightings if other.endpoint != sighting.endpoint]
         brief = Sighting(self.uuid, sighting.via, sighting.endpoint, sighting.public_key)
         self.sightings = (brief, *others)[:_MAX_SIGHTINGS]
+        self.is_manual |= sighting.via == "manual"
 
     def reported(self, now: float) -> None:
         """Record a hint that it is alive."""

@@ -128,6 +128,25 @@ async def test_a_mesh_heals_after_a_long_outage(world, layout, seed_is):
     await mesh.call_each_other()
 
 
+@simulated
+async def test_members_with_separate_seeds_that_were_connected_by_hand_heal_after_a_long_outage(world):
+    mesh = Mesh(world, "routed", seeds=2)
+    for host in mesh.seed_hosts:
+        await mesh.start_seed(host)
+        await mesh.add(gossip_connect=[host.name])
+    left, right = mesh.members
+    world.cut(mesh.seed_hosts[0], [right.host, mesh.seed_hosts[1]])
+    world.cut(mesh.seed_hosts[1], left.host)
+    await asyncio.sleep(3)
+    far = peer_of(mesh.seeds[1], right)
+    await left.run(left.node.connect(far.endpoint, uuid=far.uuid))
+    await mesh.heals()
+    with world.cut(left.host, right.host):
+        await asyncio.sleep(480)
+    await mesh.heals()
+    await mesh.call_each_other()
+
+
 @pytest.mark.parametrize(("restarted", "seed"), [*(("seed", seed) for seed in range(4)), ("gateway", 0)])
 @simulated
 async def test_two_lans_with_one_gateway_each_outlast_a_restart(world, restarted, seed):
