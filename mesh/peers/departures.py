@@ -88,7 +88,7 @@ class Departures:
         is_peer = record is not None and record.is_ready
         if via in _EXPIRING and state is ConnectionState.UP:
             return is_certain
-        if via == "mdns" and is_peer and state is ConnectionState.NONE:
+        if via == "mdns" and is_peer and state is not ConnectionState.LOST:
             return False  # A record that was not renewed in time proves nothing.
         if record is not None and is_peer and _needs_verifying(record, via, is_forgeable=is_forgeable):
             self.verify(uuid, now)
@@ -177,9 +177,8 @@ class Departures:
 
         Its last pings arrive on another socket and may be read after the goodbye, and a busy peer closes its port late.
         """
-        return record.leaving.confirm_at < inf or now < record.leaving.said_at + _MEMORY * self._interval(
-            record
-        )
+        leaving = record.leaving
+        return leaving.confirm_at < inf or now < leaving.said_at + _MEMORY * self._interval(record)
 
     def _probe(self, record: PeerRecord) -> None:
         record.leaving.reprobe_at = inf
@@ -234,4 +233,4 @@ def _needs_verifying(record: PeerRecord, via: str, *, is_forgeable: bool) -> boo
         return is_forgeable
     if record.is_broken:
         return record.speaks_covey and via != "tipc"
-    return via == "beacon" and (record.speaks_covey or is_forgeable)
+    return is_forgeable or (via == "beacon" and record.speaks_covey)

@@ -615,6 +615,17 @@ def test_a_forged_goodbye_does_not_remove_a_peer_that_answers() -> None:
     assert a.names() == {"b"}
 
 
+@pytest.mark.parametrize("via", ["beacon", "etcd", "mdns"])
+def test_an_expired_or_forged_record_does_not_remove_a_peer_that_is_being_reconnected(via: str) -> None:
+    a, b, net = met()
+    a.core.connector.lost(b.uuid, net.now)
+    a.core.connector.moved(b.uuid, b.endpoint, net.now)
+    a.sighted(b.sighting(endpoint=None, via=via), net.now)
+    net.settle()
+    net.pass_time(2.0)
+    assert Exited not in map(type, a.take())
+
+
 def test_an_unauthenticated_goodbye_applies_if_the_peer_stays_silent() -> None:
     a, b, net = met()
     a.sighted(b.sighting(endpoint=None), net.now)
