@@ -113,11 +113,8 @@ class Dialer:
             return Evidence.SILENT
         if (plan := self._dialing.plan_probe(record)).at_port:
             found, plan = await at_port(), self._dialing.plan_probe(record)
-            if (
-                found is Evidence.REFUSED
-                and plan.asks_hubs
-                and await self.is_at_hub(uuid, asks_peers=plan.asks_peers)
-            ):
+            asks_hubs = found is Evidence.REFUSED and plan.asks_hubs
+            if asks_hubs and await self.is_at_hub(uuid, asks_peers=plan.asks_peers):
                 self._dialing.found_at_hub(record)
                 return Evidence.ACCEPTS
             return found
@@ -152,11 +149,8 @@ class Dialer:
                     asking.result()
                     return Evidence.GREETS
                 is_confirmable = (client := self.driver.relays) is not None and client.hubs_confirm_notices
-                if (
-                    is_confirmable
-                    and not record.silence.is_open
-                    and self._dialing.plan_probe(record).is_silent
-                ):
+                is_unconfirmed = is_confirmable and not record.silence.is_open
+                if is_unconfirmed and self._dialing.plan_probe(record).is_silent:
                     interim(Evidence.SILENT)
         except OSError:
             # A hub that does not know the peer proves nothing: either of them may be reconnecting.
@@ -225,9 +219,8 @@ class _PeerTransport:
         sock = None
         try:
             sock = await self._direct.dial(endpoint, options)
-            if (query := self._dialing.owner_query(self._uuid, self._direct_at)) and await has_other_owner(
-                *query
-            ):
+            query = self._dialing.owner_query(self._uuid, self._direct_at)
+            if query and await has_other_owner(*query):
                 raise ConnectionRefusedError("another node has its port")
         except BaseException:
             failed.set()

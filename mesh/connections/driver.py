@@ -182,11 +182,8 @@ class PeerDriver(MembershipHost, ABC):
             from covey.discovery.relay.client import RelayClient
             from covey.discovery.relay.wire import Unsealed
 
-            uuid, trust, datagrams = (
-                self._config.uuid,
-                self._config.trust,
-                self.membership.use_hubs().datagrams,
-            )
+            uuid, trust = self._config.uuid, self._config.trust
+            datagrams = self.membership.use_hubs().datagrams
             sealing, is_peer = Unsealed() if trust is None else trust.requests(), self.table.__contains__
             self.relays = RelayClient(
                 uuid, sealing, lambda: self._ports.port, self.adopt, self.answers, is_peer, datagrams

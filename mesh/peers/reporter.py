@@ -57,9 +57,8 @@ class FailureReporter:
 
     def stall_grace(self, record: PeerRecord) -> float:
         """Return the seconds until a neighbour whose port accepts connections is reported, unless it answers."""
-        return (_STALL_GRACE if len(self._ring.members) > _LARGE_RING else RETRY) * self._schedule.interval(
-            record
-        )
+        intervals = _STALL_GRACE if len(self._ring.members) > _LARGE_RING else RETRY
+        return intervals * self._schedule.interval(record)
 
     def departed(self, record: PeerRecord, now: float) -> None:
         """Plan to report a former neighbour to everyone, unless it has returned by then."""

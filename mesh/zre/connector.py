@@ -59,9 +59,7 @@ class Connector:
         """Add a new record, connect to its node and send HELLO; `session` is the peer's, if this answers its HELLO."""
         candidates = [other for other in self._table.records.values() if other.state is PeerState.SIGHTED]
         if len(candidates) >= MAX_CANDIDATES:
-            unreached = (
-                other for other in candidates if other.connection.state is ConnectionState.CONNECTING
-            )
+            unreached = (one for one in candidates if one.connection.state is ConnectionState.CONNECTING)
             self._table.drop(next(unreached, candidates[0]))
         self._table.add(record)
         self._table.detector.watch(record, now)
@@ -103,9 +101,7 @@ class Connector:
         if record is None or record.connection.state is not ConnectionState.UP:
             return
         if not record.is_ready:
-            self._table.drop(
-                record
-            )  # Our HELLO may have been lost with the connection, and later messages need it.
+            self._table.drop(record)  # Our HELLO may have been lost with the connection.
             return
         self._change(record, ConnectionState.LOST, now)
         if self._table.departures.connection_lost(record, now):
@@ -197,9 +193,8 @@ class Connector:
         """Return when to try the next endpoint for a connection that is not established yet, or infinity."""
         if record.connection.state is not ConnectionState.CONNECTING or len(record.endpoints.candidates) == 1:
             return inf
-        return record.connection.since + self._timings.retry * (
-            1 << min(record.endpoints.rounds, _MAX_DOUBLINGS)
-        )
+        doublings = min(record.endpoints.rounds, _MAX_DOUBLINGS)
+        return record.connection.since + self._timings.retry * (1 << doublings)
 
     def handle_timeout(self, now: float) -> None:
         """Try further endpoints, check idle connections, and act on checks that have timed out."""

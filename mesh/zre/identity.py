@@ -90,11 +90,9 @@ class OwnNode(Value):
 
     def source_address(self, endpoint: str) -> str:
         """Return the address of this node from which it reaches a peer's endpoint; empty in a TIPC cluster."""
-        return (
-            ""
-            if endpoint.startswith(TIPC)
-            else self.address_towards(parse_tcp(endpoint, for_bind=False).host)
-        )
+        if endpoint.startswith(TIPC):
+            return ""
+        return self.address_towards(parse_tcp(endpoint, for_bind=False).host)
 
     def _at(self, endpoint: str, port: int) -> str:
         return f"tcp://{TcpAddress(self.source_address(endpoint), port)}"
