@@ -36,7 +36,8 @@ _MAX_NOTIFIED = 256
 """Maximum peers notified of a new address; the rest notice it within a minute."""
 _TIMING_LIMIT = (0.1, 4.0)
 """Rate per second and burst of the pings that repeat a single slow round trip. A busy start leaves many of those."""
-_MAX_TIMINGS = 6
+_MAX_DOUBLINGS = 5
+"""The pause between those pings starts at 2 s, and doubles up to this power of two."""
 
 
 class Membership(AnnouncementListener):
@@ -267,11 +268,13 @@ class Membership(AnnouncementListener):
     def _time_again(self, record: PeerRecord, now: float) -> None:
         """Measure a slow round trip again, with backoff, because it may have been a passing overload."""
         count = len(record.path.round_trips)
-        is_due = count < _MAX_TIMINGS and now > record.path.timed_at + 2**count
-        # While most handshakes are slow, the overload has not passed, and pings would only prolong it.
-        if not is_due or self.announcer.rtt.delay(now) > 0:
-            return
-        if record.health.is_neighbour or count > 1 or self._timing_limit.take(now):
+        due = record.path.timed_at + 2 ** min(count, _MAX_DOUBLINGS)
+        if now <= due:
+            if 1 < count < _MAX_DOUBLINGS and not (record.health.is_neighbour or record.health.steadiness):
+                self._detector.ping([record], due)  # In a large mesh, it may not be heard for a minute.
+        elif self.announcer.rtt.delay(now) > 0:
+            return  # While most handshakes are slow, the overload has not passed, and pings would only prolong it.
+        elif record.health.is_neighbour or count > 1 or self._timing_limit.take(now):
             record.path.timed(None, now)
             self.announcer.time_round_trip(record.uuid, now)
 

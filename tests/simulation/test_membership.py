@@ -345,6 +345,18 @@ async def test_timeouts_follow_the_round_trip_time_of_each_peer(world, layout, r
     assert "far" not in [report.peer for report in mesh.exits]
 
 
+@simulated
+async def test_timeouts_shrink_again_once_a_path_is_no_longer_slow(world):
+    mesh = await Mesh(world, "link").start(7)  # Not all of them are neighbours, which ping each other anyway.
+    host = world.host("roaming", mesh.new_link())
+    with world.delay(1.0, lambda packet, receiver: host in (receiver, packet.sender)):
+        roaming = await mesh.add(host)
+        await asyncio.sleep(110)
+    await asyncio.sleep(40)
+    host.interface.loss = 1
+    await mesh.loses(roaming, 4.2)
+
+
 @pytest.mark.parametrize("layout", ["link", "routed"])
 @simulated
 async def test_a_busy_peer_is_kept_on_a_path_that_has_become_slow(world, layout):
