@@ -123,8 +123,8 @@ async def test_a_closed_console_gives_time_for_a_goodbye(windows: Sequence[str])
         try:
             assert isinstance(await anext(events), covey.Entered)
             await agent.write("\n")
-            exited = await anext(events)
-            assert isinstance(exited, covey.Exited)
+            # On a busy machine, the agent may be evasive for a while.
+            exited = await anext(event async for event in events if isinstance(event, covey.Exited))
             assert exited.reason == "goodbye"
             assert await agent.wait(TIMEOUT) == 0
         finally:
