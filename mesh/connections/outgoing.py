@@ -124,6 +124,7 @@ class OutgoingConnection:
         self._retransmissions = 0
         """The number of queued messages that are retransmissions."""
         self._dealer: _PeerDealer | None = None
+        self._task: asyncio.Task[None] | None = None
         self._was_up = False
         self._is_up = False
         self._closed = False
@@ -252,9 +253,10 @@ class OutgoingConnection:
 
     @property
     def has_unsent(self) -> bool:
-        """Whether the kernel has yet to accept some messages."""
+        """Whether the kernel has yet to accept some messages. It never will once `asyncio.run` has cancelled `run`."""
         pipe = self._dealer.pipe if self._dealer is not None else None
-        return bool(self._queue or (pipe is not None and pipe.unsent))
+        is_cancelled = self._task is not None and self._task.cancelled()
+        return not is_cancelled and bool(self._queue or (pipe is not None and pipe.unsent))
 
     @property
     def is_unreached(self) -> bool:
@@ -275,6 +277,7 @@ class OutgoingConnection:
 
         Cancel: closes at once.
         """
+        self._task = asyncio.current_task()
         if self._dealer is not None:
             self.redial(self.endpoint)
         while not self._closed:

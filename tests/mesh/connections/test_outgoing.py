@@ -43,6 +43,16 @@ def connection_to(endpoint: str, link: Link, **options: float) -> OutgoingConnec
     return OutgoingConnection(b"\x01me", None, endpoint, link.on_up, link.on_lost, **options)
 
 
+async def test_nobody_waits_for_the_messages_of_a_cancelled_connection(router: tuple[Router, str]) -> None:
+    connection = connection_to(router[1], link := Link())
+    running = asyncio.create_task(connection.run())
+    await link.up.wait()
+    running.cancel()
+    await asyncio.wait([running])
+    connection.post([b"0", b"x"])
+    assert not connection.has_unsent
+
+
 async def test_messages_queued_before_connecting_arrive_first(router: tuple[Router, str]) -> None:
     socket, endpoint = router
     connection = connection_to(endpoint, Link())
