@@ -35,13 +35,14 @@ class SendQueue:
         frames, published: the total number of frames and of messages added.
         taken, completed: the number of frames and of messages that have been consumed completely.
         size: the size in bytes of the remaining frames.
+        offset: the bytes of the first one that have been consumed.
     """
 
     def __init__(self) -> None:
         self._entries: deque[Entry] = deque()
         self._buffers: deque[bytes | memoryview] = deque()
         """The remainder of the first entry, if it was partly taken."""
-        self.frames = self.published = self.taken = self.completed = self.size = 0
+        self.frames = self.published = self.taken = self.completed = self.size = self.offset = 0
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -72,6 +73,7 @@ class SendQueue:
         self.taken += 1
         self.completed += entry.messages
         self.size -= entry.size
+        self.offset = 0
         return entry
 
     def take(self, room: int, end: int) -> tuple[list[bytes | memoryview], list[Entry]]:
@@ -89,6 +91,7 @@ class SendQueue:
                 part = view[:room]
             parts.append(part)
             room -= len(part)
+            self.offset += len(part)
             if not buffers:
                 completed.append(self._pop())
         return parts, completed

@@ -88,7 +88,7 @@ class FeedSender:
         queue: the frames that have not been sent yet.
         output: frames for the members' connections, in order.
         is_held: whether the last tick found some members holding up the others.
-        is_current: set by the owner while the queue is young, so that saving reports matters more than speed.
+        is_current: set by the owner while the queue is young and it reads reports promptly, so that fewer will do.
     """
 
     def __init__(self, feed: int, size: int, sealer: Sealer | None) -> None:
@@ -276,6 +276,11 @@ class FeedSender:
         """Whether all members have all frames."""
         return not (self.queue or self._held)
 
+    @property
+    def is_at_rest(self) -> bool:
+        """Whether the latest report cannot have made a datagram due: there is none, or other reports are missing."""
+        return not self._wants_probe and (not self.queue or bool(self._full))
+
     # -- datagrams
 
     def next_datagrams(self, *, has_room: bool = True) -> bytes | None:
@@ -305,15 +310,18 @@ class FeedSender:
     @property
     def _record_end(self) -> int:
         """The number after the last datagram that the next record may need."""
-        return self._next + min(
-            MAX_PIECES, (self.queue.size + _MAX_FRAMING * len(self.queue)) // self.size + 3
-        )
+        queue = self.queue
+        remaining = max(0, queue.size - queue.offset) + _MAX_FRAMING * len(queue)
+        return self._next + min(MAX_PIECES, remaining // self.size + 3)
 
     @property
     def _ask_step(self) -> int:
         """The datagrams between requests for reports. Asking only once per window leaves the link idle meanwhile."""
-        is_large = self.queue.size > self._window * self.size
-        return self._window - MAX_PIECES + 1 if self.is_current and is_large else self._window // 2
+        window = self._window
+        if not self.is_current:
+            return window // 2
+        is_large = self.queue.size > window * self.size
+        return window - MAX_PIECES + 1 if is_large else min(window * 3 // 4, window - MAX_PIECES)
 
     def _members_without_room(self) -> set[Member]:
         end = self._record_end

@@ -359,8 +359,10 @@ class MulticastFeed:
         self._acknowledge(is_held=False)
         if is_unblocked:
             self.send()  # The program may block the event loop before its next iteration.
-        else:
-            self.write_output()
+            return
+        self.write_output()
+        # Reports come one by one, so an attempt to send after each would be a large part of the feed's cost.
+        if self._is_loaded or self._yields or self._timer is None or not self.sender.is_at_rest:
             self._send_soon()
 
     def write_output(self) -> None:
@@ -453,7 +455,7 @@ class MulticastFeed:
         if self._must_move:
             # A switch would go on flooding the port of a former member for seconds, or for as long as it is stopped.
             self._move(int.from_bytes(os.urandom(4)))
-        sender.is_current = sender.queue.age(now) < _CURRENT_FOR
+        sender.is_current = sender.queue.age(now) < _CURRENT_FOR and not self._is_loop_slow
         socket, has_room = self._socket, not self._yields and now >= self._moving_until
         while not socket.is_blocked and (datagrams := sender.next_datagrams(has_room=has_room)):
             sent += len(datagrams)

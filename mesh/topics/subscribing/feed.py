@@ -155,7 +155,8 @@ class FeedReader:
             _log.info("receiving topics from %s over TCP: %s", self._pipe.address, error)
             receiver.leave(Status.CANNOT_JOIN)
         else:
-            receiver.window = min(self._socket.capacity * 7 // 8, MAX_WINDOW)
+            # The rest is for heartbeats and probes. Linux's default buffer then holds four full records.
+            receiver.window = min(self._socket.capacity * 31 // 32, MAX_WINDOW)
 
     def _on_readable(self, _sock: socket.socket) -> None:
         if self._is_blocked():

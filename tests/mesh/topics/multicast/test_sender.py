@@ -7,7 +7,17 @@ import tracemalloc
 import pytest
 
 from covey.mesh.topics.multicast.member import Failure
-from covey.mesh.topics.multicast.wire import MAX_AHEAD, MIN_WINDOW, Report, Status, as_missed, rest_as_missed
+from covey.mesh.topics.multicast.wire import (
+    ASK,
+    DATAGRAM,
+    HEARTBEAT,
+    MAX_AHEAD,
+    MIN_WINDOW,
+    Report,
+    Status,
+    as_missed,
+    rest_as_missed,
+)
 from tests.mesh.topics.multicast.simulation import Simulation, split
 
 SIZES = (0, 30, 1024, 1400, 5000, 20_000, 70_000, 200_000)
@@ -146,6 +156,19 @@ def test_the_feed_keeps_the_pace_of_slow_members_without_loss():
     feed.finish()
     assert len(feed.admitted) == 4
     assert feed.wire_bytes < 1.05 * 20 * 200_000
+
+
+@pytest.mark.parametrize(("size", "count", "most"), [(65_536, 30, 11), (1_000_000, 2, 9)])
+def test_a_current_feed_asks_for_few_reports_with_small_socket_buffers(size, count, most):
+    feed = Simulation(1, window=178).start()
+    feed.stream(10, 65_536)
+    feed.sender.is_current = True
+    feed.sent.clear()
+    feed.stream(count, size, steps=7)
+    flags = [DATAGRAM.unpack_from(split(data)[-1])[2] for data in feed.sent]
+    assert sum(bool(flag & ASK) for flag in flags) <= most
+    assert not any(flag & HEARTBEAT for flag in flags)
+    feed.finish()
 
 
 def test_a_member_with_heavy_loss_returns_to_its_connection():
