@@ -282,6 +282,7 @@ def never_blocks() -> Iterator[None]:
         for function in blockbuster.functions.values():
             function.can_block_in("environment.py", "resolve_trust")
             function.can_block_in("member_files.py", ("memberships", "stores"))
+            function.can_block_in("messaging/waiting.py", "resume")  # The test's own task continues in it.
         yield
 
 
