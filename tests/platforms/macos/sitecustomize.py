@@ -214,9 +214,10 @@ def set_limit(what: int, limits: tuple[int, int]) -> None:
     resource.setrlimit(what, (limits[0], resource.getrlimit(what)[1]))
 
 
-def usage_of(who: int) -> SimpleNamespace:
-    """Return the peak memory use in bytes; Linux reports KiB."""
-    return SimpleNamespace(ru_maxrss=resource.getrusage(who).ru_maxrss * 1024)
+def usage_of(_who: int) -> SimpleNamespace:
+    """Return this program's peak memory use in bytes. Linux's `getrusage` would report its parent's, if higher."""
+    with open("/proc/self/status") as file:
+        return SimpleNamespace(ru_maxrss=int(re.findall(r"VmHWM:\s*(\d+)", file.read())[0]) * 1024)
 
 
 HAS: dict[str, dict[str, Any]] = {
