@@ -326,7 +326,8 @@ class MulticastFeed:
         if subscriber.was_cut_off and not slot.is_connected:
             subscriber.in_transit += sum(entry.messages for entry in self.sender.unacknowledged(member))
         is_slow = member.is_reached and member.failure in SLOWNESS
-        self._must_move |= member.has_joined and slot.is_connected
+        # One that has not answered yet will still read the offer, and join the group.
+        self._must_move |= slot.is_connected
         if member.holding:
             self.pace.begin_recovery()
         skips = subscriber.conflates if is_slow and subscriber.latest else None
