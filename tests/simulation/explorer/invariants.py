@@ -239,7 +239,7 @@ class Invariants:
             try:
                 await node.wait_for_listeners(timeout=10)
             except TimeoutError as error:
-                self._fail("listeners", f"{run.name} waits in vain: {error}")
+                self._fail("listeners", f"{run.name} waits without success: {error}")
             try:
                 await node.flush(timeout=20)
             except TimeoutError as error:
