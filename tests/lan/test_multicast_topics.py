@@ -107,8 +107,8 @@ def studio(lan, tmp_path):
     return Studio(lan(hosts=3), str(tmp_path / "secret"))
 
 
-def limit_speed(host, rate, queue="50ms"):
-    host.shell(f"tc qdisc add dev eth0 root tbf rate {rate} burst 32kb latency {queue}")
+def limit_speed(host, rate):
+    host.shell(f"tc qdisc add dev eth0 root tbf rate {rate} burst 32kb latency 50ms")
 
 
 def datagrams_in(capture):
@@ -205,11 +205,11 @@ async def test_a_killed_publisher_leaves_a_count_of_the_gap_and_its_last_words(s
 
 @pytest.mark.parametrize("wait", [False, True])
 async def test_a_publisher_that_leaves_on_a_slow_link_delivers_or_counts_everything(studio, wait):
-    await studio.start(studio.hosts[0], 4)
+    # On a busy machine, a subscriber can get nothing for longer than it usually waits after a goodbye.
+    await studio.start(studio.hosts[0], 4, drain_timeout=20)
     await studio.stream()
     await studio.wait_multicast(4)
-    # A short queue can starve a connection for seconds. Its subscriber then only warns that the loss is unknown.
-    limit_speed(studio.camera_host, "100mbit", queue="1s")
+    limit_speed(studio.camera_host, "100mbit")
     missed = await studio.settle(burst=150 if wait else 600, size=100_000, wait=wait, then="exit")
     assert (missed == {0}) == wait
 

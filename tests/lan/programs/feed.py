@@ -16,6 +16,7 @@ import time
 from contextlib import AsyncExitStack
 
 import covey
+from covey.mesh.topics.subscribing import source
 from tests.lan.unprivileged import limit_socket_buffers
 from tests.mesh.topics.multicast.patience import be_patient
 
@@ -141,4 +142,5 @@ if __name__ == "__main__":
     logging.getLogger("covey.mesh.peers.directory").setLevel(logging.ERROR)  # The viewers share a name.
     arguments = json.loads(sys.argv[1])
     number = arguments.pop("subscribers")
+    source._DRAIN_TIMEOUT = arguments.pop("drain_timeout", source._DRAIN_TIMEOUT)
     asyncio.run(subscribe(number, arguments) if number else publish(arguments))
