@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import logging
 import multiprocessing
 import os
@@ -109,6 +110,7 @@ def main():
     import_covey()
     for name in options.undo:
         bring_back(name)
+    gc.freeze()  # A collection would make each forked process copy the memory that it shares.
     outcomes = []
     processes = 1 if options.timeline else options.processes
     with multiprocessing.get_context("fork").Pool(processes, maxtasksperchild=1) as pool:

@@ -37,7 +37,27 @@ class _Task(asyncio.Task):
         return self._number
 
 
-class _SocketHandle(asyncio.Handle):
+class _Handle(asyncio.Handle):
+    """A handle without the debug mode, which makes up much of the cost of asyncio's."""
+
+    __slots__ = ()
+    _repr = _source_traceback = None
+
+    def __init__(self, callback, arguments, loop, context=None):
+        self._callback, self._args, self._loop = callback, arguments, loop
+        self._context = copy_context() if context is None else context
+        self._cancelled = False
+
+    def cancel(self):
+        self._cancelled = True
+        self._callback = self._args = None
+
+
+class _SocketHandle(_Handle):
+    __slots__ = ()
+
+
+class _TimerHandle(_Handle, asyncio.TimerHandle):
     __slots__ = ()
 
 
@@ -69,7 +89,7 @@ class Loop(BaseSelectorEventLoop):
     def call_soon(self, callback, *arguments, context=None):
         if self._closed:
             raise RuntimeError("Event loop is closed")
-        self._ready.append(handle := asyncio.Handle(callback, arguments, self, context))
+        self._ready.append(handle := _Handle(callback, arguments, self, context))
         return handle
 
     def schedule(self, when, function, *arguments):
@@ -77,9 +97,13 @@ class Loop(BaseSelectorEventLoop):
         heappush(self._events, (when, next(self.numbers), function, arguments))
 
     def call_at(self, when, callback, *arguments, context=None):
-        timer = asyncio.TimerHandle(when, callback, arguments, self, context)
+        timer = _TimerHandle(callback, arguments, self, context)
+        timer._when = when
         heappush(self._events, (when, next(self.numbers), None, timer))
         return timer
+
+    def call_later(self, delay, callback, *arguments, context=None):
+        return self.call_at(self.now + delay, callback, *arguments, context=context)
 
     def timers(self):
         return [timer for _, _, function, timer in self._events if function is None and not timer.cancelled()]
@@ -94,10 +118,8 @@ class Loop(BaseSelectorEventLoop):
         self._iterations += 1
         if self._iterations % _COLLECT_INTERVAL == 0:
             gc.collect(0)
-        timers = self._advance()
-        ready = self._ready
-        ready.extend(timers)
-        computed = {}
+        ready, computed = self._ready, {}
+        ready += self._advance()
         for _ in range(len(ready)):
             handle = ready.popleft()
             if handle._cancelled:

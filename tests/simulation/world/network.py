@@ -5,7 +5,7 @@ Unless a packet has to queue, its whole way is computed when it is sent, so that
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from functools import lru_cache
 
 TCP, UDP, ICMP = "tcp", "udp", "icmp"
@@ -139,7 +139,7 @@ class Network:
     def __init__(self, loop, random):
         self.rules = []
         self.taps = []
-        self.packets = Counter()
+        self.packets = defaultdict(int)
         self._loop = loop
         self._random = random.random
 

@@ -22,6 +22,8 @@ def import_covey():
             if not any(word in module.name for word in _NOT_SIMULATED):
                 with suppress(ImportError):
                     importlib.import_module(module.name)
+    for module in covey_modules():  # Forked processes inherit the cache.
+        _functions_with_defaults(module)
 
 
 def covey_modules():

@@ -70,6 +70,9 @@ def _replace_clocks(patches, loop):
 
         patches.replace(time, name, call)
 
+    def monotonic(real=time.monotonic):  # It is called too often to go through `replace`.
+        return loop.now if get_ident() == thread and not loop._closed else real()
+
     def monotonic_ns():
         loop.now += 1e-8  # Consecutive timestamps differ on a real machine.
         return int(loop.now * 1e9)
@@ -84,9 +87,10 @@ def _replace_clocks(patches, loop):
         else:
             loop.thread_time += seconds
 
-    for name in ("monotonic", "perf_counter"):
-        replace(name, loop.time)
-        replace(f"{name}_ns", monotonic_ns)
+    patches.replace(time, "monotonic", monotonic)
+    replace("perf_counter", loop.time)
+    replace("monotonic_ns", monotonic_ns)
+    replace("perf_counter_ns", monotonic_ns)
     replace("clock_gettime", lambda clock: time_ns() / 1e9 if clock == time.CLOCK_REALTIME else loop.now)
     replace("time", lambda: time_ns() / 1e9)
     replace("time_ns", time_ns)

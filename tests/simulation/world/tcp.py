@@ -10,7 +10,8 @@ import socket
 from collections import deque
 from math import inf
 from socket import IPPROTO_TCP, SO_RCVBUF, SOL_SOCKET
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from .network import TCP, Packet, subnet_of
 from .sockets import ANY
@@ -30,7 +31,7 @@ _ARP_TIMEOUT = 3.0
 _FIN_WAIT = 60.0
 
 
-class Segment(NamedTuple):
+class Segment(Struct, frozen=True, gc=False):
     kind: str
     sequence: int
     acknowledged: int
@@ -271,8 +272,10 @@ class Connection:
     def _restart_retransmission(self):
         timeout = min((_MIN_TIMEOUT + self._round_trip) * 2 ** min(self.retries, 10), _MAX_TIMEOUT)
         # Linux does not retransmit a segment that is still waiting for the interface.
-        left_at = next((at for at, sequence in self._leaving if sequence >= self._acknowledged), 0.0)
-        timeout += max(0.0, left_at - self._loop.now)
+        for left_at, sequence in self._leaving:
+            if sequence >= self._acknowledged:
+                timeout += max(0.0, left_at - self._loop.now)
+                break
         self._retransmit_at = min(self._loop.now + timeout, max(self._give_up_at(), self._loop.now + 1e-3))
         if self._retransmit_at < self._timer_at:
             self.set_timer()
