@@ -30,7 +30,7 @@ from uuid import UUID
 from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
 from covey.system.readers import socket_watcher
-from covey.system.sockets import keep_alive, open_socket
+from covey.system.sockets import keep_alive, open_socket, set_user_timeout
 from covey.transports.lookup import lookup
 from covey.unexpected import contained
 
@@ -53,6 +53,8 @@ _GREETING_START = b"\xff"
 """The first byte of ZMTP. A port that also accepts relay messages waits for it before greeting."""
 _KEEPALIVE = {"idle": 1, "interval": 1, "count": 4}
 """TCP keepalive settings (seconds, seconds, count) that detect a host failing after it accepted the connection."""
+_USER_TIMEOUT = 5000
+"""Milliseconds after which the same is detected while our byte is unacknowledged, when no keepalive is sent."""
 
 
 async def probe(
@@ -102,6 +104,7 @@ async def _wait_for_greeting(sock: socket.socket) -> Evidence | None:
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         keep_alive(sock, **_KEEPALIVE)
+        set_user_timeout(sock, _USER_TIMEOUT)
         sock.send(_GREETING_START)
     except OSError:
         return None  # The peer has reset the connection.

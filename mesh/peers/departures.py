@@ -168,9 +168,9 @@ class Departures:
         elif now >= leaving.reprobe_at and not leaving.refuting_ping:
             self._probe(record)
 
-    def paused(self, record: PeerRecord, seconds: float) -> None:
-        """Give a peer more time to refute its goodbye, because this process was not running."""
-        record.leaving.confirm_at += seconds
+    def paused(self, record: PeerRecord, seconds: float, now: float) -> None:
+        """Give a peer more time to refute its goodbye, unless that was read only after this process's pause."""
+        record.leaving.confirm_at += min(seconds, now - record.leaving.said_at)
 
     def is_leaving(self, record: PeerRecord, now: float) -> bool:
         """Whether a peer's goodbye is being verified, or seemed to be refuted only a moment ago.

@@ -539,8 +539,8 @@ class FailureDetector:
         self.schedule.update_delay(now)
         if (late := now - self.wake_at) > _PAUSED:
             for record in self._peers.records.values():
-                record.silence.deadline += late
-                self._peers.departures.paused(record, late)
+                record.silence.deadline += min(late, now - record.health.suspected_at)
+                self._peers.departures.paused(record, late, now)
         for record in self._timers.pop_due(now):
             try:
                 if record.state is not PeerState.GONE:

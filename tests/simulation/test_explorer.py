@@ -14,7 +14,7 @@ SEEDS = [
     # These have found faults, in covey or in the model.
     "2,3",
     "122,129",
-    "1131",
+    "1131,2084,2092",
     "17,45 --nodes 3",
     "3,5 --nodes 2 --faults congest",
     "405,451 --nodes 2 --faults flap congest stop silence",

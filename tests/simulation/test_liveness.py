@@ -121,3 +121,27 @@ async def test_short_lived_members_always_say_goodbye(world, layout):
     await asyncio.sleep(3)
     assert {report.reason for report in mesh.exits} == {"goodbye"}
     assert all(peer.name == "seed0" for peer in mesh.members[0].node.peers())
+
+
+@simulated
+async def test_a_goodbye_that_is_read_after_a_long_computation_counts_at_once(world):
+    mesh = await started(world, "link", connected=True, size=2)
+    leaver, observer = mesh.members
+    observer.block(40)
+    with world.drop(lambda packet, _: packet.protocol is not UDP):
+        await leaver.exit()
+        await mesh.loses(leaver, 45)
+
+
+@simulated
+async def test_a_member_that_vanishes_right_after_it_accepted_a_probe_exits_within_seconds(world):
+    mesh = await started(world, "link", size=2)
+    victim = mesh.members[0]
+
+    def vanish(packet):
+        if packet.data == b"\xff":
+            victim.host.interface.loss = 1
+
+    world.network.taps.append(vanish)
+    victim.stop()
+    await mesh.loses(victim, 15)
