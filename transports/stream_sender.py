@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import wraps
-from itertools import repeat
+from itertools import accumulate, islice, repeat, takewhile
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from covey.errors import ProtocolError
@@ -34,6 +34,7 @@ from covey.system.sockets import (
     unanswered_for,
 )
 
+from .link import message_size
 from .zmtp.connection import Connection
 from .zmtp.frames import Message, wire_size
 from .zmtp.sealed import Buffers
@@ -199,9 +200,10 @@ class StreamSender:
         try:
             while outbox and not self._unsent and not self._closed:
                 waiting, limit = len(outbox), self._batch_limit
-                if waiting > 1 and self.memory is None:  # The messages may be larger than the last ones.
-                    size = max(wire_size(outbox[0]), wire_size(outbox[min(limit, waiting) - 1]))
-                    limit = min(limit, self.max_batch_bytes // size or 1)
+                if waiting > 1 and self.memory is None and self.max_batch_bytes < sys.maxsize:
+                    # Any of the messages may be larger than the last ones.
+                    ends = accumulate(map(message_size, islice(outbox, limit)))
+                    limit = len([*takewhile(self.max_batch_bytes.__ge__, ends)]) or 1
                 if waiting <= limit:
                     batch = [*outbox]
                     outbox.clear()

@@ -302,6 +302,23 @@ async def test_a_frozen_reader_finds_the_loss_report_with_the_usual_socket_buffe
     assert 0 < heard.missed == publisher.statistics().dropped
 
 
+async def test_large_messages_between_small_ones_can_still_be_replaced_by_the_loss_report(
+    subscribe, reader, publisher
+):
+    await subscribe("t")
+    link_of(reader).pause_reading()
+    (subscriber,) = publisher.table.subscribers.values()
+    subscriber.pipe.flushes_immediately = False
+    subscriber.request_ack()
+    topic = publisher.table.topic("t")
+    for number in range(40):
+        subscriber.send_message(topic.frame(number, 0, bytes(1 << 20)))
+    subscriber.request_ack()
+    subscriber.pipe.flush()
+    await publisher.close(10)
+    assert publisher.statistics().dropped > 20
+
+
 async def test_a_message_that_a_leaving_publisher_cut_short_counts_as_missed(subscribe, reader, publisher):
     heard, other, link = await subscribe("t"), await subscribe("other"), link_of(reader)
     publisher.publish("t", b"")
