@@ -14,7 +14,7 @@ import struct
 import sys
 import time
 from bisect import bisect_left
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import inf
 
 import covey
@@ -25,6 +25,7 @@ MBIT = 125_000
 MAX_DELAY, MAX_DELAY_AFTER_CUT = 0.5, 2.0
 _START = 3.0
 """Seconds in which the nodes connect, before anything is published."""
+_REPEATED_STALLS = 12
 _NUMBER = struct.Struct("!I")
 
 
@@ -50,6 +51,7 @@ class Subscriber:
         port, port_buffer: the speed of its switch port in Mbit/s, and the bytes that the switch queues for it.
         work: the seconds for which each message blocks its event loop.
         stall, cut: when its process is stopped, and when multicast does not reach it.
+        stall_every: the seconds after which the stall repeats, as on a machine that is short of CPU time.
     """
 
     pattern: str = "t/"
@@ -60,14 +62,21 @@ class Subscriber:
     work: float = 0.0
     joins_at: float = -_START
     stall: tuple[float, float] | None = None
+    stall_every: float | None = None
     cut: tuple[float, float] | None = None
     loss: float = 0.0
     multicast: bool | None = None
 
+    @property
+    def stalls(self):
+        if self.stall is None:
+            return []
+        shifts = [0] if self.stall_every is None else [n * self.stall_every for n in range(_REPEATED_STALLS)]
+        return [(self.stall[0] + shift, self.stall[1] + shift) for shift in shifts]
+
     def running_time(self, now):
-        """Return a clock that stands still during the stall, which would otherwise magnify any small delay."""
-        begin, end = self.stall or (inf, inf)
-        return now - max(0.0, min(now, end) - begin)
+        """Return a clock that stands still during the stalls, which would otherwise magnify any small delay."""
+        return now - sum(max(0.0, min(now, end) - begin) for begin, end in self.stalls)
 
 
 @dataclass(frozen=True)
@@ -152,7 +161,30 @@ def generate(seed, max_bytes=4_000_000):
                 )
             )
         subscribers.append(Subscriber(**traits))
-    return Scenario(tuple(streams), tuple(subscribers), choose((20, 100, 100, 1000)), seed, happens(0.15))
+    scenario = Scenario(tuple(streams), tuple(subscribers), choose((20, 100, 100, 1000)), seed, happens(0.15))
+    return _overload(scenario, max_bytes)
+
+
+def _overload(scenario, max_bytes):
+    """Sometimes starve subscribers of CPU time, or give `latest` subscribers more frames than the link can carry."""
+    chance = random.Random(f"stress {scenario.seed}")
+    is_starved, is_flooded = chance.choice(
+        ((False, False),) * 9 + ((True, False), (False, True), (True, True))
+    )
+    streams, subscribers, uplink = scenario.streams, [*scenario.subscribers], scenario.uplink
+    if is_starved:
+        for index in chance.sample(range(len(subscribers)), chance.choice((1, 2, len(subscribers)))):
+            begin, length = chance.uniform(0, 1), chance.choice((0.05, 0.1, 0.2))
+            every = length * chance.choice((2, 4))
+            subscribers[index] = replace(subscribers[index], stall=(begin, begin + length), stall_every=every)
+    if is_flooded:
+        size, uplink = chance.choice((30_000, 150_000)), chance.choice((10, 20))
+        interval = size / (uplink * MBIT * chance.choice((1.2, 3)))
+        streams = (
+            Stream(size=size, interval=interval, count=int(max_bytes / (uplink * MBIT) * 2 / interval)),
+        )
+        subscribers = [replace(subscriber, latest=True) for subscriber in subscribers]
+    return replace(scenario, streams=streams, subscribers=tuple(subscribers), uplink=uplink)
 
 
 def run(scenario, *, multicast):
@@ -224,10 +256,11 @@ class _Play:
             return is_cut or self.world.random.random() < traits.loss
 
         async def stall():
-            await self._sleep_until(traits.stall[0])
-            process.stop()
-            await self._sleep_until(traits.stall[1])
-            process.resume()
+            for begin, end in traits.stalls:
+                await self._sleep_until(begin)
+                process.stop()
+                await self._sleep_until(end)
+                process.resume()
 
         if traits.cut or traits.loss:
             self.world.drop(is_lost)

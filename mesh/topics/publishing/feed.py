@@ -18,7 +18,7 @@ from covey.transports.stream import StreamLink
 
 from ..multicast import network
 from ..multicast.member import SLOWNESS, TICK, Failure, Member
-from ..multicast.pace import PAUSE, Flow, Pace
+from ..multicast.pace import MAX_DELAY, PAUSE, Flow, Pace
 from ..multicast.sender import FeedSender
 from ..multicast.wire import MIN_DATAGRAM_SIZE, Report
 from ..wire import MULTICAST_PROPERTY, Kind
@@ -46,6 +46,8 @@ _SATURATED_AFTER = 0.5
 """A link is saturated if datagrams have been waiting for it for this many seconds without a break."""
 _QUEUEING_AFTER = 0.1
 """After this many seconds of that, the interface's queue may be what delays the members' reports."""
+_CATCH_UP_TIME = 0.25
+"""While members hold it up, a feed queues what it recently sent in this many seconds, before it skips for `latest`."""
 _DRAIN_GRACE = 0.1
 """Seconds for which a new feed waits for the other connections, after the first has delivered its backlog."""
 _CURRENT_FOR = 0.05
@@ -196,6 +198,8 @@ class MulticastFeed:
         self.opened_at = self._loop.time()
         self.pace = Pace(self.opened_at)
         self._meter = LagMeter(self.conflator)
+        self._rate, self._measured = inf, (self.opened_at, 0)
+        """The bytes per second that it has sent recently, and the time and `sent` of that measurement."""
         self._checked_at = self._idle_at = self.opened_at
         """When the connections' backlogs were last looked at, and when the link was last seen without a queue."""
         self._timer: asyncio.TimerHandle | None = None
@@ -227,9 +231,12 @@ class MulticastFeed:
 
     def measure(self) -> None:
         """Sample the lag, and look at the link again."""
-        self._meter.record(self.sender.queue.age(self._loop.time()))
+        now, (measured_at, sent) = self._loop.time(), self._measured
+        self._meter.record(self.sender.queue.age(now))
+        if now > measured_at + _CATCH_UP_TIME:
+            self._rate, self._measured = (self.sent - sent) / (now - measured_at), (now, self.sent)
         if not self._is_loaded and self._socket.is_busy:
-            self._is_loaded, self._idle_at = True, self._loop.time()
+            self._is_loaded, self._idle_at = True, now
 
     # -- members
 
@@ -408,6 +415,11 @@ class MulticastFeed:
             if token:
                 self.conflator.handle_ack(token)
 
+    def _could_catch_up(self, now: float) -> bool:
+        """Return whether the feed has shown that it could soon send its queue. If not, it had better skip."""
+        queue = self.sender.queue
+        return queue.age(now) < MAX_DELAY and queue.size < self._rate * _CATCH_UP_TIME
+
     @property
     def is_full(self) -> bool:
         """Whether further messages must be dropped. A full queue has room again when half of it is free."""
@@ -534,7 +546,7 @@ class MulticastFeed:
         for member in sender.tick(ticks, blame=blame * can_send, is_link_busy=is_link_busy):
             if member in self.slots:
                 self.dismiss(self.slots[member])
-        self._acknowledge(is_held=sender.is_held)
+        self._acknowledge(is_held=sender.is_held and self._could_catch_up(now))
         self.send()
 
     def close(self) -> None:
