@@ -14,7 +14,7 @@ from contextlib import suppress
 import covey
 from covey.errors import CallFailed, NoRoute
 from covey.mesh import Entered, Exited, Refused, Whisper
-from covey.mesh.topics.publishing import eligibility
+from tests.mesh.topics.multicast.patience import be_patient
 
 _PAUSE = 0.05
 _BURST = 20
@@ -123,6 +123,5 @@ async def main(name, secret, *seeds):
 
 if __name__ == "__main__":
     logging.basicConfig(format="%(created).2f %(name)s %(message)s")
-    # Faults and a loaded machine would raise the delay before the next offer to a minute.
-    eligibility._MAX_RETRY = 4.0
+    be_patient()
     asyncio.run(main(*sys.argv[1:]))

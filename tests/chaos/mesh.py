@@ -32,7 +32,7 @@ from tests.lan.behind_nat import drop_unsolicited, forget_connections, move_behi
 SEEDS = ("seed1", "seed2")
 MEMBERS = ("office", "laptop", "robot")
 GATES = ("gate1", "gate2")
-_MEMBER = str(Path(__file__).with_name("member.py"))
+_ROOT = Path(__file__).parents[2]
 _RECOVERY_TIMEOUT = 90
 """Seconds after which a mesh counts as stalled. It is far above the usual time, because the machine may be busy."""
 
@@ -95,8 +95,16 @@ class Chaos:
             options = ["--name", name, "--mesh", "chaos", "--secret-file", self._secret]
             argv = ["-m", "covey", "agent", *options, "--gossip-bind", "tcp://*:5670"]
         else:
-            argv = [_MEMBER, name, self._secret, *(self._network[seed].address for seed in SEEDS)]
-        self._programs[name] = await self._network[name].start([sys.executable, *argv], env=self.environment)
+            argv = [
+                "-m",
+                "tests.chaos.member",
+                name,
+                self._secret,
+                *(self._network[seed].address for seed in SEEDS),
+            ]
+        self._programs[name] = await self._network[name].start(
+            [sys.executable, *argv], env=self.environment, cwd=_ROOT
+        )
 
     async def _kill(self, name: str) -> None:
         program = self._programs[name]

@@ -1,6 +1,7 @@
 """Everything works between hosts whose default-deny firewalls have only the rules that the doctor prints."""
 
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -13,6 +14,7 @@ nft add rule inet own input ct state established,related accept
 """
 PROGRAM = """
 import asyncio, json, sys, covey
+from tests.mesh.topics.multicast.patience import be_patient
 
 async def serve(node):
     async with node.serve("echo", lambda call: call.value), covey.Push() as push:
@@ -20,7 +22,7 @@ async def serve(node):
         await push.send(b"job")
         while True:
             await node.publish("busy", bytes(500))
-            await asyncio.sleep(0.002)
+            await asyncio.sleep(0.01)
             if node.statistics().multicast_subscribers == 2:
                 break
         print(json.dumps({"event": "multicast"}), flush=True)
@@ -40,6 +42,7 @@ async def main():
     async with covey.Node(multicast=True) as node:
         await globals()[sys.argv[1]](node)
 
+be_patient()
 asyncio.run(main())
 """
 
@@ -66,7 +69,7 @@ async def test_topics_calls_sockets_and_multicast_pass_the_rules_of_the_doctor(l
     for host in hosts[1:]:
         host.shell(DENY + rules.replace(" accept nft", " accept\nnft"))
     server, *users = [
-        await host.start([sys.executable, "-c", PROGRAM, role])
+        await host.start([sys.executable, "-c", PROGRAM, role], cwd=Path(__file__).parents[2])
         for host, role in zip(hosts, ("serve", "use", "use"), strict=True)
     ]
     for user in users:

@@ -1,10 +1,12 @@
-"""Busy topics move to multicast between hosts, and back, without breaking a promise."""
+"""Busy topics move to multicast between hosts, and back, without breaking a promise.
+
+These tests need a kernel, and must not depend on pace. `tests/simulation/test_multicast.py` has those that do.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import json
-import signal
 import socket
 import sys
 from pathlib import Path
@@ -98,17 +100,13 @@ class Studio:
 
 
 def _accounted(state):
-    return state["received"] + state["missed"] + state["skipped"]
+    return state["received"] + state["missed"]
 
 
 @pytest.fixture
 def studio(lan, tmp_path):
     Secret.generate().save(tmp_path / "secret")
     return Studio(lan(hosts=3), str(tmp_path / "secret"))
-
-
-def limit_speed(host, rate):
-    host.shell(f"tc qdisc add dev eth0 root tbf rate {rate} burst 32kb latency 50ms")
 
 
 def datagrams_in(capture):
@@ -119,10 +117,10 @@ def datagrams_in(capture):
     return [(socket.inet_ntoa(frame[30:34]), frame[42:]) for frame in udp if frame[36:38] == PORT.to_bytes(2)]
 
 
-async def test_a_busy_topic_survives_loss_a_cut_and_a_stall(studio):
+async def test_a_busy_topic_survives_loss_and_a_cut(studio):
     many, single = studio.hosts
     await studio.start(many, 3)
-    lone = await studio.start(single, 1)
+    await studio.start(single, 1)
     await studio.stream()
     await studio.wait_multicast(4)
     with studio.network.capture() as capture:
@@ -141,12 +139,6 @@ async def test_a_busy_topic_survives_loss_a_cut_and_a_stall(studio):
     await studio.flow()
     single.heal()
     await studio.wait_multicast(4)
-
-    lone.send_signal(signal.SIGSTOP)
-    await studio.wait_multicast(3)
-    await studio.flow(viewers=studio.viewers[:1])
-    lone.send_signal(signal.SIGCONT)
-    await studio.wait_multicast(4)
     assert await studio.settle() == {0}
 
 
@@ -155,24 +147,29 @@ async def test_forged_and_replayed_datagrams_are_reported_and_cost_no_message(st
     await studio.start(viewers, 4)
     await studio.stream([1000, 50])
     await studio.wait_multicast(4)
-    with studio.network.capture() as capture:
-        await studio.flow(5)
-    group, recorded = next(datagram for datagram in datagrams_in(capture) if datagram[1][12] & FIRST)
-    feed, number, flags = DATAGRAM.unpack_from(recorded)
-    forged = [DATAGRAM.pack(feed, number + ahead, flags) + recorded[DATAGRAM.size :] for ahead in range(400)]
 
-    with outsider.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        for datagram in forged[:100]:
-            sock.sendto(datagram, (group, PORT))
-    before = min(state["tampering"] for state in await studio.wait(lambda state: state["tampering"] >= 100))
-    await studio.flow()
+    async def forge(host):
+        """Pause the stream, and replay its last datagram under the next numbers."""
+        await studio.settle()
+        with studio.network.capture() as capture:
+            await studio.settle(burst=1, size=1000)
+        group, recorded = [datagram for datagram in datagrams_in(capture) if datagram[1][12] & FIRST][-1]
+        feed, number, flags = DATAGRAM.unpack_from(recorded)
+        with host.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            for ahead in range(20):
+                sock.sendto(
+                    DATAGRAM.pack(feed, number + ahead, flags) + recorded[DATAGRAM.size :], (group, PORT)
+                )
+
+    await forge(outsider)
+    await studio.ask(stream=[1000, 50])
+    await studio.wait(lambda state: state["tampering"] == 20)
     assert "forged" not in studio.camera.errors()
 
-    with studio.camera_host.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:  # The source address is right.
-        for datagram in forged:
-            sock.sendto(datagram, (group, PORT))
-    await studio.wait(lambda state: state["tampering"] > before)
+    await forge(studio.camera_host)  # The source address is right.
+    await studio.wait(lambda state: state["tampering"] > 20)
     await studio.wait_logged("it received forged datagrams")
+    await studio.ask(stream=[1000, 50])
     await studio.flow()
     assert await studio.settle() == {0}
 
@@ -184,72 +181,6 @@ async def test_a_publisher_whose_address_changes_is_not_taken_for_a_forger(studi
     studio.camera_host.change_address("10.77.0.99/24")
     await studio.flow()
     assert {state["tampering"] for state in await studio.wait(lambda _: True)} == {0}
-
-
-async def test_a_killed_publisher_leaves_a_count_of_the_gap_and_its_last_words(studio):
-    many, single = studio.hosts
-    await studio.start(many, 3)
-    await studio.start(single, 1)
-    await studio.stream()
-    await studio.wait_multicast(4)
-    await studio.flow()
-    await studio.settle()
-    single.drop(100, match=f"udp dport {PORT} udp length > 5000")
-    single.drop(100, match=f"udp dport {PORT} udp length 1480")
-    single.drop(100, match="ip protocol tcp ip length > 64", direction="sent")  # It cannot ask for repairs.
-    await studio.ask(burst=1, size=20_000)
-    await studio.settle(burst=5, size=100, last_words="camera lost", then="kill")
-    single.heal()
-    await studio.wait(lambda state: state["last_words"] == "camera lost")
-
-
-@pytest.mark.parametrize("wait", [False, True])
-async def test_a_publisher_that_leaves_on_a_slow_link_delivers_or_counts_everything(studio, wait):
-    # On a busy machine, a subscriber can get nothing for longer than it usually waits after a goodbye.
-    await studio.start(studio.hosts[0], 4, drain_timeout=20)
-    await studio.stream()
-    await studio.wait_multicast(4)
-    limit_speed(studio.camera_host, "100mbit")
-    missed = await studio.settle(burst=150 if wait else 600, size=100_000, wait=wait, then="exit")
-    assert (missed == {0}) == wait
-
-
-async def test_a_subscriber_that_stalls_while_its_publisher_leaves_gets_or_counts_everything(studio):
-    await studio.start(studio.hosts[0], 3)
-    stalled = await studio.start(studio.hosts[1], 1)
-    await studio.stream()
-    await studio.wait_multicast(4)
-    await studio.flow()
-    stalled.send_signal(signal.SIGSTOP)
-    published = (await studio.ask(stream=None, burst=300, size=50_000, then="exit"))["published"]
-    await studio.camera.wait()
-    stalled.send_signal(signal.SIGCONT)
-    assert {
-        _accounted(state) for state in await studio.wait(lambda state: _accounted(state) >= published)
-    } == {published}
-
-
-async def test_a_link_saturated_by_unicast_copies_recovers_when_multicast_begins(studio):
-    viewers = studio.hosts[0]
-    limit_speed(studio.camera_host, "20mbit")
-    viewers.drop(100, match=f"udp dport {PORT}")
-    await studio.start(viewers, 4)
-    await studio.stream([100_000, 10])
-    await studio.wait(lambda state: state["delay"] > 1.2)
-    viewers.heal()
-    await studio.wait_multicast(4)
-    await studio.wait(lambda state: state["delay"] < 1)
-    assert await studio.settle() == {0}
-
-
-async def test_latest_subscriptions_share_a_feed_that_skips_what_the_link_cannot_carry(studio):
-    limit_speed(studio.camera_host, "20mbit")
-    await studio.start(studio.hosts[0], 4, latest=True)
-    await studio.stream([150_000, 50])
-    await studio.wait_multicast(4)
-    await studio.flow(100)
-    await studio.wait(lambda state: state["delay"] < 1 and state["skipped"] > 0)
-    assert await studio.settle() == {0}
 
 
 @pytest.mark.parametrize("is_declared", [False, True])
@@ -268,7 +199,8 @@ async def test_wifi_anywhere_on_the_link_keeps_topics_on_tcp_unless_overridden(s
     await studio.wait_logged("'laptop' at 10.77.0.3 may use Wi-Fi")
     await studio.wait_multicast(0)
     await studio.flow()
-    assert await studio.settle(then="exit") == {0}
+    assert await studio.settle() == {0}
+    await studio.ask(then="exit")
 
     await studio.stream(env=studio.environment | {"COVEY_MULTICAST": "yes"})
     await studio.wait_multicast(4)
@@ -304,15 +236,3 @@ async def test_a_member_that_is_revoked_in_mid_stream_gets_nothing_more(studio, 
     await studio.flow(viewers=[honest])
     assert (await studio.states([spy]))[0]["last"] < revoked_at
     assert await studio.settle([honest]) == {0}
-
-
-async def test_a_feed_continues_while_the_secret_is_rotated(studio):
-    path = studio.environment["COVEY_SECRET_FILE"]
-    await studio.start(studio.hosts[0], 4)
-    await studio.stream()
-    await studio.wait_multicast(4)
-    rotate = [sys.executable, "-m", "covey", "secret", "rotate", path, "--overlap", "2s"]
-    assert await (await studio.camera_host.start(rotate)).wait() == 0
-    await studio.flow(6 * STEADY[1])
-    await studio.wait_multicast(4)
-    assert await studio.settle() == {0}

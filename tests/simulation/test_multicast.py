@@ -1,11 +1,13 @@
 """No subscriber does worse with multicast than without. `fan_out.py` runs further seeds."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
-from tests.simulation import simulated
-from tests.simulation.fan_out import Scenario, Stream, Subscriber, compare, generate, run
+from tests.simulation import TCP, simulated
+from tests.simulation.explorer.security import SharedSecret
+from tests.simulation.fan_out import MBIT, Scenario, Stream, Subscriber, compare, generate, run
 
 pytestmark = pytest.mark.integration
 
@@ -82,6 +84,14 @@ def test_slow_latest_subscribers_do_not_set_the_frame_rate():
     assert tested.outcomes[0].received == 25
 
 
+@pytest.mark.parametrize("starved", [1, 4])
+def test_starved_latest_subscribers_do_not_make_a_feed_queue_what_the_link_cannot_carry(starved):
+    viewers = [Subscriber(latest=True)] * 4
+    for index in range(starved):
+        viewers[index] = replace(viewers[index], stall=(0.5 + index / 10, 0.65 + index / 10), stall_every=0.4)
+    assert check([Stream(size=150_000, interval=0.02, count=125)], viewers, uplink=20).members == 4
+
+
 def test_a_feed_gives_up_if_the_publisher_blocks_and_names_the_remedy(log):
     tested = check([Stream(size=500_000, interval=0.1, count=12, computes=True)], [FAST] * 4, uplink=1000)
     assert tested.members == 0
@@ -108,58 +118,154 @@ def test_the_log_names_a_topic_that_bypasses_the_feed(log):
     assert log.text.count("topic 't/b' goes by TCP to 4 subscribers") == 1
 
 
-async def start_stream(world, hosts):
-    """Return a publisher and its task, the processes of its feed's members, and what each has received."""
-    publisher = await world.host("publisher", hosts[0].interface.link).start_node()
-    processes = [await host.start_node(f"s{index}") for index, host in enumerate(hosts)]
-    received = [[] for _ in hosts]
+class Studio:
+    """A publisher, and four processes that get its topic "t" from a feed."""
 
-    async def read(node, messages):
-        async with node.subscribe("t") as subscription:
-            async for message in subscription:
-                messages.append(message)
+    published = 0
 
-    async def publish():
+    async def start(self, world, options=lambda name: {}):
+        link = world.link()
+        self.publisher, *self.viewers = [
+            await world.host(name, link).start_node(**options(name)) for name in ("publisher", *"abcd")
+        ]
+        self.subscriptions = [await one.enter(one.call(one.node.subscribe, "t")) for one in self.viewers]
+        self.received = [[] for _ in self.viewers]
+        for viewer, subscription, messages in zip(
+            self.viewers, self.subscriptions, self.received, strict=True
+        ):
+            viewer.run(self._read(subscription, messages))
+        self.stream = self.publisher.run(self._stream())
+        await asyncio.sleep(2)
+        assert self.publisher.node.statistics().multicast_subscribers == 4
+        return self
+
+    async def _read(self, subscription, messages):
+        async for message in subscription:
+            messages.append(message)
+
+    async def _stream(self):
         while True:
-            await publisher.node.publish("t", bytes(3000))
-            await asyncio.sleep(0.02)
+            await self._publish(1, 3000)
+            await asyncio.sleep(0.04)
 
-    for process, messages in zip(processes, received, strict=True):
-        process.run(read(process.node, messages))
-    stream = publisher.run(publish())
-    await asyncio.sleep(3)
-    assert publisher.node.statistics().multicast_subscribers == len(hosts)
-    return publisher, stream, processes, received
+    async def _publish(self, count, size, **options):
+        for _ in range(count):
+            self.published += 1
+            await self.publisher.node.publish("t", bytes(size), **options)
+
+    async def burst(self, count, size, **options):
+        """End the stream with these messages."""
+        self.stream.cancel()
+        await self.publisher.run(self._publish(count, size, **options))
+
+    def missed(self):
+        """Check that each subscriber has received or counted every message, and return how many each has missed."""
+        missed = [subscription.missed for subscription in self.subscriptions]
+        received = [sum(message.topic == "t" for message in messages) for messages in self.received]
+        assert received == [self.published - count for count in missed]
+        return missed
 
 
 @pytest.mark.parametrize("seconds", [0.5, 3])
 @simulated
 async def test_a_departing_publisher_counts_what_a_cut_off_member_lacks(world, seconds):
-    link = world.link()
-    publisher, stream, processes, received = await start_stream(
-        world, [world.host(name, link) for name in "abcd"]
-    )
-    processes[0].host.interface.loss = 1
+    studio = await Studio().start(world)
+    studio.viewers[0].host.interface.loss = 1
     await asyncio.sleep(seconds)
-    stream.cancel()
-    await publisher.exit()
-    lacking = len(received[1]) - len(received[0])
+    studio.stream.cancel()
+    await studio.publisher.exit()
+    lacking = len(studio.received[1]) - len(studio.received[0])
     # The member had not reported the messages of its last half second yet.
-    assert lacking <= publisher.node.statistics().publish_dropped <= lacking + 30
+    assert lacking <= studio.publisher.node.statistics().publish_dropped <= lacking + 15
+
+
+@pytest.mark.parametrize("wait", [False, True])
+@simulated
+async def test_a_publisher_that_leaves_on_a_slow_link_delivers_or_counts_everything(world, wait):
+    studio = await Studio().start(world)
+    studio.publisher.host.interface.bandwidth = 10 * MBIT
+    await studio.burst(20 if wait else 100, 100_000, wait=wait)
+    await studio.publisher.exit()
+    await asyncio.sleep(5)
+    assert all(studio.missed()) != wait
+    assert sum(studio.missed()) == studio.publisher.node.statistics().publish_dropped
+
+
+@simulated
+async def test_a_loss_report_counts_if_tcp_delivers_it_seconds_after_the_goodbye(world):
+    studio = await Studio().start(world)
+    publisher, port = studio.publisher, studio.publisher.node.topics_port
+    publisher.host.interface.bandwidth = 10 * MBIT
+    await studio.burst(30, 100_000)
+    with world.drop(
+        lambda packet, _: packet.protocol is TCP and packet.source == (publisher.host.address, port)
+    ):
+        await publisher.exit()
+        await asyncio.sleep(4)
+    await asyncio.sleep(10)
+    assert all(studio.missed())
+
+
+@simulated
+async def test_a_subscriber_that_stalls_while_its_publisher_leaves_gets_or_counts_everything(world):
+    studio = await Studio().start(world)
+    studio.viewers[0].stop()
+    await studio.burst(60, 50_000)
+    await studio.publisher.exit()
+    studio.viewers[0].resume()
+    await asyncio.sleep(3)
+    assert studio.missed()[1:] == [0, 0, 0]
+
+
+@simulated
+async def test_a_killed_publisher_leaves_a_count_of_the_gap_and_its_last_words(world):
+    studio = await Studio().start(world)
+    publisher, lone = studio.publisher, studio.viewers[0].host
+    await studio.burst(0, 0)
+    await asyncio.sleep(0.1)
+    with (
+        world.drop(lambda packet, host: host is lone and packet.is_multicast and len(packet.data) > 1400),
+        world.drop(lambda packet, _: packet.sender is lone and packet.protocol is TCP and packet.data),
+    ):
+        for count, size in ((1, 20_000), (5, 100)):
+            await studio.burst(count, size)
+            await asyncio.sleep(0.01)
+        await publisher.run(publisher.node.last_words("t/state", "lost"))
+        await asyncio.sleep(0.01)
+        publisher.kill()
+    await asyncio.sleep(5)
+    assert studio.missed() == [6, 0, 0, 0]
+    assert [messages[-1].value for messages in studio.received] == ["lost"] * 4
+
+
+@simulated
+async def test_a_feed_continues_while_the_secret_is_rotated(world, tmp_path):
+    security = SharedSecret(tmp_path)
+
+    def enroll(name):
+        security.enroll(name, restricted=False)
+        return security.credentials(name)
+
+    studio = await Studio().start(world, enroll)
+    security.rotate(["publisher"], 3)
+    await asyncio.sleep(6)
+    assert studio.publisher.node.statistics().multicast_subscribers == 4
+    await studio.burst(1, 3000)
+    await asyncio.sleep(1)
+    assert not any(studio.missed())
 
 
 @simulated
 async def test_a_moved_publisher_is_no_forger_if_its_datagrams_are_late(world):
-    link = world.link()
-    publisher, _, processes, _ = await start_stream(world, [world.host(name, link) for name in "abcd"])
-    old = publisher.host.address
+    studio = await Studio().start(world)
+    old = studio.publisher.host.address
     world.delay(
         0.2, lambda packet, _: packet.is_multicast and packet.source[0] == old and len(packet.data) < 1000
     )
     await asyncio.sleep(0.5)
-    publisher.host.interface.change_address()
+    studio.publisher.host.interface.change_address()
     await asyncio.sleep(3)
-    assert not any(process.node.statistics().offences for process in processes)
+    assert not any(viewer.node.statistics().offences for viewer in studio.viewers)
 
 
 def test_a_link_that_copies_have_filled_recovers_without_loss():

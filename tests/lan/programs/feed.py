@@ -1,6 +1,6 @@
 """A publisher or several subscribers of a busy topic, driven by JSON lines. Each line is answered with their state.
 
-Argument: a JSON object with `subscribers` (0 for the publisher), `latest`, and further arguments of the nodes.
+Argument: a JSON object with `subscribers` (0 for the publisher), and further arguments of the nodes.
 Credentials come from the environment.
 """
 
@@ -9,14 +9,11 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import os
-import signal
 import sys
 import time
 from contextlib import AsyncExitStack
 
 import covey
-from covey.mesh.topics.subscribing import source
 from tests.lan.unprivileged import limit_socket_buffers
 from tests.mesh.topics.multicast.patience import be_patient
 
@@ -24,7 +21,7 @@ MARKER = b"clear text of a frame"
 
 
 def payload(number, size):
-    return (f"{number} {time.monotonic()} ".encode() + MARKER).ljust(size, b".")
+    return (f"{number} ".encode() + MARKER).ljust(size, b".")
 
 
 async def requests():
@@ -36,9 +33,9 @@ class Publisher:
     def __init__(self, node):
         self.node, self.published, self.streaming = node, 0, None
 
-    async def publish(self, size, *, wait=False):
+    async def publish(self, size):
         number, self.published = self.published, self.published + 1
-        await self.node.publish("cam/frames", payload(number, size), wait=wait)
+        await self.node.publish("cam/frames", payload(number, size))
 
     async def stream(self, size, rate):
         due = time.monotonic()
@@ -57,9 +54,7 @@ class Publisher:
                 self.streaming.cancel()
             self.streaming = request["stream"] and asyncio.create_task(self.stream(*request["stream"]))
         for _ in range(request.get("burst", 0)):
-            await self.publish(request["size"], wait=request.get("wait", False))
-        if "last_words" in request:
-            await self.node.last_words("cam/state", request["last_words"])
+            await self.publish(request["size"])
 
     def state(self, traffic):
         counters = self.node.statistics()
@@ -67,7 +62,6 @@ class Publisher:
             "published": self.published,
             "multicast": counters.multicast_subscribers,
             "reported": {topic.topic: topic.multicast_subscribers for topic in traffic.topics()},
-            "dropped": counters.publish_dropped,
             "errors": counters.unexpected_errors,
         }
 
@@ -77,12 +71,7 @@ async def publish(options):
         publisher = Publisher(node)
         async for request in requests():
             await publisher.handle(request)
-            if request.get("then") == "kill":
-                await asyncio.sleep(0)
-                await asyncio.sleep(0)
             print(json.dumps(publisher.state(traffic)), flush=True)
-            if request.get("then") == "kill":
-                os.kill(os.getpid(), signal.SIGKILL)
             if request.get("then") == "exit":
                 break
 
@@ -90,21 +79,14 @@ async def publish(options):
 class Subscriber:
     def __init__(self, node, subscription):
         self.node, self.subscription = node, subscription
-        self.received, self.last, self.wrong, self.delay, self.last_words = 0, -1, 0, 0.0, None
+        self.received, self.last, self.wrong = 0, -1, 0
 
     async def read(self):
         async for message in self.subscription:
-            if message.topic == "cam/state":
-                self.last_words = message.value
-                continue
-            number, sent, rest = message.data.split(b" ", 2)
+            number, rest = message.data.split(b" ", 1)
             is_intact = rest.rstrip(b".") == MARKER and message.sender.name == "camera"
             self.wrong += not is_intact or int(number) <= self.last
-            self.received, self.last, self.delay = (
-                self.received + 1,
-                int(number),
-                time.monotonic() - float(sent),
-            )
+            self.received, self.last = self.received + 1, int(number)
 
     def state(self):
         counters = self.node.statistics()
@@ -113,22 +95,16 @@ class Subscriber:
             "last": self.last,
             "wrong": self.wrong + counters.unexpected_errors,
             "missed": self.subscription.missed,
-            "skipped": getattr(self.subscription, "skipped", 0),
-            "delay": self.delay,
-            "last_words": self.last_words,
             "tampering": counters.offences.get("tampering", 0),
         }
 
 
 async def subscribe(count, options):
-    latest = {"latest": True} if options.pop("latest", False) else {}
     async with AsyncExitStack() as stack:
         subscribers = []
         for _ in range(count):
             node = await stack.enter_async_context(covey.Node.from_environment("viewer", **options))
-            subscribers.append(
-                Subscriber(node, await stack.enter_async_context(node.subscribe("cam/", **latest)))
-            )
+            subscribers.append(Subscriber(node, await stack.enter_async_context(node.subscribe("cam/"))))
             stack.callback(asyncio.create_task(subscribers[-1].read()).cancel)
         async for _ in requests():
             print(json.dumps({"nodes": [subscriber.state() for subscriber in subscribers]}), flush=True)
@@ -142,5 +118,4 @@ if __name__ == "__main__":
     logging.getLogger("covey.mesh.peers.directory").setLevel(logging.ERROR)  # The viewers share a name.
     arguments = json.loads(sys.argv[1])
     number = arguments.pop("subscribers")
-    source._DRAIN_TIMEOUT = arguments.pop("drain_timeout", source._DRAIN_TIMEOUT)
     asyncio.run(subscribe(number, arguments) if number else publish(arguments))

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 from covey.mesh.topics.multicast import member, pace
-from covey.mesh.topics.publishing import eligibility, feeds, lag
+from covey.mesh.topics.publishing import eligibility, feed, feeds, lag
 
 _LIMITS = (
-    (pace, "MAX_DELAY", 10.0),
-    (member, "_MAX_HOLDING", 80),
-    (member, "_MAX_HOLDING_LAG", 80),
-    (member, "_MAX_LAG", 80),
-    (member, "_MAX_STALLED", 200),
-    (feeds, "_NEW_FOR", 2.0),
-    (feeds, "_MAX_TIMER_DELAY", 10.0),
-    (lag, "_TOLERANCE", 1.0),
+    (pace, "MAX_DELAY", 60.0),
+    (member, "_MAX_HOLDING", 2400),
+    (member, "_MAX_HOLDING_LAG", 2400),
+    (member, "_MAX_LAG", 2400),
+    (member, "_MAX_STALLED", 400),
+    (feed, "PAUSE", 60.0),
+    (feed, "_DRAIN_GRACE", 60.0),
+    (feeds, "_NEW_FOR", 10.0),
+    (feeds, "_BUSY_FOR", 60.0),
+    (feeds, "_MAX_TIMER_DELAY", 60.0),
+    (lag, "_TOLERANCE", 60.0),
+    (lag, "_UNFAIRNESS", 240),
+    (lag, "_UNFAIRNESS_IF_SLOW", 240),
     (eligibility, "_MAX_RETRY", 2.0),
 )
 
