@@ -123,6 +123,7 @@ class SocketNames:
             None if trust is None else self._server_security(trust, service),
             partial(_permits_client, trust, service),
             partial(_post, self.loop, self._withdraw, service),
+            f"{self.node.uuid} {service}".encode(),
         )
 
     def _withdraw(self, service: str) -> None:
@@ -228,7 +229,8 @@ class SocketNames:
         own_host = (node._running.ports.addresses or ["127.0.0.1"])[0]
         own_key = None if trust is None else trust.keys.public_bytes
         for service in self._own:
-            yield f"own {service}", partial(_describe, f"own {service}", own_host, trust, own_key)
+            key = f"{node.uuid} {service}"
+            yield key, partial(_describe, key, own_host, trust, own_key)
         for service, peers in node.services().items():
             if _SERVICE.fullmatch(service):
                 for peer in peers:
@@ -242,7 +244,8 @@ def _describe(key: str, host: str, trust: Trust | None, public_key: bytes | None
     _, _, socket_type, port = key.split(" ")
     security = None if trust is None or public_key is None else trust.client_security(public_key)
     is_permitted = partial(_permits, trust, key.partition(" ")[2], server=public_key)
-    return BoundSocket(key, f"tcp://{TcpAddress(host, int(port))}", socket_type, security, is_permitted)
+    endpoint = f"tcp://{TcpAddress(host, int(port))}"
+    return BoundSocket(key, endpoint, socket_type, security, is_permitted, key.encode())
 
 
 def _permits_client(trust: Trust | None, service: str, user_id: str) -> bool:

@@ -26,6 +26,7 @@ from covey.transports.memory import shared_buffer
 from covey.transports.stream import StreamLink
 from covey.transports.transport import Dialer, StreamTransport
 from covey.transports.zmtp.connection import ConnectionConfig
+from covey.transports.zmtp.constants import LISTENER
 from covey.transports.zmtp.events import PeerProperties
 
 from . import events as socket_events
@@ -137,7 +138,11 @@ class Connections:
         self._start_link(pipe, sock, address)
 
     def acceptor(
-        self, transport: StreamTransport, endpoint: str, security: Security | None = None
+        self,
+        transport: StreamTransport,
+        endpoint: str,
+        security: Security | None = None,
+        listener_id: bytes = b"",
     ) -> Callable[[system.socket], bool]:
         """Return the accept callback for an endpoint. The callback returns False if it refuses a connection."""
 
@@ -151,7 +156,7 @@ class Connections:
                 return
             self.monitor.emit(socket_events.Accepted(endpoint, address))
             pipe = self.new_pipe(endpoint, connecting=False)
-            pipe.security = security
+            pipe.security, pipe.listener_id = security, listener_id
             self._start_link(pipe, sock, address)
 
         start: Callable[[system.socket], None] = begin
@@ -189,6 +194,8 @@ class Connections:
             metadata["Identity"] = socket.routing_id
         if socket.maxmsgsize >= 0:
             metadata[MAX_FRAME_SIZE] = socket.maxmsgsize.to_bytes(8)
+        if pipe is not None and pipe.listener_id:
+            metadata[LISTENER] = pipe.listener_id
         metadata.update(socket.metadata)
         interval = socket.heartbeat_ivl / 1000
         timeout = socket.heartbeat_timeout / 1000 if socket.heartbeat_timeout >= 0 else interval

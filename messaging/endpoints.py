@@ -184,7 +184,7 @@ class Endpoints:
         offer = await names.offer(canonical, self._socket.socket_type, self._node, self._connections.recheck)
         self._connections.guards[canonical, False] = lambda _pipe, peer: offer.permits(peer.user_id)
         transport = stream_transport(offer.listening[0].endpoint)
-        listeners = self._accept(offer.listening, transport, canonical, offer.security)
+        listeners = self._accept(offer.listening, transport, canonical, offer.security, offer.listener_id)
         return [_NamedBinding(canonical, offer, listeners)]
 
     def _accept(
@@ -193,13 +193,14 @@ class Endpoints:
         transport: StreamTransport,
         endpoint: str,
         security: Security | None,
+        listener_id: bytes = b"",
     ) -> list[Listener]:
         """Start accepting connections on listening sockets."""
 
         def failed(error: OSError) -> None:
             self._connections.monitor.emit(socket_events.AcceptFailed(endpoint, str(error)))
 
-        accept = self._connections.acceptor(transport, endpoint, security)
+        accept = self._connections.acceptor(transport, endpoint, security, listener_id)
         return [Listener(sock, accept, failed) for sock in listening]
 
     # -- multicast ----------------------------------------------------------------------------------------

@@ -187,7 +187,7 @@ class NamedDialer:
             self._connector = None
         self.target = target
         if target is not None:
-            self.pipe.security = target.security
+            self.pipe.security, self.pipe.listener_id = target.security, target.listener_id
             self._connector = self._peers.connections.connector(
                 target.endpoint, self.pipe, lambda error, delay: self._peers.may_retry(self, error, delay)
             )

@@ -170,6 +170,7 @@ class Pipe:
         "inbox",
         "leaving",
         "link",
+        "listener_id",
         "missed",
         "open_until",
         "outbox",
@@ -205,6 +206,8 @@ class Pipe:
         """Whether the socket is disconnecting from the peer and is only draining the outbox."""
         self.security: Security | None = None
         """This connection's security, or None to use the socket's."""
+        self.listener_id = b""
+        """The identity of the named socket at the listening end, which the handshake checks."""
         self._capacity = 0  # the high-water mark minus the messages in the link
         self._flush_at = 0  # number of messages in the outbox that triggers a flush
         self.open_until = 0

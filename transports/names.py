@@ -24,6 +24,8 @@ class BoundSocket(Value):
     """The security for connections to it; None to use the connecting socket's."""
     is_permitted: Callable[[], bool]
     """Returns whether a connection to it is permitted now."""
+    listener_id: bytes = b""
+    """Its `BoundName.listener_id`; a connection that leads to another listener fails."""
 
 
 class BoundName(Value):
@@ -36,6 +38,8 @@ class BoundName(Value):
     """Returns whether the peer with a user id may be connected now."""
     withdraw: Callable[[], None]
     """Withdraws the name."""
+    listener_id: bytes = b""
+    """Tells this socket from earlier and later owners of its port."""
 
 
 class NameService(Protocol):

@@ -17,6 +17,7 @@ from covey.security.mechanism import Security
 from covey.security.z85 import encode_z85
 from covey.system.unix_sockets import HAS_ABSTRACT_NAMES
 from covey.transports.link import Message
+from covey.transports.zmtp.constants import LISTENER
 
 from ..headers import MAX_FRAME_SIZE
 from ..medium import ClusterEndpoints
@@ -67,9 +68,11 @@ class PeerListener:
             rcvhwm=_INBOX_LIMIT,
             maxmsgsize=MAX_FRAME_SIZE,
             linger=0,
+            metadata={LISTENER: uuid.bytes},
             **KEEPALIVE,
         )
         self.publisher = publisher
+        publisher.metadata = {**publisher.metadata, LISTENER: uuid.bytes}
 
     async def open(self, ports: Ports) -> None:
         """Accept connections at these ports, and take ownership of them."""

@@ -10,11 +10,13 @@ from itertools import chain, islice
 from typing import Any
 from uuid import UUID
 
+from covey.discovery.sighting import announces
 from covey.messaging import Dealer
 from covey.messaging.pipe import Pipe
 from covey.security.mechanism import Security
 from covey.transports.stream import StreamLink
 from covey.transports.transport import StreamTransport
+from covey.transports.zmtp.constants import LISTENER
 from covey.unexpected import keep_running
 
 from ..events import is_application_message
@@ -89,6 +91,7 @@ class OutgoingConnection:
         choose_transport: returns the transport for the connection, given the default one.
         warn_after: seconds without a connection after which a warning is logged if messages wait for it.
         silent_for: returns the seconds since the peer's last sign of life.
+        owner: the UUID of the peer; a handshake with any other covey node fails.
     """
 
     def __init__(
@@ -103,7 +106,9 @@ class OutgoingConnection:
         *,
         warn_after: float = 10.0,
         silent_for: Callable[[], float] = lambda: 0.0,
+        owner: UUID | None = None,
     ) -> None:
+        self._metadata = {} if owner is None else {LISTENER: owner.bytes}
         self._silent_for = silent_for
         self._warn_after = warn_after
         self._routing_id = routing_id
@@ -261,9 +266,8 @@ class OutgoingConnection:
     @property
     def is_unreached(self) -> bool:
         """Whether messages with content wait for a connection."""
-        return not self._is_up and any(
-            len(frames) > 1 for frames in islice(self._queue, self._retransmissions, None)
-        )
+        waiting = islice(self._queue, self._retransmissions, None)
+        return not self._is_up and any(len(frames) > 1 for frames in waiting)
 
     def close(self, linger: float = _LINGER) -> None:
         """End `run`, giving an established connection `linger` seconds to send its queued messages."""
@@ -287,6 +291,7 @@ class OutgoingConnection:
                 self._on_event,
                 security=self._security,
                 routing_id=self._routing_id,
+                metadata=self._metadata,
                 sndhwm=QUEUE_LIMIT,
                 sndhwm_bytes=_MAX_DEALER_BYTES,
                 linger=0,
@@ -317,11 +322,8 @@ class OutgoingConnection:
     def _warn(self) -> None:
         """Warn that messages wait for a peer that announces itself, but accepts no connections."""
         # If this node's own event loop was blocked, it has had no chance to connect.
-        was_blocked = (
-            self._warning_timer is not None
-            and asyncio.get_running_loop().time() > self._warning_timer.when() + 1
-        )
-        self._warning_timer = None
+        timer, self._warning_timer = self._warning_timer, None
+        was_blocked = timer is not None and asyncio.get_running_loop().time() > timer.when() + 1
         if self.is_unreached and not was_blocked and self._silent_for() < _BUSY_AFTER:
             _log.warning(
                 "%s accepts no connections, and %d messages wait for it; "
@@ -367,9 +369,7 @@ class OutgoingConnections:
         self.undelivered = 0
         self.at_once = False
         self.on_event: OnEvent | None = None
-        self.transport_for: Callable[[UUID, StreamTransport], StreamTransport] = lambda _uuid, default: (
-            default
-        )
+        self.transport_for: Callable[[UUID, StreamTransport], StreamTransport] = lambda _, usual: usual
         self.silent_for: Callable[[UUID], float] = lambda _uuid: 0.0
         self._connections: dict[UUID, OutgoingConnection] = {}
         self._running: set[asyncio.Task[None]] = set()
@@ -410,6 +410,7 @@ class OutgoingConnections:
             self.on_event,
             lambda default: self.transport_for(uuid, default),
             silent_for=lambda: self.silent_for(uuid),
+            owner=uuid if announces(uuid) else None,  # `Node.connect` accepts a made-up one.
         )
         self._connections[uuid] = connection
         running = keep_running("a connection to a peer", connection.run)
@@ -474,9 +475,7 @@ class OutgoingConnections:
 
     async def wait_reached(self, is_alive: Callable[[UUID], bool]) -> None:
         """Wait for the connections to current peers that have whispers or shouts queued."""
-        while any(
-            connection.is_unreached and is_alive(uuid) for uuid, connection in self._connections.items()
-        ):
+        while any(one.is_unreached and is_alive(uuid) for uuid, one in self._connections.items()):
             self._changed.clear()
             await self._changed.wait()
 

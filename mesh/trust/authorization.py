@@ -24,7 +24,7 @@ from covey.security.group.messages import MAGIC, NODE_GROUP, group_of
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Action
 from covey.security.z85 import decode_z85
-from covey.transports.zmtp.events import PeerProperties
+from covey.transports.zmtp.events import PeerProperties, WrongListener
 from covey.unexpected import contained, keep_running
 
 from ..events import Entered, Event, Exited, Offence, Refused, Whisper
@@ -341,9 +341,12 @@ async def _check_keys_periodically(
 def _is_offence(error: Exception) -> bool:
     """Whether this node refused the peer, as opposed to a broken connection or a refusal by the peer.
 
-    A handshake also times out when a member is suspended or its NAT mapping expires, which is no offence.
+    A handshake also times out when a member is suspended or its NAT mapping expires, and members dial a port for
+    some time after its owner has died. Neither is an offence.
     """
-    return isinstance(error, RemoteError) and not isinstance(error, PeerRefused | HandshakeTimeout)
+    return isinstance(error, RemoteError) and not isinstance(
+        error, PeerRefused | HandshakeTimeout | WrongListener
+    )
 
 
 def _is_benign(error: Exception) -> bool:

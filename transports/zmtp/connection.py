@@ -49,8 +49,8 @@ from .commands import (
     group_message,
     subscription_message,
 )
-from .constants import CANCEL, COMMAND, ERROR, JOIN, LEAVE, MISSED, PING, SUBSCRIBE
-from .events import AuthenticationNeeded, ConnectionEvent, HandshakeDone, PeerProperties
+from .constants import CANCEL, COMMAND, ERROR, JOIN, LEAVE, LISTENER, MISSED, PING, SUBSCRIBE
+from .events import AuthenticationNeeded, ConnectionEvent, HandshakeDone, PeerProperties, WrongListener
 from .frames import FrameDecoder, Message, encode_command, encode_frame_header, encode_messages, split_frame
 from .greeting import Greeting
 from .heartbeat import Heartbeat
@@ -294,6 +294,8 @@ class Connection:
         if (socket_type or "Socket-Type" in metadata) and socket_type not in self._config.peer_types:
             theirs = printable(socket_type.encode())
             raise HandshakeFailed(f"a {self._config.socket_type} socket cannot talk to a {theirs} socket")
+        if (listener := self._config.metadata.get(LISTENER)) and metadata.get(LISTENER, listener) != listener:
+            raise WrongListener("the connection was meant for another owner of this port")
         self.state = ConnectionState.TRAFFIC
         self._timeout_at = None
         if self._mechanism.sealing is Sealing.MESSAGE:

@@ -44,3 +44,7 @@ LEAVE: Final = b"\x05LEAVE"
 ERROR: Final = b"\x05ERROR"
 # covey's own command: the number of messages (8 bytes) that a subscriber missed because its queue was full.
 MISSED: Final = b"\x06MISSED"
+
+# covey's own handshake property. A listener states who it is, and a connecting end whom it expects, because ports and
+# private addresses are reused. The handshake fails if both state it and the values differ.
+LISTENER: Final = "X-Covey-Listener"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from covey.errors import HandshakeFailed
 from covey.security.mechanism import AuthenticationRequest
 from covey.values import Value
 
@@ -46,3 +47,7 @@ class HandshakeDone(Value):
 
 
 ConnectionEvent = AuthenticationNeeded | HandshakeDone
+
+
+class WrongListener(HandshakeFailed):
+    """The connection was meant for another listener, such as the previous owner of the port."""
