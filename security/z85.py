@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import struct
+
 _ALPHABET = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.-:+=^!/*?&<>()[]{}@%$#"
 _VALUES = {character: value for value, character in enumerate(_ALPHABET)}
 _POWERS = (85**4, 85**3, 85**2, 85, 1)
@@ -29,11 +31,8 @@ def encode_z85(data: bytes) -> str:
     """
     if len(data) % 4:
         raise ValueError(f"Z85 input must be a multiple of 4 bytes, not {len(data)}")
-    text = bytearray()
-    for start in range(0, len(data), 4):
-        word = int.from_bytes(data[start : start + 4], "big")
-        text.extend(_ALPHABET[word // power % 85] for power in _POWERS)
-    return text.decode("ascii")
+    words = struct.unpack(f">{len(data) // 4}I", data)
+    return bytes([_ALPHABET[word // power % 85] for word in words for power in _POWERS]).decode("ascii")
 
 
 def decode_z85(text: str | bytes) -> bytes:

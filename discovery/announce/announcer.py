@@ -469,6 +469,7 @@ class Announcer:
         known.acked_version = self._tokens.version_of(notice.echo)
         if challenge is not None:
             self.rtt.answered(challenge.sent_at, now)
+            self.retries.challenge.cancel(uuid)
         self._known[uuid] = self._raw_known[uuid.bytes] = known
         if not advertisement.probe_interval:
             self._off_ring.add(uuid)

@@ -32,6 +32,8 @@ class RetrySchedule:
         """Connect to a reported node that has stayed silent, unless the announcer is still challenging it."""
         self.find = Retries(2.0, 60.0, backoff=1.25, budget=(1.0, 5.0))
         """Query a lost node. After a partition, any one that answers shows that it has healed."""
+        self.find_all = Retries(1.0)
+        """Query all lost nodes once no more return on the link. Until then, their announcements are cheaper."""
         self.meet = Retries(4.0)
         """Repeat a query through a hub. It travels over TCP, so it is far more often late than lost."""
         self.check_port = Retries(5.0, budget=(0.2, 1.0))
@@ -44,6 +46,10 @@ class RetrySchedule:
         """Query a peer through the hubs, because it is silent on its direct path."""
         self.dial_back = Retries(0.25, 10.0, backoff=2.0)
         """Ask a reported node that has never answered for a connection. A seed may list a dead one for a minute."""
+        self.direct_answer = Retries(10.0)
+        """Answer a node's call through a hub by connecting to it, after that has failed; until then the hub relays."""
+        self.next_endpoint = Retries(2.0, 8.0, backoff=2.0)
+        """Try a node's next endpoint once all have failed, in units of `Timings.retry`. The path may be slow."""
 
     def forget(self, uuid: UUID, *, but: tuple[Retries, ...] = ()) -> None:
         """Cancel the attempts for a node. A challenge goes on, because the node may be about to answer it."""
@@ -102,6 +108,20 @@ class Retries:
         """Return what was passed to `add` with a planned attempt; None if there is none."""
         return self._entries[uuid].subject if uuid in self._entries else None
 
+    def delay(self, uuid: UUID) -> float:
+        """Return the current delay between a node's attempts; 0 if none has failed."""
+        return self._entries[uuid].delay if uuid in self._entries else 0.0
+
+    def back_off(self, uuid: UUID, now: float) -> None:
+        """Count an attempt, and postpone the next one."""
+        if uuid in self._entries:
+            self._advance(self._entries[uuid], now)
+        self.add(uuid, now)
+
+    def is_waiting(self, uuid: UUID, now: float) -> bool:
+        """Whether it is too early for another attempt."""
+        return uuid in self._entries and now < self._entries[uuid].due
+
     def hasten(self, uuid: UUID, due: float) -> None:
         """Make a planned attempt no later than `due`."""
         if (entry := self._entries.get(uuid)) is not None:
@@ -120,13 +140,9 @@ class Retries:
 
     def take(self, uuid: UUID, now: float) -> bool:
         """Return whether an attempt is allowed now, and count it if so."""
-        if (entry := self._entries.get(uuid)) is None:
-            self.add(uuid, now)
-        elif now >= entry.due:
-            self._advance(entry, now)
-        else:
-            return False
-        return True
+        if is_allowed := not self.is_waiting(uuid, now):
+            self.back_off(uuid, now)
+        return is_allowed
 
     def retry_all(self, now: float) -> None:
         """Make all attempts soon and regardless of the budget, because the network may have recovered."""

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Sequence
+from functools import cached_property
 from itertools import product
 from math import floor, inf
 from types import TracebackType
@@ -140,6 +141,10 @@ class BeaconService:
         self._sleep: SleepDetector | None = None
         self._has_no_network = False
 
+    @cached_property
+    def _clock(self) -> Callable[[], float]:
+        return asyncio.get_running_loop().time
+
     async def __aenter__(self) -> Self:
         self._core.on_replay = self.replayed or self._core.on_replay
         try:
@@ -151,18 +156,18 @@ class BeaconService:
         except BaseException:
             self._sockets.close()
             raise
-        self._watch_later.set(_now() + _WATCH_DELAY)
+        self._watch_later.set(self._clock() + _WATCH_DELAY)
         if self._announcer is not None:
-            self._announcer.attach(self._transmit, lambda: self._change.set(_now() + _CHANGE_DEBOUNCE))
+            self._announcer.attach(self._transmit, lambda: self._change.set(self._clock() + _CHANGE_DEBOUNCE))
             self._query_bridges()
-            self._bridge_timer.set(_now() + _BRIDGE_QUERY_INTERVAL)
+            self._bridge_timer.set(self._clock() + _BRIDGE_QUERY_INTERVAL)
         return self
 
     def _query_bridges(self) -> None:
         """Announce this node to its machine's containers, whose next announcement may be a minute away."""
         assert self._announcer is not None, "only announcements are answered at once"
         for route in self._bridge_routes():
-            self._sockets.send(self._announcer.announcement(_now()), route)
+            self._sockets.send(self._announcer.announcement(self._clock()), route)
 
     def _bridge_routes(self) -> list[Route]:
         routes = (route for route in self._listen_routes if route.mode is Mode.BROADCAST)
@@ -206,7 +211,7 @@ class BeaconService:
 
     def announce(self) -> None:
         """Send a beacon now, followed by the same burst as at startup."""
-        self._changed_at = now = _now()
+        self._changed_at = now = self._clock()
         self._core.start(self._routes, now)
         self._transmit()
 
@@ -246,7 +251,7 @@ class BeaconService:
             self._interfaces_changed()
         except (OSError, MemoryError) as error:
             _logger.info("beacon: cannot list the interfaces: %s", error)
-            self._watch_later.set(_now() + _WATCH_DELAY)
+            self._watch_later.set(self._clock() + _WATCH_DELAY)
 
     def _interfaces_changed(self) -> None:
         self._add_listen_routes()
@@ -303,7 +308,7 @@ class BeaconService:
     def _receive(self, datagram: Datagram, place: Place) -> None:
         if self.overheard is not None:
             self.overheard(datagram, place)
-        now, announcer = _now(), self._announcer
+        now, announcer = self._clock(), self._announcer
         if datagram.data.startswith(PREFIX):
             if announcer is not None:
                 announcer.receive(datagram.data, place, now)
@@ -317,7 +322,7 @@ class BeaconService:
 
     def _read_delay(self) -> float:
         """Return how many seconds reads may be delayed: less during churn, and 0 in small meshes."""
-        core, now = self._core, _now()
+        core, now = self._core, self._clock()
         if core.node_count != self._node_count:
             self._node_count, self._changed_at = core.node_count, now
         if core.is_stretched and now >= self._changed_at + self._calm_after:
@@ -327,7 +332,7 @@ class BeaconService:
         return _LARGE_MESH_READ_DELAY if core.node_count >= _LARGE_MESH else 0.0
 
     def _on_timer(self) -> None:
-        now = _now()
+        now = self._clock()
         with contained("the beacon timer"):
             if self._sleep is not None and self._sleep.slept():
                 self._use_routes(self._plan_or_wait())
@@ -337,10 +342,10 @@ class BeaconService:
                     self._announcer.handle_timeout(now)
                 self._transmit()
         if self._timer.handle is None:
-            self._wake_at(now + _ERROR_RETRY_DELAY)
+            self._wake_at(now + _ERROR_RETRY_DELAY, now)
 
     def _transmit(self) -> None:
-        self._core.broadcast_reports(_now())
+        self._core.broadcast_reports(now := self._clock())
         for route, datagram in self._core.datagrams_to_send():
             if not self._sockets.send(datagram, route):
                 self._core.send_failed()
@@ -349,13 +354,9 @@ class BeaconService:
             for place, datagram in self._announcer.datagrams_to_send():
                 self._sockets.answer(datagram, place)
             deadline = min(deadline, self._announcer.next_timeout())
-        self._wake_at(deadline)
+        self._wake_at(deadline, now)
 
-    def _wake_at(self, deadline: float) -> None:
+    def _wake_at(self, deadline: float, now: float) -> None:
         # The failure detector wakes the process at this phase of each second anyway.
-        check_at = floor(_now() - self._phase + _SUSPEND_CHECK_INTERVAL) + self._phase
+        check_at = floor(now - self._phase + _SUSPEND_CHECK_INTERVAL) + self._phase
         self._timer.set(min(deadline, check_at))
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()

@@ -7,14 +7,13 @@ import logging
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from math import inf
 from uuid import UUID
 
 from msgspec import Struct
 
-from covey.bounded import BoundedTable
 from covey.transports.lookup import SocketAddress, lookup
 
+from ..announce.retry_schedule import RetrySchedule
 from . import wire
 from .answers import Answers
 from .datagrams import DatagramClient
@@ -33,8 +32,6 @@ _CONNECT_TIMEOUT = 3.0
 _CALL_TIMEOUT = ANSWER_TIMEOUT + 1.0
 """Longer than the hub waits, so that its verdict arrives."""
 _MAX_ANSWERS = 64
-_OUT_OF_REACH, _MAX_OUT_OF_REACH = 10.0, 1024
-"""Seconds for which a failed direct connection is remembered, and the maximum number remembered."""
 _MAX_HUBS = 1024
 
 
@@ -82,6 +79,7 @@ class RelayClient:
         answers: Answers,
         is_peer: Callable[[UUID], bool] = lambda _uuid: False,
         datagrams: DatagramClient | None = None,
+        retries: RetrySchedule | None = None,
     ) -> None:
         self.datagrams = datagrams or DatagramClient()
         self._is_peer = is_peer
@@ -94,8 +92,7 @@ class RelayClient:
         self._sequence = SequenceNumbers()
         self._replay = ReplayWindow(_MAX_HUBS)
         self._own_hubs: list[RelayHub] = []
-        self._failed_at: BoundedTable[UUID, float] = BoundedTable(_MAX_OUT_OF_REACH)
-        """When dialing back to a member last failed, loop time. That uses the address at which a hub sees it."""
+        self._direct_answers = (retries or RetrySchedule()).direct_answer
         self._answering: dict[tuple[SocketAddress, bytes], asyncio.Task[None]] = {}
 
     # -- hubs of this node
@@ -193,7 +190,7 @@ class RelayClient:
 
     def is_out_of_reach(self, member: UUID) -> bool:
         """Whether dialing back to a member has just failed, so that its call is answered through the hub at once."""
-        return asyncio.get_running_loop().time() < self._failed_at.get(member, -inf) + _OUT_OF_REACH
+        return self._direct_answers.is_waiting(member, asyncio.get_running_loop().time())
 
     async def _answer(self, hub: Hub, notification: Notification) -> None:
         """Connect to a caller, directly if possible and otherwise through the hub."""
@@ -214,7 +211,7 @@ class RelayClient:
                     (await lookup(hub.host if is_on_hub else notification.address, notification.port))[0]
                 )
         except OSError:
-            self._failed_at[notification.caller] = asyncio.get_running_loop().time()
+            self._direct_answers.back_off(notification.caller, asyncio.get_running_loop().time())
             return False
         # The caller's machine has accepted, so its program gets more time: it may be busy.
         with suppress(OSError, EOFError):
@@ -270,7 +267,8 @@ class RelayClient:
                 raise
             if not dialed_back.done():
                 connection = relayed.result()
-                self._failed_at[callee] = asyncio.get_running_loop().time()  # Its own call usually follows.
+                # Its own call usually follows.
+                self._direct_answers.back_off(callee, asyncio.get_running_loop().time())
                 return connection
             abandon(relayed)
             return dialed_back.result(), None

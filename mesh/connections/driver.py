@@ -22,7 +22,7 @@ from covey.unexpected import contained, note
 from ..config import NodeConfig
 from ..events import AnyEvent, Entered, Whisper, is_application_message
 from ..peers.actions import Action, Probe, SendIndirectProbe, SendPing, SendReport
-from ..peers.host import MembershipHost
+from ..peers.host import MembershipHost, PortReport
 from ..peers.membership import Membership
 from .addresses import is_local_address
 from .arrivals import Arrivals
@@ -185,8 +185,9 @@ class PeerDriver(MembershipHost, ABC):
             uuid, trust = self._config.uuid, self._config.trust
             datagrams = self.membership.use_hubs().datagrams
             sealing, is_peer = Unsealed() if trust is None else trust.requests(), self.table.__contains__
+            port, retries = self._ports.port, self.announcer.retries
             self.relays = RelayClient(
-                uuid, sealing, lambda: self._ports.port, self.adopt, self.answers, is_peer, datagrams
+                uuid, sealing, lambda: port, self.adopt, self.answers, is_peer, datagrams, retries
             )
         return self.relays
 
@@ -226,9 +227,7 @@ class PeerDriver(MembershipHost, ABC):
     def is_local(self, host: str) -> bool:
         return is_local_address(host)
 
-    def check_port(
-        self, place: Place, timeout: float, owner: UUID | None, report: Callable[[OSError | None], None]
-    ) -> None:
+    def check_port(self, place: Place, timeout: float, owner: UUID | None, report: PortReport) -> None:
         async def check() -> None:
             async with self._port_checks:
                 report(await port_failure(place, timeout, owner))
@@ -254,18 +253,14 @@ async def port_failure(place: Place, timeout: float, owner: UUID | None) -> OSEr
 
     The connection is closed at once, so idle nodes stay unconnected, and the other end keeps no state (`ports.py`).
     """
-    is_ipv6 = ":" in place.host
-    address = (
-        (place.host.partition("%")[0], place.port, 0, place.index) if is_ipv6 else (place.host, place.port)
-    )
+    is_ipv6, host, loop = ":" in place.host, place.host.partition("%")[0], asyncio.get_running_loop()
+    address = (host, place.port, 0, place.index) if is_ipv6 else (host, place.port)
     try:
         with open_socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, socket.SOCK_STREAM) as sock:
-            try:
+            with suppress(TimeoutError):  # The timeout also wins if this process was stalled.
                 async with asyncio.timeout(timeout):
-                    await asyncio.get_running_loop().sock_connect(sock, address)
-            except TimeoutError:
-                if not _is_connected(sock):  # The timeout also wins if this process was stalled.
-                    raise
+                    await loop.sock_connect(sock, address)
+            sock.getpeername()
     except OSError as error:
         return error
     if owner is None:
@@ -274,9 +269,3 @@ async def port_failure(place: Place, timeout: float, owner: UUID | None) -> OSEr
 
     is_taken = await has_other_owner(place.endpoint(place.port), owner, 2 * timeout)
     return ConnectionRefusedError("another node has its port") if is_taken else None
-
-
-def _is_connected(sock: socket.socket) -> bool:
-    with suppress(OSError):
-        return bool(sock.getpeername())
-    return False

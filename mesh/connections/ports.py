@@ -146,9 +146,7 @@ class Ports:
         if not found or not self.addresses:
             return False
         self.addresses[:] = found
-        return (
-            sum(self._add_address(address) for address in found if address not in self._bound_addresses) > 0
-        )
+        return sum(self._add_address(one) for one in found if one not in self._bound_addresses) > 0
 
     def _add_address(self, address: str) -> bool:
         try:
@@ -182,11 +180,7 @@ def addresses_of(interfaces: Sequence[str]) -> list[str]:
         return []
     from covey.discovery.interfaces import usable_interfaces
 
-    return [
-        interface.address
-        for interface in usable_interfaces(interfaces)
-        if interface.family == 4 and interface.address
-    ]
+    return [one.address for one in usable_interfaces(interfaces) if one.family == 4 and one.address]
 
 
 def initial_addresses(interfaces: Sequence[str]) -> list[str]:

@@ -156,34 +156,26 @@ class _Attempts:
         return Evidence.SILENT
 
     def _try(self) -> None:
-        sock = open_socket(self._family, socket.SOCK_STREAM)
-        self._open.append(sock)
+        self._open.append(sock := open_socket(self._family, socket.SOCK_STREAM))
         try:
             sock.connect(self._where)
         except BlockingIOError:
             socket_watcher(asyncio.get_running_loop()).add_writer(sock.fileno(), self._ready, sock)
         except OSError as error:
-            self._failed(sock, error.errno)
+            self._ended(sock, error.errno)
         else:
-            self._succeeded(sock)
+            self._ended(sock, 0)
 
     def _ready(self, sock: socket.socket) -> None:
         socket_watcher(asyncio.get_running_loop()).remove_writer(sock.fileno())
-        if error := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-            self._failed(sock, error)
-        else:
-            self._succeeded(sock)
+        self._ended(sock, sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
 
-    def _failed(self, sock: socket.socket, error: int | None) -> None:
-        """Drop a failed attempt. Errors other than a refusal are ignored, because the next attempt may succeed."""
-        self._close(sock)
-        if error == errno.ECONNREFUSED and self._found is None:
-            self._found = Evidence.REFUSED
-            self._finished.set()
-
-    def _succeeded(self, sock: socket.socket) -> None:
-        if self._found is None:
-            self._found = sock
+    def _ended(self, sock: socket.socket, error: int | None) -> None:
+        """Take an attempt's result. Errors other than a refusal are ignored, because the next attempt may succeed."""
+        if error != 0:
+            self._close(sock)
+        if error in (0, errno.ECONNREFUSED) and self._found is None:
+            self._found = Evidence.REFUSED if error else sock
             self._finished.set()
 
     def _close(self, sock: socket.socket) -> None:

@@ -10,7 +10,6 @@ from __future__ import annotations
 from math import inf
 from uuid import UUID
 
-from covey.discovery.announce.retry_schedule import RetrySchedule
 from covey.discovery.sighting import announces
 from covey.values import Value
 
@@ -48,8 +47,8 @@ class ProbePlan(Value):
 class Dialing:
     """Plans the dials and probes that the host makes, and takes their results."""
 
-    def __init__(self, table: PeerTable, retries: RetrySchedule, host: MembershipHost) -> None:
-        self._table, self._detector, self._retries, self._host = table, table.detector, retries, host
+    def __init__(self, table: PeerTable, host: MembershipHost) -> None:
+        self._table, self._detector, self._retries, self._host = table, table.detector, table.retries, host
 
     def delays(self, uuid: UUID, last_direct_at: float) -> tuple[float, float]:
         """Return the seconds before the direct attempt, and before the dial-back unless that attempt fails sooner."""

@@ -17,7 +17,6 @@ A node that gets a connection enters when its HELLO arrives (`zre/core.py`). So 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
@@ -31,7 +30,7 @@ from covey.unexpected import contained
 
 from ..headers import HEADER_TOPICS
 from .actions import Evidence
-from .host import MembershipHost
+from .host import MembershipHost, PortReport
 from .path import Cause, Datagrams, Path
 from .record import PeerRecord
 from .table import PeerTable
@@ -49,12 +48,12 @@ _MAX_QUERIES = 5           # queries     through a hub before a node gets a conn
 _URGENT_RETRY = 6.0        # seconds     at most between attempts to find a node that may well be alive
 _MEMORY = 300.0            # seconds     after which a lost node is left to the backends, if those work
 _MAX_LINK_QUERIES = 3      # queries     to a node that was lost on the link; its announcements do the rest
+_MAX_LINK_DELAY = 3.0      # seconds     for which an overload may postpone them
 _HUB_RETRIES = (2.0, 16.0) # rate, burst of the queries through a hub for lost nodes whose port was unreachable
 _UDP_RETRIES = (0.2, 4.0)  # rate, burst of the direct queries to them, which would mostly fail again
 _HUB_LOOKUPS = (10.0, 100) # rate, burst of the whole mesh's lookups of other lost nodes at hubs
 _PEER_LOOKUPS = (0.2, 8.0) # rate, burst of the lookups that also go to peers that run a hub
 # fmt: on
-_Then = Callable[[OSError | None], None]
 _REPEATING = frozenset({"beacon", "tipc"})
 """Backends that report a node again when it returns."""
 _REDUNDANT = frozenset({"hello", "mdns"})
@@ -75,6 +74,7 @@ class Finder:
         self._hub_retries, self._udp_retries = TokenBucket(*_HUB_RETRIES), TokenBucket(*_UDP_RETRIES)
         self._reset_lookup_limits()
         self._attempts = {
+            self.retries.find_all: self._find_all,
             self.retries.find: self._find,
             self.retries.meet: self._query_through_hub,
             self.retries.check_port: self._retry_port,
@@ -145,7 +145,9 @@ class Finder:
 
     # -- port checks
 
-    def _check_port(self, path: Path, place: Place | None, then: _Then, *, asks_owner: bool = True) -> None:
+    def _check_port(
+        self, path: Path, place: Place | None, then: PortReport, *, asks_owner: bool = True
+    ) -> None:
         def report(failure: OSError | None) -> None:
             with contained("the check of a port"):
                 then(failure)
@@ -353,7 +355,12 @@ class Finder:
         record.path.sighted(Sighting(record.uuid, record.via, record.endpoint, record.public_key))
         if not record.path.is_indirect or record.is_connected:
             self.retries.meet.cancel(record.uuid)
-        if self.retries.find.cancel(record.uuid):
+        if not self.retries.find.cancel(record.uuid):
+            return
+        if record.via == "beacon":
+            delay = self.retries.find_all.first + self._announcer.rtt.delay(now)
+            self.retries.find_all.plan(self._table.own, now + min(delay, _MAX_LINK_DELAY))
+        else:
             self.retries.find.retry_all(now)
 
     def lost(self, record: PeerRecord, on_link: Place | None, now: float) -> str:
@@ -377,13 +384,18 @@ class Finder:
     def closed(self, uuid: UUID) -> None:
         """Stop the attempts that concern a node's record, which is gone."""
         kinds = self.retries
-        for kind in kinds.check_port, kinds.query_udp, kinds.query_client, kinds.detour, kinds.dial_back:
+        dials = kinds.dial_back, kinds.direct_answer, kinds.next_endpoint
+        for kind in kinds.check_port, kinds.query_udp, kinds.query_client, kinds.detour, *dials:
             kind.cancel(uuid)
 
     def forget(self, uuid: UUID) -> None:
         """Stop looking for a node that has left."""
         self.retries.forget(uuid)
         self._table.paths.pop(uuid, None)
+
+    def _find_all(self, own: UUID, _number: int, now: float) -> None:
+        self.retries.find_all.cancel(own)
+        self.retries.find.retry_all(now)
 
     def _find(self, uuid: UUID, number: int, now: float) -> None:
         if (path := self._table.paths.get(uuid)) is None or not path.sightings:
@@ -419,8 +431,10 @@ class Finder:
 
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`; infinite for never."""
-        find, meet, check_port, query_udp = self._attempts  # No loop: this runs for every message.
-        return min(find.wake_at, meet.wake_at, check_port.wake_at, query_udp.wake_at, self._referrals_due)
+        find_all, find, meet, port, udp = self._attempts  # No loop: this runs for every message.
+        return min(
+            find_all.wake_at, find.wake_at, meet.wake_at, port.wake_at, udp.wake_at, self._referrals_due
+        )
 
     def handle_timeout(self, now: float) -> None:
         """Make the attempts that are due. An error in one does not stop the others."""

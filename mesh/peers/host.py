@@ -10,6 +10,8 @@ from covey.discovery.sighting import Place, Sighting
 
 from .record import PeerRecord
 
+PortReport = Callable[[OSError | None], None]
+
 
 class MembershipHost:
     """Does the I/O that membership decides on. This base class has no connections, and admits every node."""
@@ -44,9 +46,7 @@ class MembershipHost:
 
     # -- connections
 
-    def check_port(
-        self, place: Place, timeout: float, owner: UUID | None, report: Callable[[OSError | None], None]
-    ) -> None:
+    def check_port(self, place: Place, timeout: float, owner: UUID | None, report: PortReport) -> None:
         """Connect to a port, and later report the error or None. With `owner`, another node's port counts as closed."""
 
     def greet(self, sighting: Sighting) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from itertools import islice
+from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -35,7 +36,7 @@ _log = logging.getLogger(__name__)
 _MAX_NOTIFIED = 256
 """Maximum peers notified of a new address; the rest notice it within a minute."""
 _TIMING_LIMIT = (0.1, 4.0)
-"""Rate per second and burst of the pings that repeat a single slow round trip. A busy start leaves many of those."""
+"""Rate per second and burst of the pings that repeat a single slow round trip."""
 _MAX_DOUBLINGS = 5
 """The pause between those pings starts at 2 s, and doubles up to this power of two."""
 
@@ -57,14 +58,17 @@ class Membership(AnnouncementListener):
         new_announcer: Callable[[AnnouncementListener], Announcer],
     ) -> None:
         self.announcer = announcer = new_announcer(self)
-        self.table = PeerTable(mesh, timings, self._intervals, host.wall_offset, announcer.rtt, own=own)
+        rtt, retries = announcer.rtt, announcer.retries
+        self.table = PeerTable(
+            mesh, timings, self._intervals, host.wall_offset, rtt, own=own, retries=retries
+        )
         self.own_groups = OwnGroups()
         self.finder = Finder(self.table, announcer, host)
-        self.dialing = Dialing(self.table, announcer.retries, host)
+        self.dialing = Dialing(self.table, host)
         self.forwarding: Forwarding | None = None
         self._timings, self._host, self._clock = timings, host, host.clock
         self._detector = self.table.detector
-        self._timing_limit = TokenBucket(*_TIMING_LIMIT)
+        self._timing_limit, self._overloaded_at = TokenBucket(*_TIMING_LIMIT), -inf
 
     def _intervals(self) -> OwnIntervals:
         own = self.announcer.advertisement
@@ -112,7 +116,8 @@ class Membership(AnnouncementListener):
         """Run the timers that are due."""
         if now >= self._detector.wake_at:
             self._detector.handle_timeout(now)
-        self.finder.handle_timeout(now)
+        if now >= self.finder.next_timeout():
+            self.finder.handle_timeout(now)
         if self.forwarding is not None and now >= self.forwarding.wake_at:
             self.forwarding.handle_timeout(now)
 
@@ -272,15 +277,24 @@ class Membership(AnnouncementListener):
         if now <= due:
             if 1 < count < _MAX_DOUBLINGS and not (record.health.is_neighbour or record.health.steadiness):
                 self._detector.ping([record], due)  # In a large mesh, it may not be heard for a minute.
-        elif self.announcer.rtt.delay(now) > 0:
+        elif self.announcer.rtt.delay(now) > SLOW_RTT:
             return  # While most handshakes are slow, the overload has not passed, and pings would only prolong it.
-        elif record.health.is_neighbour or count > 1 or self._timing_limit.take(now):
+        elif record.health.is_neighbour or count > 1 or self._may_be_distant(record, now):
             record.path.timed(None, now)
             self.announcer.time_round_trip(record.uuid, now)
 
+    def _may_be_distant(self, record: PeerRecord, now: float) -> bool:
+        """Whether one slow round trip is worth another. A busy start leaves one for most peers, and then passes."""
+        has_passed = any(
+            0 < neighbour.path.fastest < SLOW_RTT for neighbour in self._detector.ring.neighbours
+        )
+        return (record.path.timed_at > self._overloaded_at or not has_passed) and self._timing_limit.take(now)
+
     def timed(self, uuid: UUID, seconds: float) -> None:
         """Handle a measured round trip."""
-        self.table.path_to(uuid).timed(seconds, self._clock())
+        self.table.path_to(uuid).timed(seconds, now := self._clock())
+        if seconds > SLOW_RTT and self.announcer.rtt.delay(now) > SLOW_RTT:
+            self._overloaded_at = now
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Handle the new address of a peer."""

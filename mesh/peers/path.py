@@ -25,7 +25,7 @@ _RTT_SAMPLES = 8
 _MAX_RTT = 4.0
 
 
-class Datagrams(enum.Enum):
+class Datagrams(enum.StrEnum):
     """How a node's datagrams arrive."""
 
     NONE = "none"
@@ -36,7 +36,7 @@ class Datagrams(enum.Enum):
     HUB = "hub"
 
 
-class Route(enum.Enum):
+class Route(enum.StrEnum):
     """How this node connects to a node's mailbox."""
 
     UNKNOWN = "unknown"
@@ -47,7 +47,7 @@ class Route(enum.Enum):
     RELAYED = "relayed"
 
 
-class Cause(enum.Enum):
+class Cause(enum.StrEnum):
     """What changes `Route`."""
 
     PORT_OPEN = "its port is open"
@@ -92,7 +92,7 @@ class Path:
     relays: Mapping[int, Relay] = MappingProxyType({})
     """The hub of each relayed connection, by target."""
     failure: OSError | None = None
-    """Why the last attempt to connect failed; a TimeoutError if nothing answered."""
+    """Why the last attempt to connect failed."""
     text = "none/unknown"
     """Both states, as in `Peer.path`."""
 
@@ -123,7 +123,7 @@ class Path:
         """Record how its datagrams arrive now."""
         if (datagrams, hub) == (self.datagrams, self.hub):
             return
-        _log.debug("%s: datagrams %s -> %s %s", self.uuid, self.datagrams.value, datagrams.value, hub or "")
+        _log.debug("%s: datagrams %s -> %s %s", self.uuid, self.datagrams, datagrams, hub or "")
         if self.hub is not None and hub is None and not self.is_indirect:
             self.prefers_udp = False
         self.datagrams, self.hub = datagrams, hub
@@ -137,14 +137,12 @@ class Path:
         elif cause is Cause.PORT_BLOCKED:
             self.prefers_udp = True
         if state is not self.connections:
-            _log.debug(
-                "%s: connections %s -> %s: %s", self.uuid, self.connections.value, state.value, cause.value
-            )
+            _log.debug("%s: connections %s -> %s: %s", self.uuid, self.connections, state, cause)
             self.connections, self.is_indirect = state, state not in (Route.UNKNOWN, Route.DIRECT)
             self._describe()
 
     def _describe(self) -> None:
-        self.text = f"{self.datagrams.value}/{(Route.RELAYED if self.relays else self.connections).value}"
+        self.text = f"{self.datagrams}/{Route.RELAYED if self.relays else self.connections}"
 
     def connected(self, target: int, relay: Relay | None, *, is_direct: bool) -> None:
         """Record the route of a new connection. Only the mailbox's decides how later ones are tried."""

@@ -107,21 +107,21 @@ class PingSchedule:
 
     def first_ping_at(self, record: PeerRecord) -> float:
         """Return when to ping a peer if it stays silent."""
-        interval, since = self.interval(record), record.health.silent_since
-        if record.health.is_on_ring and record.is_off_link:
+        interval, since, is_off_link = self.interval(record), record.health.silent_since, record.is_off_link
+        if record.health.is_on_ring and is_off_link:
             rounds = 1 if record.path.hub is None else _RELAYED_ROUND
             period = rounds * interval * (len(self._ring.members) + len(self._ring.relayed))
             if record.path.is_indirect and record.path.hub is None:
                 period = min(period, _NAT_KEEPALIVE)
         else:
             period = self._announcement_interval(record)
-        if record.health.is_neighbour and (record.is_off_link or period > interval):
+        if record.health.is_neighbour and (is_off_link or period > interval):
             if self._ring.is_ahead(record):
                 return self._tick(since + _LATEST_TICK * interval, interval, floor)
             return since + PING_AFTER * interval + self.delay
         if record.health.is_on_ring and record.health.steadiness >= _STEADY:
             return since + _STEADY_GAP * interval + self.delay  # No other member may be monitoring it.
-        if record.is_off_link and (record.health.is_on_ring or not record.is_connected):
+        if is_off_link and (record.health.is_on_ring or not record.is_connected):
             spread = (phase_of(record.uuid) - self._phase) % 1
             due = since + period * (_EARLIEST_IN_ROUND + (PING_AFTER - _EARLIEST_IN_ROUND) * spread)
         else:

@@ -50,6 +50,7 @@ class ConnectionState(enum.Enum):
 
 # Every message is tested for these, and an enum's members are slow to look up.
 _READY, _UNCONNECTED = (PeerState.ALIVE, PeerState.EVASIVE), ConnectionState.NONE
+_EVASIVE, _OFF_LINK = PeerState.EVASIVE, (Datagrams.UDP, Datagrams.HUB)
 
 
 class Connection:
@@ -130,33 +131,29 @@ class Leaving:
 
 
 class Endpoints:
-    """The endpoints at which a node may be reached.
-
-    Attributes:
-        rounds: how often all of them have failed.
-    """
+    """The endpoints at which a node may be reached."""
 
     def __init__(self, endpoint: str) -> None:
-        self.candidates, self.rounds = [endpoint], 0
+        self.candidates = [endpoint]
         self._tried: set[str] = set()
 
-    def add(self, endpoint: str) -> None:
-        """Add a possible endpoint; the newest few are kept."""
-        if endpoint not in self.candidates:
-            self.candidates, self.rounds = [*self.candidates[: MAX_ENDPOINTS - 1], endpoint], 0
+    def add(self, endpoint: str) -> bool:
+        """Add a possible endpoint, and return whether it is new; the newest few are kept."""
+        if is_new := endpoint not in self.candidates:
+            self.candidates = [*self.candidates[: MAX_ENDPOINTS - 1], endpoint]
+        return is_new
 
     def use(self, endpoint: str) -> None:
         """Replace the endpoint in use, or confirm it."""
         self.candidates = [endpoint, *(known for known in self.candidates[1:] if known != endpoint)]
-        self.rounds = 0
 
-    def turn(self, rank: Callable[[Sequence[str]], list[str]] = list) -> None:
-        """Switch to the best untried endpoint; start over once all have been tried."""
+    def turn(self, rank: Callable[[Sequence[str]], list[str]] = list) -> bool:
+        """Switch to the best untried endpoint; return True, and start over, once all have been tried."""
         self._tried.add(self.candidates[0])
-        if self._tried.issuperset(self.candidates):
+        if is_round := self._tried.issuperset(self.candidates):
             self._tried = {self.candidates[0]}
-            self.rounds += 1
         self.candidates = sorted(rank(self.candidates) or self.candidates, key=self._tried.__contains__)
+        return is_round
 
 
 class PeerRecord:
@@ -205,7 +202,7 @@ class PeerRecord:
     @property
     def is_evasive(self) -> bool:
         """Whether it has been silent for too long."""
-        return self.state is PeerState.EVASIVE
+        return self.state is _EVASIVE
 
     @property
     def is_connected(self) -> bool:
@@ -220,7 +217,7 @@ class PeerRecord:
     @property
     def is_off_link(self) -> bool:
         """Whether it is off-link, so that neither node receives the other's broadcasts."""
-        return self.path.datagrams is Datagrams.UDP or self.path.datagrams is Datagrams.HUB
+        return self.path.datagrams in _OFF_LINK
 
     @property
     def is_on_tipc(self) -> bool:

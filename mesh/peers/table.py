@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.bounded import BoundedTable
+from covey.discovery.announce.retry_schedule import RetrySchedule
 from covey.discovery.announce.wire import Advertisement
 from covey.discovery.sighting import Place, Sighting
 from covey.rtt import RttEstimator
@@ -78,7 +79,9 @@ class PeerTable:
         rtt: RttEstimator | None = None,
         *,
         own: UUID = _NOBODY,
+        retries: RetrySchedule | None = None,
     ) -> None:
+        self.retries = retries or RetrySchedule()
         self.records: dict[UUID, PeerRecord] = {}
         self.events: deque[AnyEvent] = deque()
         self.actions: deque[Action] = deque()

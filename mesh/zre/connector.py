@@ -39,9 +39,6 @@ _REMOTE_CHECK = 2.0
 connection, so they do not prove that ours has survived a NAT timeout or address change."""
 _SCAN_INTERVAL = 0.25
 """Minimum seconds between scans of all connections while none is due. The detector's timers are far more frequent."""
-_MAX_DOUBLINGS = 3
-"""The connect timeout doubles after each round in which all endpoints fail, up to this many times. A dial-back and a
-handshake take five round trips or more, so a fixed timeout would abort every attempt on a slow path."""
 MAX_CANDIDATES = 256
 """Maximum nodes that are sighted but not yet peers; beyond that, the oldest is evicted."""
 
@@ -52,6 +49,7 @@ class Connector:
     def __init__(self, outbound: Outbound, timings: Timings) -> None:
         self.scan_at, self._scanned_at = inf, -inf
         self._outbound, self._table, self._timings = outbound, outbound.table, timings
+        self._turns = self._table.retries.next_endpoint
 
     # -- new connections
 
@@ -82,6 +80,7 @@ class Connector:
     def _change(self, record: PeerRecord, state: ConnectionState, now: float) -> None:
         _log.debug("%s: connection %s -> %s", record.uuid, record.connection.state.value, state.value)
         record.connection.state, record.connection.since = state, now
+        self._turns.cancel(record.uuid)
         self.wake_for(record)
 
     # -- events
@@ -94,6 +93,11 @@ class Connector:
             if record.hello_size and not record.is_ready:
                 self._table.enter(record, now)
             self._change(record, ConnectionState.UP, now)
+
+    def add_endpoint(self, record: PeerRecord, endpoint: str) -> None:
+        """Add an endpoint to try if the others fail. A new one resets the backoff."""
+        if record.endpoints.add(endpoint):
+            self._turns.cancel(record.uuid)
 
     def lost(self, uuid: UUID, now: float) -> None:
         """Handle a broken connection, which is being re-established."""
@@ -193,8 +197,7 @@ class Connector:
         """Return when to try the next endpoint for a connection that is not established yet, or infinity."""
         if record.connection.state is not ConnectionState.CONNECTING or len(record.endpoints.candidates) == 1:
             return inf
-        doublings = min(record.endpoints.rounds, _MAX_DOUBLINGS)
-        return record.connection.since + self._timings.retry * (1 << doublings)
+        return record.connection.since + self._timings.retry * (self._turns.delay(record.uuid) or 1)
 
     def handle_timeout(self, now: float) -> None:
         """Try further endpoints, check idle connections, and act on checks that have timed out."""
@@ -210,7 +213,8 @@ class Connector:
 
     def _advance(self, record: PeerRecord, now: float) -> None:
         if now >= self._redirect_at(record):
-            record.endpoints.turn(self._outbound.own.rank)
+            if record.endpoints.turn(self._outbound.own.rank):
+                self._turns.back_off(record.uuid, now)
             record.connection.since = now
             self._table.actions.append(Connect(record.uuid, record.endpoint, record.public_key))
         if now >= record.connection.answer_by:

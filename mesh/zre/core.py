@@ -113,14 +113,6 @@ class ZreCore:
             return action
         return None
 
-    def next_timeout(self) -> float | None:
-        """Return when `handle_timeout` is due, monotonic seconds; None without peers.
-
-        The result may be early, because any sign of life extends a deadline.
-        """
-        wake_at = min(self.connector.scan_at, self.table.detector.wake_at)
-        return None if wake_at == inf else wake_at
-
     def handle_timeout(self, now: float) -> None:
         """Run due timers: ping silent peers, report evasive ones, remove dead ones, and check connections."""
         self.table.detector.handle_timeout(now)
@@ -153,7 +145,7 @@ class ZreCore:
             is_unanswered = not record.is_ready and now >= record.connection.since + self._timings.expired
             if sighting.via != "beacon" and is_unanswered and record.connection.state is ConnectionState.UP:
                 record = self._greet_again(record, record.met_at, now)  # `Node.unreached` keeps listing it.
-            record.endpoints.add(endpoint)
+            self.connector.add_endpoint(record, endpoint)
             self.table.detector.sighted(record, endpoint, now, sighting.interval)
             self.connector.wake_for(record)
 
@@ -308,7 +300,7 @@ class ZreCore:
 
     def _store_hello(self, record: PeerRecord, hello: Hello, now: float, size: int) -> None:
         """Store the contents of a HELLO, omitting groups that the peer is not permitted to join."""
-        record.endpoints.add(hello.endpoint)
+        self.connector.add_endpoint(record, hello.endpoint)
         self.outbound.adopt_session(record, hello.session, now)
         self.table.set_subscription_flag(record, hello.has_no_subscriptions)
         self.table.greeted(record, hello.name, hello.headers, hello.status, size, now)

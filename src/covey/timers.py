@@ -8,11 +8,6 @@ from functools import cached_property
 from math import inf
 
 
-def due_at(timer: asyncio.TimerHandle) -> float:
-    """Return when a timer is due, in the loop's time. uvloop does not report it for timers that are due immediately."""
-    return timer.when() if hasattr(timer, "when") else 0.0
-
-
 class EarliestTimer:
     """A one-shot timer that keeps its earliest deadline, so that setting it repeatedly never postpones it.
 
@@ -28,7 +23,7 @@ class EarliestTimer:
         self.handle: asyncio.TimerHandle | None = None
         self._callback = callback
         self._tolerance = tolerance
-        self._late_at = -inf
+        self._due = self._late_at = -inf
 
     @cached_property
     def _loop(self) -> asyncio.AbstractEventLoop:
@@ -36,20 +31,17 @@ class EarliestTimer:
 
     def set(self, due: float) -> None:
         """Schedule the callback at a loop time, unless an earlier one is set. Infinity means never."""
-        if self.handle is not None and due_at(self.handle) > due:
+        if self.handle is not None and self._due > due:
             self.handle.cancel()
             self.handle = None
         if self.handle is None and due < inf:
-            self.handle = self._loop.call_at(due, self._expire)
+            self.handle, self._due = self._loop.call_at(due, self._expire), due
 
     def postpone(self, due: float) -> None:
         """Move the callback to a later loop time, unless it is already due or was cancelled."""
-        if (
-            self.handle is not None
-            and not self.handle.cancelled()
-            and self._loop.time() < due_at(self.handle) < due
-        ):
-            self.handle.cancel()
+        handle = self.handle
+        if handle is not None and due > self._due > self._loop.time() and not handle.cancelled():
+            handle.cancel()
             self.handle = None
             self.set(due)
 
@@ -65,7 +57,7 @@ class EarliestTimer:
 
     def _note_if_late(self) -> None:
         now = self._loop.time()
-        if self.handle is not None and 0.0 < due_at(self.handle) < now - self._tolerance:
+        if self.handle is not None and 0.0 < self._due < now - self._tolerance:
             self._late_at = now
 
     def _expire(self) -> None:

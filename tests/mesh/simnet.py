@@ -69,6 +69,10 @@ class SimNode:
         """Return a sighting of this node; an `endpoint` of None means a departure."""
         return Sighting(self.uuid, via, self.endpoint if endpoint == "" else endpoint, self.key)
 
+    def next_timeout(self) -> float | None:
+        due = min(self.core.connector.scan_at, self.core.table.detector.wake_at)
+        return None if due == float("inf") else due
+
     def names(self) -> set[str]:
         return {peer.name for peer in self.core.peers()}
 
@@ -182,7 +186,7 @@ class Network:
             if beacons:
                 self.sight_all()
             for node in self.nodes.values():
-                due = node.core.next_timeout()
+                due = node.next_timeout()
                 if node.uuid not in self.dead and due is not None and due <= self.now:
                     node.core.handle_timeout(self.now)
             self.settle()

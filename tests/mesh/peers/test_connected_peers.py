@@ -56,7 +56,7 @@ def silence(node: SimNode, net: Network, seconds: float) -> list[object]:
     end = net.now + seconds
     while net.now < end:
         net.now += 0.25
-        due = node.core.next_timeout()
+        due = node.next_timeout()
         if due is not None and due <= net.now:
             node.core.handle_timeout(net.now)
         done += actions(node)
@@ -78,7 +78,7 @@ def test_a_peer_whose_announcements_do_not_come_here_is_asked_before_it_is_suspe
     a.sighted(replace(b.sighting(), interval=1.0), net.now)
     a.core.table.detector.plan(a.core.table.records[b.uuid], net.now)
     a.core.handle_timeout(net.now)
-    due = a.core.next_timeout()
+    due = a.next_timeout()
     assert due is not None
     assert due <= net.now + 1.2
     a.core.handle_timeout(due)
@@ -112,7 +112,7 @@ def test_indirect_probes_precede_the_verdict_and_can_prevent_it() -> None:
         b_of_c = b.sighting()
         c.sighted(b_of_c, net.now)
         for node in (a, c):
-            if net.now >= (node.core.next_timeout() or inf):
+            if net.now >= (node.next_timeout() or inf):
                 node.core.handle_timeout(net.now)
     actions(a)
     asked = silence(a, net, 1)
@@ -201,7 +201,7 @@ def test_a_connected_peer_on_a_dead_machine_is_detected_in_about_three_intervals
     heard_at = inf
     while a.core.table.peer(b.uuid) is not None:
         net.now += 0.01
-        if net.now >= min(a.core.next_timeout() or inf, heard_at):
+        if net.now >= min(a.next_timeout() or inf, heard_at):
             a.core.handle_timeout(net.now)
         if net.now >= heard_at:
             heard_at = inf

@@ -452,7 +452,7 @@ def test_pings_keep_peers_alive_without_beacons() -> None:
 
 def test_timeouts_are_never_later_than_the_first_deadline() -> None:
     a, _b, net = met()
-    due = a.core.next_timeout()
+    due = a.next_timeout()
     assert due is not None
     assert net.now < due <= net.now + 4.5
 
@@ -657,7 +657,7 @@ def dead(a: SimNode, b: SimNode, net: Network, seconds: float, *, beacons: bool 
         net.now += 0.5
         if beacons:
             a.sighted(b.sighting(), net.now)
-        if net.now >= (a.core.next_timeout() or net.now + 1):
+        if net.now >= (a.next_timeout() or net.now + 1):
             a.core.handle_timeout(net.now)
     while (event := next_event(a.core)) is not None:
         a.events.append(event)
