@@ -48,6 +48,11 @@ class LinkShare:
     def __init__(self) -> None:
         self.reset()
 
+    @property
+    def is_minor(self) -> bool:
+        """Whether other traffic takes most of the link."""
+        return self.fraction < _MINOR_SHARE
+
     def reset(self) -> None:
         """Start again, because a feed without a queue takes less than it could get."""
         self.fraction, self.rivals, self.sampled_at = 1.0, 0.0, 0.0
@@ -122,13 +127,14 @@ class Pace:
         is_link_busy &= idle_at < self._at + PAUSE
         elapsed, self._at = now - self._at, now
         # Slow members would leave part of their share to the others, so only about half of the copies count.
-        self._gain = min(members + 1, self.share.fraction * (members + 1 + self.share.rivals)) / 2
+        copies = (members + 1) / 2
+        self._gain = min(copies, self.share.fraction * (copies + self.share.rivals))
         self._advance(elapsed, self._gain if is_link_busy else 0.0)
         is_losing = self.is_waiting and (self.is_outpaced or not is_link_busy)
         if is_losing and not is_link_busy and elapsed > PAUSE:
             self._paused += elapsed
         # The next chance to give up may be as far away as the last one was.
-        reserve = min(elapsed, MAX_DELAY / 2) + _SHARED_RESERVE * (self.share.fraction < _MINOR_SHARE)
+        reserve = min(elapsed, MAX_DELAY / 2) + _SHARED_RESERVE * self.share.is_minor
         self.is_too_slow = is_losing and self.delay + reserve > MAX_DELAY
 
     def suspend(self, now: float, sent: int, *, is_waiting: bool) -> None:

@@ -323,8 +323,11 @@ class MulticastFeed:
                 self.dismiss(slot)
         self.conflator.set_paused(is_paused=self._yields)
 
-    def dismiss(self, slot: FeedSlot) -> None:
-        """Move a subscriber back to its connection, and resend all frames that it has not acknowledged."""
+    def dismiss(self, slot: FeedSlot, *, is_link_full: bool = False) -> None:
+        """Move a subscriber back to its connection, and resend all frames that it has not acknowledged.
+
+        If it is slow or the link is full, it gets only the newest of them for its `latest` subscriptions.
+        """
         if not slot.is_connected:
             self.conflator.release_all()
         if slot.member not in self.sender.members:  # Its connection broke while frames were written.
@@ -337,7 +340,7 @@ class MulticastFeed:
         self._must_move |= slot.is_connected
         if member.holding:
             self.pace.begin_recovery()
-        skips = subscriber.conflates if is_slow and subscriber.latest else None
+        skips = subscriber.conflates if (is_slow or is_link_full) and subscriber.latest else None
         self.sender.dismiss(member, is_connected=slot.is_connected, skips=skips)
         rest = sum(message_size(output.frame) for output in self.sender.output if output.member is member)
         self.write_output()
@@ -526,9 +529,11 @@ class MulticastFeed:
     def _give_up(self) -> None:
         failure = Failure.LINK_SHARED if self.pace.is_outpaced else Failure.FEED_SLOW
         failure = Failure.LOOP_BLOCKED if self.pace.blames_event_loop else failure
+        if is_link_full := self.pace.share.is_minor:
+            self.conflator.release_all()  # These would otherwise wait for a second copy of what they replace.
         for slot in (slots := self.admitted):
             slot.member.fail(failure)
-            self.dismiss(slot)
+            self.dismiss(slot, is_link_full=is_link_full)
         for slot in slots:
             slot.pipe.flush()  # The program may block the event loop before its next iteration.
 
