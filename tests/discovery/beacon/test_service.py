@@ -203,12 +203,12 @@ async def test_a_busy_node_does_not_postpone_due_timers(loopback: str) -> None:
     loop = asyncio.get_running_loop()
     async with beacon(SightingLog(), loopback) as service:
         overdue = loop.time() - 1.0
-        service._wake_at(overdue)
+        service._wake_at(overdue, loop.time())
         timer = service._timer.handle
         assert timer is not None
         while loop.time() <= timer.when():
             """The event loop never gets to run."""
-        service._wake_at(overdue)
+        service._wake_at(overdue, loop.time())
         assert service._timer.handle is timer
         assert not timer.cancelled()
 
