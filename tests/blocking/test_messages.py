@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
+import covey as asynchronous
 import covey.blocking as covey
 from covey.blocking import messages
 
@@ -44,3 +47,24 @@ def test_values_that_are_published_without_a_pause_arrive_in_order(loopback, kee
         assert [message.value for message in reader.get("t")] == values[-1:] * keep
     with pytest.raises(covey.StateError):
         publisher.publish("t", b"")
+
+
+@pytest.mark.integration
+async def test_the_end_of_a_burst_arrives_without_a_further_call(loopback):
+    """The subscriber has a loop of its own, so that only the helper can send what the publisher holds."""
+    async with (
+        asynchronous.Node("b", mesh="lab", interface=loopback) as reader,
+        reader.subscribe("t/") as heard,
+    ):
+        publisher = await asyncio.to_thread(covey.Node("a", mesh="lab", interface=loopback).open)
+        try:
+            await asyncio.to_thread(publisher.wait_subscribed, "t/0", timeout=60)
+            for length in (*[20] * 6, 9, 21, 1, 200):
+
+                def burst(length=length):
+                    return {publisher.publish(f"t/{number % 3}", number) for number in range(length)}
+
+                assert await asyncio.to_thread(burst) == {1}
+                assert [(await anext(heard)).value for _ in range(length)] == [*range(length)]
+        finally:
+            await asyncio.to_thread(publisher.close)

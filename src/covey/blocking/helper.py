@@ -20,6 +20,8 @@ from .native import native, socket_pair
 
 TICK: Final = 0.01
 """Seconds between checks of recently used loops, unless a loop has a shorter `tick`."""
+BATCH_TICK: Final = 0.002
+"""Seconds between checks of a loop that holds messages for a batch."""
 
 
 class ServicedLoop(Protocol):
@@ -28,6 +30,7 @@ class ServicedLoop(Protocol):
     due: float
     waits: int
     tick: float
+    is_batching: bool
     is_check_pending: bool
     next_check: float | None
     observer: Callable[[], None] | None
@@ -136,7 +139,8 @@ class Helper:
         elif loop.waits != waits:
             self._unwatch(loop)
             self._busy[loop] = loop.waits
-            self._next_check = min(self._next_check, monotonic() + loop.tick)
+            tick = BATCH_TICK if loop.is_batching else loop.tick
+            self._next_check = min(self._next_check, monotonic() + tick)
             loop.is_check_pending = True
         else:
             loop.is_check_pending = False

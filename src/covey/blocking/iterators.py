@@ -15,6 +15,7 @@ from typing import Any
 
 from covey.errors import StateError
 
+from .bursts import MAX_GAP
 from .program import Program
 
 _log = logging.getLogger(__name__)
@@ -110,7 +111,8 @@ class Reader:
 
     def _wait(self, timeout: float | None, deadline: float | None, *, many: bool) -> bool:
         """Wait until items have been added to the buffer; return False if the source has ended."""
-        left = None if deadline is None else max(0.0, deadline - monotonic())
+        began = monotonic()
+        left = None if deadline is None else max(0.0, deadline - began)
         try:
             return bool(self._program.wait_for(partial(self._fill, many=many), left))
         except TimeoutError as error:
@@ -118,7 +120,10 @@ class Reader:
                 raise  # The source itself raised it.
             raise TimeoutError(f"nothing arrived within {timeout:g} seconds") from error.__cause__
         finally:
-            self._program.continue_run()
+            # A wait is no pause, so that a program that replies to each message at once is in a burst.
+            bursts = self._program.bursts
+            if began < bursts.continues_until:
+                bursts.continues_until = monotonic() + MAX_GAP
 
     async def _fill(self, *, many: bool) -> bool:
         async with self._filling:

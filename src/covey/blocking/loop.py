@@ -56,6 +56,7 @@ class Loop(asyncio.SelectorEventLoop):
         is_check_pending: whether the helper is already due to check the loop.
         next_check: when the helper will run the loop at the latest; None if it is not watching the loop.
         can_wait: set in `with loop` to leave pending callbacks to the next call, or to the helper.
+        is_batching: whether such callbacks are pending.
         pollers: the number of threads that poll the loop's descriptor themselves; see `begin_poll`.
         observer: called after the loop has run. If it is set, the helper lets its owner run the loop first.
     """
@@ -80,7 +81,7 @@ class Loop(asyncio.SelectorEventLoop):
         self.tick = TICK
         self.is_check_pending = False
         self.next_check: float | None = None
-        self.can_wait = False
+        self.can_wait = self.is_batching = False
         self.pollers = 0
         self.observer: Callable[[], None] | None = None
         self._should_close = False
@@ -137,6 +138,7 @@ class Loop(asyncio.SelectorEventLoop):
         try:
             if can_wait and not self.has_waiter:  # The helper is not needed while a thread waits.
                 self.waits += 1
+                self.is_batching = True
                 self.hand_to_helper()
             elif self._leader:
                 self.wake()
@@ -388,6 +390,7 @@ class Loop(asyncio.SelectorEventLoop):
     def _lead(self, is_done: Callable[[], object] | None, until: float) -> None:
         """Run the loop until `is_done()`; if that is None, until the loop is idle. The lock is held."""
         self.uses += 1
+        self.is_batching = False
         self._is_done, self._until, self._iterations = is_done, until, 0
         self._leader, outer = _get_ident(), _suspend_outer_loop()
         try:

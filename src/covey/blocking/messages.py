@@ -5,7 +5,9 @@ Each has the arguments, results and errors of the asynchronous method that it re
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from functools import partial
+from time import monotonic
 from typing import Any, TypeVar
 
 from covey.errors import MultipartMessage, SocketClosed, WouldBlock
@@ -108,18 +110,29 @@ def _make_publish() -> Callable[..., int]:
     from covey.mesh.topics.values import encode_value  # programs with only sockets do not need it
 
     def publish(
-        self: Any, topic: str, data: object, *more: Any, timeout: float | None = None, **options: Any
+        self: Any,
+        topic: str,
+        data: object,
+        keep: bool | int = False,  # noqa: FBT001, FBT002 - as in `Node.publish`
+        wait: bool = False,  # noqa: FBT001, FBT002
+        encoding: str | None = None,
+        properties: Mapping[str, str] | None = None,
+        *,
+        timeout: float | None = None,
     ) -> int:
-        node, program, count = self._inner, self._program, None
-        keep = options.get("keep")
-        is_plain = not more and (not options or (keep is True and len(options) == 1))
-        table = node._table or node._permitted_table(topic) if is_plain else None
-        if table is not None and table.is_collecting(topic):
-            encoding, content = encode_value(data)
-            count = program.call_without_loop(table.collect, topic, content, encoding, 1 if keep else 0)
-        if count is None:
-            count = program.call_quickly(lambda: node.publish(topic, data, *more, **options), timeout)
-        return count  # type: ignore[no-any-return]
+        node, program = self._inner, self._program
+        can_wait = program.bursts.note_call(monotonic())
+        if can_wait and not (wait or encoding or properties) and program.is_usable:
+            kind, content = encode_value(data)
+            with program.lock:
+                table = node._table or node._permitted_table(topic)
+                count: int | None = table and table.collect(topic, content, kind, int(keep) if keep else 0)
+                program.uses += 1
+                program.waits += 1  # The helper leaves the batch open while this changes.
+            if count is not None:
+                return count
+        call = partial(node.publish, topic, data, keep, wait, encoding, properties)
+        return program.call_quickly(call, timeout, can_wait=can_wait)  # type: ignore[no-any-return]
 
     return publish
 

@@ -20,13 +20,12 @@ from covey.system.signals import is_failure
 from covey.system.threads import run_in_thread
 from covey.unexpected import note
 
+from .bursts import MAX_GAP, BurstPredictor
 from .loop import Loop
 from .socket import BlockingSocket
 
 _Arguments = TypeVarTuple("_Arguments")
 _Result = TypeVar("_Result")
-_MAX_BURST_GAP, _MIN_BURST_LENGTH = 0.0001, 100
-"""Longest gap between the calls of a burst, in seconds, and the burst length from which messages are batched."""
 _EXIT_LINGER: Final = 1000
 """Time limit in milliseconds for sending queued messages of sockets that are still open when the program ends."""
 _EXIT_TIMEOUT: Final = 3.0
@@ -38,6 +37,7 @@ class Program(Loop):
 
     Attributes:
         is_usable: False once the program has begun to exit, and in a forked child.
+        bursts: tells whether the program is likely to publish again at once.
     """
 
     def __init__(self) -> None:
@@ -54,8 +54,7 @@ class Program(Loop):
         """Open objects that are no longer referenced, by label."""
         self._tasks: set[asyncio.Task[Any]] = set()
         self._has_posts = False
-        self._last_call_at = 0.0
-        self._burst_length = 0
+        self.bursts = BurstPredictor()
         self.hand_to_helper()  # other event loops may use it before any thread does
         threading.Thread(target=self._watch_main_thread, name="covey exit watcher", daemon=True).start()
 
@@ -198,19 +197,17 @@ class Program(Loop):
             self.check()
 
     def call_quickly(
-        self, function: Callable[[], Coroutine[Any, Any, Any]], timeout: float | None = None
+        self, function: Callable[[], Coroutine[Any, Any, Any]], timeout: float | None, *, can_wait: bool
     ) -> Any:
-        """Return the result of a coroutine function that rarely waits. This is the fast path of `Node.publish`.
+        """Return the result of a coroutine function that rarely waits, such as `Node.publish`.
 
-        Its first step runs without a task, so it must not use `asyncio.timeout` before it first waits. If a program
-        makes many such calls without a pause, their messages are sent in batches.
+        It runs without a task until it first waits, and must not use `asyncio.timeout` before that. With `can_wait`,
+        the callbacks that it schedules are left to a later call.
         """
         self.check()
-        has_paused = monotonic() > self._last_call_at + _MAX_BURST_GAP
-        self._burst_length = self._burst_length // 2 if has_paused else self._burst_length + 1
         try:
             with self:
-                self.can_wait = self._burst_length > _MIN_BURST_LENGTH
+                self.can_wait = can_wait
                 coroutine = function()
                 try:
                     awaited = coroutine.send(None)
@@ -218,22 +215,7 @@ class Program(Loop):
                     return ended.value
             return self.wait_for(lambda: _resume(coroutine, awaited), timeout)
         finally:
-            self._last_call_at = monotonic()
-
-    def continue_run(self) -> None:
-        """Exclude a wait from the gap between calls, so that replying to each message at once counts as a burst."""
-        self._last_call_at = monotonic()
-
-    def call_without_loop(
-        self, function: Callable[[*_Arguments], _Result], *arguments: *_Arguments
-    ) -> _Result:
-        """Call a function that needs no running loop, because it only adds to work that is already scheduled."""
-        self.check()
-        with self.lock:
-            self.uses += 1
-            self.waits += 1
-            self._last_call_at = monotonic()
-            return function(*arguments)
+            self.bursts.continues_until = monotonic() + MAX_GAP
 
     def check(self) -> None:
         """Raise an error if the loop cannot be used any more."""

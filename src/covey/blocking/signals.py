@@ -31,7 +31,7 @@ _NOTIFY_SIGNAL: Final[Any] = getattr(signal, "SIGURG", None)
 _DEFAULT: Final = int(signal.SIG_DFL)
 _BURST_CALLS, _BURST_PERIOD = 100, 0.05
 """A burst is `_BURST_CALLS` calls within `_BURST_PERIOD` seconds."""
-_PAUSE: Final = 0.01
+_PAUSE: Final = 0.05
 """Seconds without a call after which a program has paused."""
 _get_handler, _set_handler = native("_signal", "getsignal"), native("_signal", "signal")
 _get_ident, _start_thread = native("_thread", "get_ident"), native("_thread", "start_new_thread")

@@ -1,0 +1,41 @@
+"""Predicts whether a program will publish again at once, so that its messages can share a write.
+
+A blocking program may compute after any call, and a message that was held for a batch then waits for the helper thread.
+Most programs publish in cycles of equal length, so the last call of a burst can be predicted, and sends the batch.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+MAX_GAP: Final = 0.0001
+"""Longest gap between the calls of a burst, in seconds."""
+_MIN_PREDICTED: Final = 8
+"""Shorter bursts are never batched, because waking the helper costs more than batching would save."""
+_MIN_UNPREDICTED: Final = 32
+"""A burst that is longer than this is batched even if it was not predicted."""
+_HISTORY: Final = 5
+
+
+class BurstPredictor:
+    """Counts the calls of each burst. Races between threads only make a prediction worse.
+
+    Attributes:
+        continues_until: the monotonic time after which a call starts a new burst.
+    """
+
+    def __init__(self) -> None:
+        self.continues_until = 0.0
+        self._lengths = deque([0] * _HISTORY, maxlen=_HISTORY)
+        self._length = self._predicted = 0
+
+    def note_call(self, now: float) -> bool:
+        """Count a call, and return whether another one is likely to follow at once."""
+        if now > self.continues_until:
+            self._lengths.append(self._length)
+            usual = sorted(self._lengths)[1]  # The shortest may have been cut by the scheduler.
+            self._length, self._predicted = 0, usual if usual >= _MIN_PREDICTED else 0
+        self.continues_until = now + MAX_GAP
+        self._length = length = self._length + 1
+        return length < self._predicted or self._predicted != length > _MIN_UNPREDICTED
