@@ -366,19 +366,19 @@ class Caller:
         if call is not None and call.peer.uuid == peer.uuid:
             call.handle_start()
 
-    def handle_answer(self, peer: Peer, answer: Answer) -> None:
-        """Handle an answer; ignore it unless it comes from the called peer."""
-        call = self._waiting.get(answer.number)
-        if call is None or call.peer.uuid.int != peer.uuid.int or not call.resolve(answer):
-            self.late += 1
+    def handle_answer(self, peer: Peer, answer: Answer, *, came_alone: bool = False) -> None:
+        """Handle an answer; ignore it unless it comes from the called peer.
 
-    def handle_only_answer(self, peer: Peer, answer: Answer) -> None:
-        """Handle an answer that came alone. If no other call is open, its task continues before this returns."""
-        call = self._waiting.get(answer.number) if len(self._waiting) == 1 else None
-        if type(call) is not _AwaitedCall or call.peer.uuid.int != peer.uuid.int:
-            self.handle_answer(peer, answer)
-        elif not call.resolve(answer, at_once=True):
-            self.late += 1
+        If it came alone and no other call is open, its task continues before this returns.
+        """
+        call, at_once = self._waiting.get(answer.number), came_alone and len(self._waiting) == 1
+        if call is None or call.peer.uuid.int != peer.uuid.int:
+            is_in_time = False
+        elif at_once and type(call) is _AwaitedCall:
+            is_in_time = call.resolve(answer, at_once=True)
+        else:
+            is_in_time = call.resolve(answer)
+        self.late += not is_in_time
 
     def handle_failure(self, peer: Peer, failure: Failure) -> None:
         """Handle a failure; ignore it unless it comes from the called peer."""

@@ -160,7 +160,7 @@ class ServiceDispatcher:
             self._connections.core.malformed += 1
             return
         if len(messages) == 1 and type(answer := messages[0]) is Answer:
-            self.caller.handle_only_answer(peer, answer)
+            self.caller.handle_answer(peer, answer, came_alone=True)
             return
         sender.will_flush = True
         try:

@@ -174,9 +174,10 @@ class PermissionChecks:
         self, request: type | Kind, subject: str, endpoint: str, name: str, public_key: bytes | None
     ) -> bool:
         """Whether a peer may send a request about a group, service, topic or member."""
+        if (required := REQUIRED_PERMISSIONS.get(request, _UNKNOWN)) is None:
+            return True
         permissions = self.trust.permissions_of(public_key)
-        required = REQUIRED_PERMISSIONS.get(request, _UNKNOWN)
-        if required is None or (permissions is UNRESTRICTED and required != _UNKNOWN):
+        if permissions is UNRESTRICTED and required != _UNKNOWN:
             return True
         if isinstance(required, Action):
             is_permitted = permissions.allow(required, subject)

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import ClassVar, Self
 
 from covey.bounded import BoundedTable
@@ -127,6 +128,7 @@ class Certificate(Document):
         return ours > theirs
 
 
+@lru_cache(maxsize=1024)  # Each call to a service is checked against the list.
 def key_id(curve_key: bytes) -> bytes:
     """Return the id of a public key in a list: the first 16 bytes of its SHA-256."""
     return hashlib.sha256(curve_key).digest()[:ID_SIZE]

@@ -131,8 +131,12 @@ def encode_individually(messages: Sequence[Message]) -> list[bytes]:
     out: list[bytes] = []
     for message in messages:
         for frame in (message,) if isinstance(message, bytes) else message:
-            out += encode_frame_header(len(frame), MORE), frame
-        out[-2] = encode_frame_header(len(frame))
+            size = len(frame)
+            out += (
+                _SHORT_HEADERS[MORE][size] if size <= SHORT_FRAME_MAX else encode_frame_header(size, MORE),
+                frame,
+            )
+        out[-2] = _SHORT_HEADERS[0][size] if size <= SHORT_FRAME_MAX else encode_frame_header(size)
     return out
 
 
