@@ -18,7 +18,7 @@ PortsOption: TypeAlias = "str | range | tuple[int, int]"
 
 VARIABLE: Final = "COVEY_PORTS"
 _log = logging.getLogger(__name__)
-_TEXT: Final = re.compile(r"\s*([0-9]{1,5})(?:\s*[-:]\s*([0-9]{1,5}))?\s*")
+_TEXT: Final = r"\s*([0-9]{1,5})(?:\s*[-:]\s*([0-9]{1,5}))?\s*"
 _MAX_PORT: Final = 65535
 _ANY_PORT_ATTEMPTS: Final = 16
 """Attempts to get a port from the system that is free on every address."""
@@ -102,7 +102,7 @@ def read_ports(given: PortsOption | PortRange | None = None) -> PortRange:
     if isinstance(value, str) and value.strip().lower() in ("any", "0"):
         return ANY_PORT
     match value:
-        case str() if found := _TEXT.fullmatch(value):
+        case str() if found := re.fullmatch(_TEXT, value):
             first, last = int(found[1]), int(found[2] or found[1])
         case range(step=1):
             first, last = value.start, value.stop - 1

@@ -6,7 +6,7 @@ import re
 
 _TAB_WIDTH = 4
 _MAX_LINES = 2_000
-_NAME = re.compile(r"[A-Za-z0-9$\-_@.&+/]+")
+_NAME = r"[A-Za-z0-9$\-_@.&+/]+"
 
 
 def parse_zpl(text: str) -> dict[str, str]:
@@ -37,7 +37,7 @@ def parse_zpl(text: str) -> dict[str, str]:
 
 
 def _split_line(content: str, number: int) -> tuple[str, str | None]:
-    match = _NAME.match(content)
+    match = re.match(_NAME, content)
     if match is None:
         raise ValueError(f"line {number} does not begin with a name")
     rest = content[match.end() :].strip()

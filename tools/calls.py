@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 import click
 
 from covey.mesh.services import DEFAULT_DRAIN
@@ -36,6 +34,8 @@ def answer_text(answer: object) -> str:
 
 def answer_fields(answer: object) -> dict[str, object]:
     """Return an answer as JSON fields; numbers, lists and dicts are also in `value`."""
+    import json
+
     from covey.mesh.topics.json_values import value_payload
 
     payload = value_payload(answer)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import io
-import json
 import os
 import signal
 import sys
@@ -120,6 +119,8 @@ def write_json(value: Mapping[str, object]) -> None:
 
 def json_line(value: Mapping[str, object]) -> str:
     """Encode an object as one JSON line, escaping control characters, and non-ASCII unless stdout is UTF-8."""
+    import json  # Most commands print text, and start faster without it.
+
     is_utf8 = (sys.stdout.encoding or "").lower().replace("-", "") == "utf8"
     try:
         line = json.dumps(value, ensure_ascii=not is_utf8, allow_nan=False)

@@ -48,8 +48,8 @@ NOBODY: Final = bytes(_DIGEST_SIZE)
 _MAX_DATAGRAM: Final = 1472
 _MAX_ADDRESS: Final = 128
 _HOST: Final = r"(?:[0-9.]{7,15}|[0-9a-f.:]*:[0-9a-f.:]+(?:%[!-~]+)?)"
-_ADDRESS: Final = re.compile(_HOST.encode())
-_ADDRESS_AND_PORT: Final = re.compile(rf"\[?{_HOST}\]?:[0-9]{{1,5}}".encode())
+_ADDRESS: Final = _HOST.encode()
+_ADDRESS_AND_PORT: Final = rf"\[?{_HOST}\]?:[0-9]{{1,5}}".encode()
 
 
 class HubMessage(enum.IntEnum):
@@ -299,8 +299,8 @@ def _target(fields: Fields) -> Target:
     return Target(number)
 
 
-def _address(fields: Fields, form: re.Pattern[bytes]) -> str:
+def _address(fields: Fields, form: bytes) -> str:
     text = fields.take(fields.left)
-    if len(text) > _MAX_ADDRESS or not form.fullmatch(text):
+    if len(text) > _MAX_ADDRESS or not re.fullmatch(form, text):
         raise ProtocolError("a relay message with an invalid address")
     return text.decode()

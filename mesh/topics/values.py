@@ -27,7 +27,7 @@ _LARGE = 1 << 16
 _MAX_EMPTY_ITEMS = 1 << 20
 """Maximum number of empty rows and fields in an array. They cost the sender nothing, but a reader iterates them."""
 _MAX_DIMENSIONS = 64
-_ELEMENTS = re.compile(r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,2}\])?")
+_ELEMENTS = r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,2}\])?"
 """Accepted array element types: numbers, strings, times and bytes of a fixed size, no Python objects.
 
 A time unit of length zero would crash the process, because numpy divides by it."""
@@ -288,7 +288,7 @@ def _validate_dtype(descr: Any) -> Any:
     """Validate and return a dtype description: a string, or the name and description of each field."""
     if not isinstance(descr, str):
         return [(str(name), _validate_dtype(field), *map(tuple, shape)) for name, field, *shape in descr]
-    if not _ELEMENTS.fullmatch(descr):
+    if not re.fullmatch(_ELEMENTS, descr):
         raise ValueError(f"an array with unsupported elements: {descr!r}")
     return descr
 

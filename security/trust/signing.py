@@ -191,7 +191,7 @@ _Decoded = TypeVar("_Decoded")
 _LINE_LENGTH = 64
 MAX_ARMORED = 1 << 22
 """Maximum length in characters. The largest document, a membership with a full revocation list, has two million."""
-_BLOCK = re.compile(r"-----BEGIN COVEY ([A-Z ]{1,40})-----([A-Za-z0-9+/=\s]*)-----END COVEY \1-----")
+_BLOCK = r"-----BEGIN COVEY ([A-Z ]{1,40})-----([A-Za-z0-9+/=\s]*)-----END COVEY \1-----"
 
 
 def enarmor(title: str, data: bytes) -> str:
@@ -203,7 +203,7 @@ def enarmor(title: str, data: bytes) -> str:
 
 def find_armored(title: str, text: str) -> bytes | None:
     """Return the data in the first block with this title, or None. Raises ProtocolError if the block is damaged."""
-    found = next((block for block in _BLOCK.finditer(text) if block.group(1) == title), None)
+    found = next((block for block in re.finditer(_BLOCK, text) if block.group(1) == title), None)
     return None if found is None else dearmor(title, found.group())
 
 
@@ -219,7 +219,7 @@ def dearmor(title: str, text: str) -> bytes:
     """Return the data in the first armored block. Raises ProtocolError if it is missing, damaged or mistitled."""
     if len(text) > MAX_ARMORED:
         raise ProtocolError(f"a text of {len(text)} characters, longer than any COVEY {title}")
-    found = _BLOCK.search(text)
+    found = re.search(_BLOCK, text)
     if found is None:
         raise ProtocolError(f"it has no complete COVEY {title}")
     if found.group(1) != title:

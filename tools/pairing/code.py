@@ -8,6 +8,7 @@ import unicodedata
 
 from covey.errors import OptionError
 from covey.security.trust.fingerprint import WORDS
+from covey.suggestions import closest
 from covey.values import Value
 
 _NUMBERS = range(10, 100)
@@ -54,10 +55,8 @@ class Code(Value):
             )
         for word in words:
             if word not in WORDS:
-                import difflib
-
-                close = difflib.get_close_matches(word, WORDS, 1)
-                hint = f"; did you mean {close[0]!r}?" if close else ""
+                close = closest(word, WORDS, cutoff=0.6)
+                hint = f"; did you mean {close!r}?" if close else ""
                 raise OptionError("CODE", f"contains the unknown word {word[:40]!r}{hint}")
         return cls(number, "-".join(words))
 

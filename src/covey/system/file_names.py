@@ -7,8 +7,8 @@ import sys
 from typing import Final
 
 IS_WINDOWS: Final = sys.platform == "win32"
-_FORBIDDEN = re.compile(r'[<>:"/\\|?*\x00-\x1f]')
-_DEVICE = re.compile(r"(con|prn|aux|nul|conin\$|conout\$|(com|lpt)[0-9¹²³])(\.|$)", re.I)
+_FORBIDDEN = r'[<>:"/\\|?*\x00-\x1f]'
+_DEVICE = r"(?i)(con|prn|aux|nul|conin\$|conout\$|(com|lpt)[0-9¹²³])(\.|$)"
 """Names that mean a device on Windows, whatever their suffix."""
 
 
@@ -16,7 +16,7 @@ def file_name(text: str) -> str:
     """Turn a string into a file name, replacing characters that this OS forbids with `_`."""
     if not IS_WINDOWS:
         return text.replace("/", "_")
-    name = _FORBIDDEN.sub("_", text)
+    name = re.sub(_FORBIDDEN, "_", text)
     if name.endswith((".", " ")):  # Windows strips these
         name = name[:-1] + "_"
-    return f"_{name}" if _DEVICE.match(name) else name
+    return f"_{name}" if re.match(_DEVICE, name) else name

@@ -14,9 +14,9 @@ from ipaddress import ip_address
 
 from .interface import Flag, Hardware, Interface
 
-_PEER_TO_PEER = re.compile(r"(?:awdl|llw|anpi|ap)\d")
+_PEER_TO_PEER = r"(?:awdl|llw|anpi|ap)\d"
 """Names of macOS' peer-to-peer interfaces, which are reserved for the system."""
-_TUNNEL = re.compile(r"(?:utun|ipsec|gif|stf)\d")
+_TUNNEL = r"(?:utun|ipsec|gif|stf)\d"
 
 
 def interface_addresses(name: str = "") -> list[Interface]:
@@ -99,9 +99,9 @@ def _interface(name: str, index: int, family: int, address: str, prefix_length: 
     flags, hardware, label = Flag.MULTICAST | Flag.BROADCAST, Hardware.ETHERNET, ""
     if ip_address(address).is_loopback:
         flags, hardware, label = Flag.MULTICAST | Flag.LOOPBACK, Hardware.LOOPBACK, "lo"
-    elif _PEER_TO_PEER.match(name):
+    elif re.match(_PEER_TO_PEER, name):
         flags = 0
-    elif _TUNNEL.match(name):
+    elif re.match(_TUNNEL, name):
         hardware = Hardware.TUNNEL
     flags |= Flag.UP | Flag.RUNNING
     return Interface(name, index, flags, hardware, family, address, prefix_length, label=label)
