@@ -219,7 +219,8 @@ class Departures:
         is_spared = unless_up and (record.connection.state is ConnectionState.UP or not record.path.is_direct)
         is_disproved = is_proven and record.path.is_direct and record.is_ready
         if not is_spared and (record.health.interval is None or is_disproved):
-            self._exit(record, "replaced")
+            # A successor on the same port confirms a goodbye that is being verified.
+            self._exit(record, "goodbye" if record.leaving.confirm_at < inf else "replaced")
 
     def expel(self, public_key: bytes, reason: ExitReason) -> None:
         """Remove all nodes with a key that is no longer accepted."""

@@ -15,6 +15,7 @@ SEEDS = [
     "2,3",
     "122,129",
     "1131,2084,2092",
+    "382,511,651,662,669,861,1047,1441,1609",
     "17,45 --nodes 3",
     "3,5 --nodes 2 --faults congest",
     "405,451 --nodes 2 --faults flap congest stop silence",
