@@ -1,12 +1,15 @@
 """Sphinx configuration. `sphinx-build -n -W docs build/site` builds the site, and `.ci/run` checks it."""
 
 import builtins
+import gc
 import re
 import sys
 
 from sphinx.ext.napoleon import GoogleDocstring
 
 import covey
+
+gc.set_threshold(200_000)  # Document trees are large and live long, so frequent collections only cost time.
 
 project = "covey"
 release = covey.__version__

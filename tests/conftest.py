@@ -185,9 +185,16 @@ def pytest_make_collect_report() -> Iterator[pytest.CollectReport]:
     return report
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[object]:
     """Exempt the collected tests from garbage collection, which would otherwise pause tests for seconds."""
-    gc.freeze()
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.hookimpl(tryfirst=True)

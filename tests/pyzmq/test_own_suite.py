@@ -48,8 +48,10 @@ def _passed(report: str) -> set[str]:
 def test_pyzmq_tests_that_pass_with_libzmq_pass_with_covey(file: str) -> None:
     if file == "none":
         missing(f"no tests of pyzmq in {_SUITE}")
+    report = _run(file, "covey.pyzmq")
+    if re.search(r"^\d+ passed(, \d+ (deselected|warnings?))* in ", report, re.MULTILINE):
+        return  # Nothing has failed or was skipped, so libzmq cannot do better.
     expected = _passed(_run(file, "cython"))
     assert expected or file not in _ALWAYS_RUN, "no test passes with libzmq, so there is nothing to compare"
-    report = _run(file, "covey.pyzmq")
     failed = {name.rpartition("::")[2] for name in expected - _passed(report)} - _COUNT_REFERENCES - _FLAKY
     assert not failed, report[-20_000:]
