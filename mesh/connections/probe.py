@@ -108,16 +108,21 @@ async def _wait_for_greeting(sock: socket.socket) -> Evidence | None:
         sock.send(_GREETING_START)
     except OSError:
         return None  # The peer has reset the connection.
+    watcher, readable = socket_watcher(asyncio.get_running_loop()), asyncio.Event()
+    watcher.add_reader(sock.fileno(), readable.set)
     try:
-        async with asyncio.timeout(_HELD):
-            result = await asyncio.get_running_loop().sock_recv(sock, 1)
-    except TimeoutError as error:
-        # The kernel's keepalive timeout has an errno; asyncio's timeout has none.
-        return Evidence.ACCEPTS if error.errno is None else Evidence.SILENT
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_HELD):
+                await readable.wait()
+        result = sock.recv(1)  # After a pause of this process, a result may be waiting despite the timeout.
+    except BlockingIOError:
+        return Evidence.ACCEPTS
     except ConnectionResetError:
         return None
     except OSError:
         return Evidence.SILENT
+    finally:
+        watcher.remove_reader(sock.fileno())
     if not result:
         return None
     return Evidence.GREETS if result == _GREETING_START else Evidence.REFUSED
@@ -217,7 +222,7 @@ class Prober:
         if uuid in self._running:
             self._renewed.add(uuid)
             if uuid in self._accepted:
-                asyncio.get_running_loop().call_soon(self._report, uuid, Evidence.ACCEPTS)
+                asyncio.get_running_loop().call_soon(self._repeat_interim, uuid)
             return
         if len(self._running) >= _MAX_CONCURRENT:
             self._waiting[uuid] = (endpoint, timeout)
@@ -238,6 +243,10 @@ class Prober:
         if found is Evidence.ACCEPTS:
             self._accepted.add(uuid)
         self._report(uuid, found)
+
+    def _repeat_interim(self, uuid: UUID) -> None:
+        if uuid in self._accepted:  # Otherwise it would overrule the final result, which came in between.
+            self._report(uuid, Evidence.ACCEPTS)
 
     def _is_renewed(self, uuid: UUID) -> bool:
         is_renewed = uuid in self._renewed

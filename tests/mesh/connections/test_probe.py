@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -52,6 +53,18 @@ async def test_a_stopped_process_accepts_and_its_death_is_reported_at_once(visit
         probing = tasks.create_task(visit.probe())
         await visit.accepted.wait()
         visit.silent.close()
+        assert await probing is Evidence.REFUSED
+
+
+async def test_a_death_is_not_missed_while_this_process_is_paused(monkeypatch, visit):
+    monkeypatch.setattr("covey.mesh.connections.probe._HELD", 0.05)
+    async with asyncio.TaskGroup() as tasks:
+        probing = tasks.create_task(visit.probe())
+        await visit.accepted.wait()
+        visit.silent.close()
+        resumes_at = time.monotonic() + 0.1
+        while time.monotonic() < resumes_at:
+            pass
         assert await probing is Evidence.REFUSED
 
 

@@ -98,3 +98,23 @@ async def test_a_renewed_probe_keeps_its_connection(monkeypatch) -> None:
         endpoint = f"tcp://127.0.0.1:{busy.getsockname()[1]}"
         found = await probe(endpoint, 60, lambda: connections.append(1), renewals.pop)
     assert (found, renewals, connections) == (Evidence.ACCEPTS, [], [1])
+
+
+async def test_a_repeated_interim_result_never_follows_the_final_one():
+    found, told, finish = [], asyncio.Event(), asyncio.Event()
+
+    async def route(_uuid, _probe_port, _timeout, interim):
+        interim(Evidence.ACCEPTS)
+        told.set()
+        await finish.wait()
+        return Evidence.REFUSED
+
+    async with asyncio.TaskGroup() as tasks:
+        prober = Prober(tasks, lambda _uuid, evidence: found.append(evidence))
+        prober.route = route
+        prober.probe(UUID(int=1), "tcp://127.0.0.1:1", 1.0)
+        await told.wait()
+        finish.set()
+        prober.probe(UUID(int=1), "tcp://127.0.0.1:1", 1.0)
+    await asyncio.sleep(0)
+    assert found == [Evidence.ACCEPTS, Evidence.REFUSED]
