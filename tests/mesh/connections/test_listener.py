@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from contextlib import ExitStack
 from uuid import UUID
 
-from covey.mesh.connections.listener import PeerListener
+from covey.mesh.connections.listener import Mailbox, PeerListener
 from covey.mesh.connections.ports import Ports
-from covey.messaging import XPub
+from covey.messaging import Dealer, XPub
 
 
 async def test_listens_on_the_reserved_ports() -> None:
@@ -32,3 +33,21 @@ async def test_the_kernel_accepts_the_probes_of_many_peers_while_the_process_is_
         for _ in range(300):
             stack.enter_context(socket.create_connection(("127.0.0.1", ports.port), timeout=10))
     await listener.close()
+
+
+async def test_a_sender_that_was_replaced_by_an_abandoned_connection_is_heard_again():
+    async with Mailbox(router_handover=True) as mailbox, Dealer(routing_id=b"a") as current:
+        endpoint = await mailbox.bind("tcp://127.0.0.1:*")
+        await current.connect(endpoint)
+        await current.send(b"first")
+        assert await mailbox.recv_multipart() == [b"a", b"first"]
+        async with Dealer(routing_id=b"a") as abandoned:
+            await abandoned.connect(endpoint)
+            await abandoned.send(b"late")
+            assert await mailbox.recv_multipart() == [b"a", b"late"]
+
+        receiving = asyncio.create_task(mailbox.recv_multipart())
+        while not receiving.done():
+            await current.send(b"again")
+            await asyncio.wait([receiving], timeout=0.05)
+        assert receiving.result() == [b"a", b"again"]
