@@ -47,6 +47,18 @@ class Stream:
         self._counting = set()
         self._met_at, self._opened_at = {}, run.scenario.now
         self._scenario.timeline.note(f"{self._label} subscribes")
+        self._lose, subscription.lose = subscription.lose, self._note_loss
+
+    def _note_loss(self, count, topic="", publisher=None):
+        """Skip one gap per topic: "If the publisher has exited, the next of its messages on any topic reports them."""
+        if (
+            count
+            and publisher
+            and not topic
+            and publisher not in {peer.uuid for peer in self._run.node.peers()}
+        ):
+            self._counting -= {key for key in self._counting if key[0].uuid == publisher}
+        self._lose(count, topic, publisher)
 
     def check(self, message):
         scenario, topic = self._scenario, message.topic
