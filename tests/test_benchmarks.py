@@ -25,6 +25,7 @@ def test_the_fan_out_benchmark_runs_every_program() -> None:
     assert all(float(ratio) > 0 for ratio in wire_bytes[3:])
 
 
+@pytest.mark.slow
 @pytest.mark.lan
 @pytest.mark.needs("nats")
 @pytest.mark.needs("zenoh")

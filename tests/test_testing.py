@@ -37,7 +37,7 @@ def test_programs_that_a_test_starts_are_in_its_network(covey_network):
 '''
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_the_fixture_keeps_many_tests_apart(tmp_path):
     (tmp_path / "test_app.py").write_text(PROGRAM.replace("{count}", "40"))
     options = [

@@ -21,11 +21,12 @@ _LAYERS = ("security", "transports", "messaging", "discovery", "mesh", "mqtt", "
 
 # Dependencies and lower layers are imported first, because they take most of the time. No cycle can pass through them.
 _IMPORT_EACH_ALONE = """
-import asyncio, importlib, json, os, sys
+import asyncio, gc, importlib, json, os, sys
 import aiohttp, click, cryptography.x509, msgspec, nacl.bindings, rich.console, zeroconf.asyncio
 lower, names = json.load(sys.stdin)
 for name in lower:
     importlib.import_module(name)
+gc.disable()  # A collection would make each child copy the memory that it shares.
 failed = {}
 for name in names:
     reader, writer = os.pipe()
@@ -83,6 +84,7 @@ def test_a_quoted_annotation_is_a_single_string() -> None:
     joined = [
         f"{name}: {node.lineno}"
         for name, path in modules().items()
+        if "TypeAlias" in path.read_text()
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.AnnAssign)
         and isinstance(node.value, ast.Constant)
@@ -98,6 +100,7 @@ def test_nothing_is_raised_where_early_pythons_put_it_in_a_group() -> None:
     raised = [
         f"{name}: {node.lineno}"
         for name, path in modules().items()
+        if "except*" in path.read_text()
         for attempt in ast.walk(ast.parse(path.read_text()))
         if isinstance(attempt, ast.TryStar)
         for handler in attempt.handlers

@@ -18,6 +18,7 @@ TESTS = Path(__file__).parents[2] / "build/paho"
 PARTS = 4
 
 
+@pytest.mark.slow
 @pytest.mark.interop
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("part", range(PARTS))

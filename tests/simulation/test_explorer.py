@@ -10,12 +10,11 @@ import pytest
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 SEEDS = [
-    "100 --nodes 2",  # an outage of an hour
+    "1700",  # an outage of an hour
     # These have found faults, in covey or in the model.
-    "2,3",
-    "122,129",
+    "2,3,122,129,206,70046",
     "1131,2084,2092",
-    "382,511,651,662,669,861,1047,1441,1609",
+    "382,511,651,662,669,861,1047,1441,1609,1910,1994",
     "17,45 --nodes 3",
     "3,5 --nodes 2 --faults congest",
     "405,451 --nodes 2 --faults flap congest stop silence",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import runpy
 import socket
+import sys
 from pathlib import Path
 
 import covey
@@ -23,9 +24,9 @@ async def bind_twice() -> None:
         except covey.ResourceError as error:
             print(error.reason)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as selfish:
-        selfish.bind(("", 5670))
+        selfish.bind(("", 0))
         try:
-            bind_shared(socket.AF_INET, 5670)
+            bind_shared(socket.AF_INET, selfish.getsockname()[1])
         except covey.ResourceError as error:
             print(error.reason)
 
@@ -52,5 +53,8 @@ async def main() -> None:
     print(1 << 20 < resident() < 1 << 30)
 
 
+sys.stderr = (
+    sys.stdout
+)  # Standard error passes through another process, and may arrive after the test has ended.
 runpy.run_path(str(Path(__file__).with_name("network_as_documented.py")))
 asyncio.run(main())

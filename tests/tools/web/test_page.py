@@ -79,6 +79,7 @@ async def test_the_map_has_room_for_every_node(browser: Browser, nodes: int, mac
             assert await page.run(OVERLAPPING) == 0
 
 
+@pytest.mark.slow
 async def test_every_view_is_accessible_and_fits_every_width(browser: Browser) -> None:
     if not await asyncio.to_thread(AXE.exists):
         missing("no axe-core in build/js")
