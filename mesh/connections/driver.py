@@ -65,7 +65,7 @@ class PeerDriver(MembershipHost, ABC):
         self._config, self._ports, self._on_event = config, ports, on_event
         self.clock = asyncio.get_running_loop().time
         self.is_protected = config.trust is not None
-        self.is_open = self._is_stopped = False
+        self.is_open = self._is_stopped = self._is_reporting = False
         self.arrivals = Arrivals()
         self.relays: RelayClient | None = None
         self.timer = EarliestTimer(self._on_timer, config.timings.late)
@@ -116,8 +116,14 @@ class PeerDriver(MembershipHost, ABC):
                         table.departures.abandon(action.uuid)
             if table.changes:
                 self.membership.handle_changes()
-            elif table.events:
-                self._report(table.events.popleft())
+            elif (
+                table.events and not self._is_reporting
+            ):  # In a nested call, an event would overtake another.
+                self._is_reporting = True
+                try:
+                    self._report(table.events.popleft())
+                finally:
+                    self._is_reporting = False
             else:
                 break
         try:
