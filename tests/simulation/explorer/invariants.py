@@ -189,8 +189,11 @@ class Invariants:
     # After healing
 
     async def check_recovery(self):
-        self._checked_at = self._scenario.now
         runs = [member.run for member in self._scenario.members if member.revoked_at == inf]
+        # "A killed peer stays for an explicit `expired`", from when a node begins to miss it.
+        if delay := max(run.member.options.get("expired", 0) * self._suspects_the_dead(run) for run in runs):
+            await asyncio.sleep(delay)
+        self._checked_at = self._scenario.now
         for run in runs:
             self._check_view(run, runs)
             # Jobs wait for as long as there is no worker.
@@ -206,6 +209,10 @@ class Invariants:
         for run in runs:
             for stream in run.streams:
                 self._check_delivery(run, stream, wanted)
+
+    def _suspects_the_dead(self, run):
+        evasive = [peer.name for peer in run.node.peers() if peer.liveness == "evasive"]
+        return any(not self._scenario.runs[name].is_alive for name in evasive)
 
     def _has_worker(self, runs):
         return any("square" in run.node.own_services for run in runs)
