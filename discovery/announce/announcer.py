@@ -445,8 +445,9 @@ class Announcer:
             return
         if notice.is_for_all:
             self._off_link.pop(notice.uuid, None)
+        # Any other datagram may come from beyond the link, even a reply that was meant for our port's previous owner.
         has_failed = challenge is not None and challenge.has_failed
-        self._send_challenge(notice.uuid, place, notice.token, now, is_off_link=notice.is_unsolicited_query)
+        self._send_challenge(notice.uuid, place, notice.token, now, is_off_link=not notice.is_for_all)
         if has_failed and (challenge := self._challenges.get(notice.uuid)) is not None:
             challenge.has_failed = True
 

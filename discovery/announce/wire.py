@@ -166,11 +166,6 @@ class Notice:
         """Whether it is a broadcast announcement rather than a query or reply."""
         return self.kind == KIND_ADVERTISEMENT and not self.flags & WANTS_REPLY and self.echo == NO_TOKEN
 
-    @property
-    def is_unsolicited_query(self) -> bool:
-        """Whether its sender has never heard us, and got our address from another node."""
-        return bool(self.flags & WANTS_REPLY) and self.echo == NO_TOKEN
-
 
 class MemberStatus(Value):
     """An indirect probe of another member, or the reply to one."""
