@@ -548,6 +548,8 @@ class FailureDetector:
             except Exception as error:  # An error with one peer must not stop the checks of others.
                 note("the timer of a peer", error)
                 self._peers.departures.abandon(record.uuid)
+        if late > self._timings.evasive and self._sweep_limit.take(now):
+            self.ping_all(now + _PAUSED)  # Reports may be lost, and packets that have waited prove nothing.
         if self._lost_neighbours:
             self._update_neighbours(now)
         self._reporter.handle_timeout(now)
