@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import numpy
 import pytest
 
 import covey as asynchronous
@@ -47,6 +48,31 @@ def test_values_that_are_published_without_a_pause_arrive_in_order(loopback, kee
         assert [message.value for message in reader.get("t")] == values[-1:] * keep
     with pytest.raises(covey.StateError):
         publisher.publish("t", b"")
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("keep", [None, True])
+def test_a_value_that_cannot_join_a_batch_is_encoded_once(loopback, monkeypatch, keep):
+    class Frame:
+        conversions = 0
+
+        def __array__(self, *_, **__):
+            self.conversions += 1
+            return numpy.arange(1000)
+
+    frames = [Frame() for _ in range(10)]
+    monkeypatch.setattr("covey.blocking.bursts.BurstPredictor.note_call", lambda *_: True)
+    with (
+        covey.Node("a", mesh="lab", interface=loopback) as publisher,
+        covey.Node("b", mesh="lab", interface=loopback) as reader,
+        reader.subscribe("t/") as heard,
+    ):
+        publisher.wait_subscribed("t/0", timeout=60)
+        for number, frame in enumerate(frames):
+            publisher.publish(f"t/{number}", frame, keep=keep)
+        assert [heard.next(timeout=60).value.tolist() for _ in frames] == [[*range(1000)]] * len(frames)
+        assert len(reader.get("t/", timeout=60)) == (len(frames) if keep else 0)
+    assert {frame.conversions for frame in frames} == {1}
 
 
 @pytest.mark.integration

@@ -107,7 +107,9 @@ def _call_socket(self: Any, function: Callable[[], T], timeout: float | None) ->
 
 
 def _make_publish() -> Callable[..., int]:
-    from covey.mesh.topics.values import encode_value  # programs with only sockets do not need it
+    from covey.mesh.topics.values import Encoding, encode_value  # programs with only sockets do not need it
+
+    names = {kind.value: kind.name.lower() for kind in Encoding}
 
     def publish(
         self: Any,
@@ -131,6 +133,7 @@ def _make_publish() -> Callable[..., int]:
                 program.waits += 1  # The helper leaves the batch open while this changes.
             if count is not None:
                 return count
+            data, encoding, keep = content, names[kind], keep or 0  # It is not encoded a second time.
         call = partial(node.publish, topic, data, keep, wait, encoding, properties)
         return program.call_quickly(call, timeout, can_wait=can_wait)  # type: ignore[no-any-return]
 
