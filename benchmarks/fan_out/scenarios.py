@@ -118,11 +118,10 @@ SCENARIOS = {
     ),
     "slow-link": Scenario(12, (_CAMERA,), _LINK, prepare=_limit_to_100_mbit),
     # Multicast is blocked for the first second, in which ten seconds' worth of unicast copies fill the link.
-    # The measurement begins after those. Nothing is dropped, so the feed is still catching up when it ends.
     "full-link": Scenario(
         12,
-        (_CAMERA._replace(warm_up=15.0),),
-        ("megabits",),
+        (_CAMERA._replace(warm_up=6.0),),
+        _LINK,
         prepare=_limit_to_100_mbit,
         begin=_cut_multicast,
         event=_restore_multicast,
