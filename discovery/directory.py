@@ -137,9 +137,7 @@ class Directory:
         return [Change(ChangeKind.NAMESAKE, record)] if name and self._namesakes(record) else []
 
     def _namesakes(self, record: NodeRecord) -> list[NodeRecord]:
-        return [
-            other for other in self._connected.values() if other.name == record.name and other is not record
-        ]
+        return [one for one in self._connected.values() if one.name == record.name and one is not record]
 
     def has_namesake(self, uuid: UUID) -> bool:
         """Whether another connected node has the name of this connected one, but a different key.

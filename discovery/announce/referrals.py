@@ -119,6 +119,5 @@ def udp_place(endpoint: str | None) -> Place | None:
         address = parse_tcp(endpoint, for_bind=False)
     except EndpointError:
         return None
-    return (
-        Place(address.host, address.port, "", 0) if address.is_numeric and "%" not in address.host else None
-    )
+    is_routable = address.is_numeric and "%" not in address.host
+    return Place(address.host, address.port, "", 0) if is_routable else None

@@ -128,9 +128,7 @@ class UdpSocket:
             OSError: the system refused a group (often because there are too many); the others are joined.
         """
         mode = Mode.MULTICAST_V6 if self._is_ipv6 else Mode.MULTICAST_V4
-        wanted = {
-            self._membership(route.destination, route.interface) for route in routes if route.mode is mode
-        }
+        wanted = {self._membership(one.destination, one.interface) for one in routes if one.mode is mode}
         level, join, leave = (
             (socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, socket.IPV6_LEAVE_GROUP)
             if self._is_ipv6

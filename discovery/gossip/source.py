@@ -138,9 +138,8 @@ class GossipSource:
             if self._network.bind:
                 await self._bind()
             self._announce()
-            self._task = asyncio.create_task(
-                keep_running("gossip", partial(self._run, addresses)), name="gossip"
-            )
+            running = keep_running("gossip", partial(self._run, addresses))
+            self._task = asyncio.create_task(running, name="gossip")
         except BaseException:
             await self.__aexit__(None, None, None)
             raise

@@ -94,9 +94,8 @@ class Dialer:
         hubs = []
         for record, port in self._dialing.hubs_among_peers():
             host = parse_tcp(record.endpoint, for_bind=False).host
-            hubs.append(
-                Hub((socket.AF_INET6 if ":" in host else socket.AF_INET, (host, port)), uuid=record.uuid)
-            )
+            family = socket.AF_INET6 if ":" in host else socket.AF_INET
+            hubs.append(Hub((family, (host, port)), uuid=record.uuid))
         return hubs
 
     # -- probes
@@ -184,10 +183,8 @@ class _PeerTransport:
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
         uuid, direct_failed = self._uuid, asyncio.Event()
         delay, head_start = self._dialing.delays(uuid, self._direct_at)
-        routes = [
-            self._connect(endpoint, options, delay, direct_failed),
-            self._dial_back(head_start, direct_failed),
-        ]
+        connecting = self._connect(endpoint, options, delay, direct_failed)
+        routes = [connecting, self._dial_back(head_start, direct_failed)]
         try:
             sock, (is_direct, hub) = await first_connected(routes)
         except OSError as error:

@@ -48,9 +48,7 @@ class Mailbox(Router):
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
         """Return the messages that `intercept` has left."""
         received = super().pipe_received(pipe, messages)
-        if (
-            not pipe.identity
-        ):  # An abandoned connection whose handshake ended late may have replaced this one.
+        if not pipe.identity:  # An abandoned connection with a late handshake may have replaced this one.
             self.pipe_refused(pipe, "another connection has its routing id")
         return [] if self.intercept is not None and self.intercept(received) else received
 

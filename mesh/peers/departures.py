@@ -113,11 +113,8 @@ class Departures:
             _log.debug("%s (%s): its goodbye is being verified", uuid, record.name)
             leaving.said_at, leaving.has_open_port = now, False
             if record.is_connected:
-                timeout = (
-                    self._timings.last_messages
-                    if record.is_broken
-                    else min(_PING_TIMEOUT, self._timings.evasive)
-                )
+                timings = self._timings
+                timeout = timings.last_messages if record.is_broken else min(_PING_TIMEOUT, timings.evasive)
                 leaving.confirm_at, leaving.refuting_ping = now + timeout, record.session.pings_sent + 1
                 self._actions.append(SendPing(uuid))
             else:

@@ -285,9 +285,7 @@ class Membership(AnnouncementListener):
 
     def _may_be_distant(self, record: PeerRecord, now: float) -> bool:
         """Whether one slow round trip is worth another. A busy start leaves one for most peers, and then passes."""
-        has_passed = any(
-            0 < neighbour.path.fastest < SLOW_RTT for neighbour in self._detector.ring.neighbours
-        )
+        has_passed = any(0 < one.path.fastest < SLOW_RTT for one in self._detector.ring.neighbours)
         return (record.path.timed_at > self._overloaded_at or not has_passed) and self._timing_limit.take(now)
 
     def timed(self, uuid: UUID, seconds: float) -> None:

@@ -131,9 +131,7 @@ class PeerTable:
         """Return the uuid for a `Peer`, uuid or name; None if no peer, or several, have that name."""
         if not isinstance(peer, str):
             return peer.uuid if isinstance(peer, Peer) else peer
-        found = [
-            record.uuid for record in self.ready() if peer in (record.name, str(record.uuid), record.uuid.hex)
-        ]
+        found = [one.uuid for one in self.ready() if peer in (one.name, str(one.uuid), one.uuid.hex)]
         return found[0] if len(found) == 1 else None
 
     def subscribers(self) -> list[UUID]:

@@ -395,9 +395,7 @@ class ZreCore:
     def shout(self, group: str, content: Sequence[bytes], *, to: Collection[UUID]) -> int:
         """Send a message to the members of a group that are in `to`; return their number."""
         message = ShoutMessage(group, tuple(content))
-        receivers = [
-            record for record in self.outbound.connected() if record.uuid in to and group in record.groups
-        ]
+        receivers = [one for one in self.outbound.connected() if one.uuid in to and group in one.groups]
         for record in receivers:
             self.outbound.send(record, message, self.post)
             self.connector.wake_for(record)
