@@ -47,6 +47,8 @@ _TAIL_TICKS, _BURST_TAIL_TICKS, _BURST = 4, 2, 16
 needs no heartbeats, or sooner if at least `_BURST` datagrams were sent within a tick."""
 _KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
 """Maximum lifetime of a key: two minutes, or 6 GB."""
+_REPORT_SPREAD = MAX_PIECES // 4
+"""Datagrams by which the answers of equally fast members to one request may differ."""
 _REST_BYTES = 64 << 10
 _MAX_FRAMING = 18
 """Bytes that ZMTP adds to a frame of two parts."""
@@ -447,8 +449,8 @@ class FeedSender:
         full = self._members_without_room() if self.queue else set()
         if len(full) == len(self._started):
             return set()
-        fastest = max(member.heard for member in self._started)
-        return {member for member in full if member.heard < fastest or not is_link_busy}
+        level = max(member.heard for member in self._started) - _REPORT_SPREAD
+        return {member for member in full if member.heard < level or not is_link_busy}
 
 
 def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) -> bytes:
