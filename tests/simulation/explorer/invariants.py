@@ -189,11 +189,8 @@ class Invariants:
     # After healing
 
     async def check_recovery(self):
-        runs = [member.run for member in self._scenario.members if member.revoked_at == inf]
-        # "A killed peer stays for an explicit `expired`", from when a node begins to miss it.
-        if delay := max(run.member.options.get("expired", 0) * self._suspects_the_dead(run) for run in runs):
-            await asyncio.sleep(delay)
         self._checked_at = self._scenario.now
+        runs = [member.run for member in self._scenario.members if member.revoked_at == inf]
         for run in runs:
             self._check_view(run, runs)
             # Jobs wait for as long as there is no worker.
@@ -209,10 +206,6 @@ class Invariants:
         for run in runs:
             for stream in run.streams:
                 self._check_delivery(run, stream, wanted)
-
-    def _suspects_the_dead(self, run):
-        evasive = [peer.name for peer in run.node.peers() if peer.liveness == "evasive"]
-        return any(not self._scenario.runs[name].is_alive for name in evasive)
 
     def _has_worker(self, runs):
         return any("square" in run.node.own_services for run in runs)
@@ -237,10 +230,11 @@ class Invariants:
                 "views", f"{run.name} has {other.name} in {set(peer.groups)}, not {set(other.node.groups)}"
             )
         # That a publisher does not wait would show only in a race, so this looks at whom it would wait for.
-        if not (run.published and other.streams):
-            return
-        awaited = run.process.call(lambda: run.node._running.topics._host.subscribing_peers())
-        if peer.uuid not in awaited:
+        if run.published:
+            awaited = run.process.call(lambda: run.node._running.topics._host.subscribing_peers())
+        else:  # It may begin to publish at any time.
+            awaited = run.node._running.connections.table.subscribers()
+        if other.streams and peer.uuid not in awaited:
             self._fail("listeners", f"{run.name} would not wait for {other.name}, which subscribes")
 
     async def _check_requests(self, run, runs):
