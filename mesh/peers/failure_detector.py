@@ -67,6 +67,7 @@ _BATCH_SIZE = 25         # peers        that are pinged together when all have t
 _BATCH_DELAY = 0.05      # seconds      between those batches
 _PAUSED = 0.5            # seconds      of timer lateness after which this process counts as having been paused
 # fmt: on
+_LOST = ConnectionState.LOST
 
 
 class Peers(Protocol):
@@ -162,8 +163,6 @@ class FailureDetector:
 
     def rerouted(self, record: PeerRecord, now: float) -> None:
         """Handle a peer whose datagrams now travel through a hub, or directly again."""
-        if record.path.hub is None and record.is_evasive:  # Until now, the hub was asked in place of a probe.
-            record.silence.probe_at = now
         if record.health.is_on_ring:
             self.ring.remove(record)
             self.ring.add(record)
@@ -204,7 +203,8 @@ class FailureDetector:
         health = record.health
         health.steadiness = 0 if record.is_connected else self.schedule.steadiness(record, now)
         self._reporter.heard_any_at = health.heard_at = health.silent_since = now
-        health.is_pinged, health.awaited_since = False, inf
+        # The packet may be older than the break of its connection, so another one has to follow.
+        health.is_pinged, health.awaited_since = False, now if record.connection.state is _LOST else inf
         if record.is_routine and not health.needs_ping and record.state is not PeerState.EVASIVE:
             return
         self._peers.departures.answered(record)
@@ -433,7 +433,7 @@ class FailureDetector:
         is_in_cluster = record.is_on_tipc and record.connection.state is ConnectionState.UP
         if record.silence.is_open or record.is_left_to_neighbours or is_in_cluster:
             timeout = 2 * self._timings.expired
-        elif record.connection.state is ConnectionState.LOST:
+        elif record.connection.state is _LOST:
             timeout = max(_RECONNECT, interval)
         else:
             timeout = max(self._timings.expired, _PROBES * PROBE_TIMEOUT * interval)
@@ -613,7 +613,9 @@ class FailureDetector:
         return self._pinger.ping(record, now, due)
 
     def _probe(self, record: PeerRecord) -> None:
-        record.silence.probe_at, record.silence.is_check_brief = inf, False
+        record.silence.is_check_brief = False
+        # While the hub is asked instead, the probe stays due. The peer may get a connection or a direct path.
+        record.silence.probe_at = -inf if record.is_left_to_hub else inf
         self._pinger.probe(record)
 
     def _advance_fixed(self, record: PeerRecord, now: float) -> None:

@@ -345,6 +345,16 @@ def test_an_introduced_node_stays_off_link_when_its_answer_outlives_the_query():
     assert not node.announcer.is_off_link(remote.uuid)
 
 
+def test_a_reply_for_the_previous_owner_of_a_port_does_not_make_its_sender_a_neighbour():
+    air = Air()
+    former, remote = Speaker(air, 1), Speaker(air, 2)
+    air.announce(former)
+    air.speakers.remove(former)
+    heir = Speaker(air, 1)
+    air.settle()
+    assert heir.announcer.is_off_link(remote.uuid)
+
+
 def test_a_request_from_an_address_that_never_answers_gets_few_censuses() -> None:
     air = Air()
     new, member = Speaker(air, 1), Speaker(air, 2)
