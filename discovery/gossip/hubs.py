@@ -286,6 +286,7 @@ class HubConnections:
                     Dealer(**_CLIENT_OPTIONS, **CONNECTION_OPTIONS) as client.dealer,
                     asyncio.TaskGroup() as tasks,
                 ):
+                    client.dealer.warns_of_unsent = False  # The next session repeats all gossip.
                     self._clients[client.number] = client
                     listener = tasks.create_task(self._listen(client))
                     watcher = tasks.create_task(self._watch(client, choice, tasks))

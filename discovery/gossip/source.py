@@ -280,6 +280,7 @@ class GossipSource:
             metadata={hubs.PROCESS: self._process, hubs.UPSTREAM: self._hubs.upstream},
             **hubs.CONNECTION_OPTIONS,
         )
+        router.warns_of_unsent = False  # The next session repeats all gossip.
         relay = None if self._relays is None else _attach_relay(router, self._relays)
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(router)

@@ -319,3 +319,18 @@ async def test_a_hub_forgets_a_client_that_disconnects() -> None:
             await client.synced
             assert len(hub._core.clients) == 1
         await until(lambda: not hub._core.clients)
+
+
+@pytest.mark.parametrize("end", ["client", "hub"])
+async def test_unsent_gossip_causes_no_warning_about_sockets(caplog, end):
+    log, uuid = SightingLog(), uuid4()
+    hub = source(SightingLog(), uuid, 4000, bind="tcp://127.0.0.1:*", host="127.0.0.1")
+    async with hub, source(log, uuid4(), 4001, connect=(hub.endpoint,)) as member:
+        await log.about(uuid)
+        (client,) = member._hubs._clients.values()
+        sock = client.dealer if end == "client" else hub._router
+        pipe = next(iter(sock._connections.pipes))
+        for _ in range(64):  # This is more than the kernel takes at once.
+            pipe.write(bytes(1 << 19))
+        assert await sock.close(0) > 0
+    assert "unsent" not in caplog.text
