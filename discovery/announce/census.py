@@ -73,7 +73,8 @@ class CensusExchange:
         if audience != self._audience or now >= self._reuse_until:
             if (members := self.members(place, several)) is None:
                 return None
-            self._audience, self._members = audience, {member.int: fingerprint(member) for member in members}
+            self._audience, cached = audience, self._members.get
+            self._members = {member.int: cached(member.int) or fingerprint(member) for member in members}
             self._reuse_until = now + _REUSE_TIME * (len(members) >= _LARGE_MESH)
         others = self._members.copy()
         others.pop(uuid.int, None)
