@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 import sys
 from pathlib import Path
@@ -12,6 +11,7 @@ import pytest
 from tests.conftest import missing
 from tests.interop.driver import PEERS
 from tests.lan.host import environment
+from tests.lan.program import Program
 from tests.ports import free_port
 
 TESTS = Path(__file__).parents[2] / "build/paho"
@@ -27,15 +27,12 @@ async def test_pahos_tests_of_brokers_pass(part: int) -> None:
         missing("the tests of paho-mqtt; .ci/run fetches them")
     port = free_port()
     arguments = (str(PEERS / "mqtt_suite.py"), str(TESTS), str(port), str(part), str(PARTS))
-    suite = await asyncio.create_subprocess_exec(
-        sys.executable,
-        *arguments,
-        stderr=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.DEVNULL,
-        env=environment(),
-    )
-    _, report = await suite.communicate()
-    assert suite.returncode == 0, report.decode()[-5000:]
-    ran = re.search(rb"Ran (\d+) tests", report)
+    suite = await Program.start([], [sys.executable, *arguments], environment())
+    try:
+        done = await suite.finish(240)
+    finally:
+        await suite.close()
+    assert done.status == 0, done.errors[-5000:]
+    ran = re.search(r"Ran (\d+) tests", done.errors)
     assert ran is not None
     assert int(ran[1]) >= 5

@@ -30,6 +30,7 @@ class _OurBroker(suite._TestBase):  # type: ignore[misc, name-defined]
         cls._test_broker_port = port or int(sys.argv[2])
         program = Path(__file__).with_name("mqtt_broker.py")
         _OurBroker._broker = subprocess.Popen([sys.executable, str(program), str(cls._test_broker_port)])
+        cls.addClassCleanup(_OurBroker.tearDownClass)  # unittest skips the teardown if the setup fails.
         while True:
             try:
                 socket.create_connection(("localhost", cls._test_broker_port)).close()
