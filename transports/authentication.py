@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import copy
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, cast
@@ -22,6 +21,8 @@ _log = logging.getLogger(__name__)
 
 def with_authenticator(security: Security, authenticator: Authenticator) -> Security:
     """Return a copy of `security` that uses `authenticator`."""
+    import copy  # It takes long to import, and few sockets need it.
+
     changed = copy.copy(security)
     cast("Any", changed).authenticator = authenticator
     return changed

@@ -12,6 +12,7 @@ from uuid import UUID
 
 from covey.discovery.sighting import announces
 from covey.messaging import Dealer
+from covey.messaging.events import SocketEvent
 from covey.messaging.pipe import Pipe
 from covey.security.mechanism import Security
 from covey.transports.stream import StreamLink
@@ -21,8 +22,9 @@ from covey.unexpected import keep_running
 
 from ..events import is_application_message
 from ..peers.actions import Action, Connect, Disconnect, Redial, Send
-from ..topics.subscribing.source import CONNECT_TIMEOUT, OnEvent
+from ..topics.host import CONNECT_TIMEOUT
 
+OnEvent = Callable[[SocketEvent], None]
 QUEUE_LIMIT = 3000
 """Queue length at which whispers to a peer wait and shouts skip it (RFC 36: 100 per second of expiry time).
 Once connected, the DEALER may queue as many again."""

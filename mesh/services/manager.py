@@ -19,14 +19,14 @@ from ..streams import EventBus
 from ..topics.values import EncodingName
 from ..trust_mode import Trust
 from .dispatcher import ServiceDispatcher
-from .fan_out import Answers, recipients
-from .jobs import DEFAULT_ATTEMPTS, Jobs
 from .server import Handler, Serving
 from .targets import matching, name_of, why_not_found
 from .values import encode_content, read_value
 
 if TYPE_CHECKING:
     from ..completeness import Completeness
+    from .fan_out import Answers
+    from .jobs import Jobs
 
 J = TypeVar("J")
 
@@ -161,6 +161,8 @@ class Services:
         kind: Any,
     ) -> Jobs[J, Any]:
         """Implement `Node.map`."""
+        from .jobs import DEFAULT_ATTEMPTS, Jobs
+
         checked_timeout(timeout)
         if attempts is None:
             attempts = DEFAULT_ATTEMPTS if retry else 1
@@ -189,6 +191,8 @@ class Services:
         kind: Any,
     ) -> Answers[Any]:
         """Implement `Node.call_all`."""
+        from .fan_out import Answers, recipients
+
         groups = [checked_group(tag) for tag in as_tags(tags)]
         checked_timeout(timeout)
         code, request = encode_content(data, encoding)

@@ -19,6 +19,9 @@ if TYPE_CHECKING:
     from covey.transports.transport import StreamTransport
     from covey.transports.zmtp.events import PeerProperties
 
+CONNECT_TIMEOUT = 3000
+"""Milliseconds for one connection attempt. The kernel would retry for two minutes, at growing intervals, and from an
+address that this node may have lost."""
 Count = Annotated[int, msgspec.Meta(ge=0, le=MAX_TIME)]
 """A counter in a traffic report. A peer that sends a value outside this range is disconnected."""
 
