@@ -53,6 +53,11 @@ class _OurBroker(suite._TestBase):  # type: ignore[misc, name-defined]
 
 for name in ("_start_broker", "tearDownClass", "_reboot_broker"):
     setattr(suite._TestBase, name, vars(_OurBroker)[name])
+# Two seconds are too few on a busy machine, above all after a reboot, when the client backs off for longer than that.
+for event in ("connected", "disconnected", "published", "subscribed", "unsubscribed"):
+    setattr(
+        suite.Callbacks, f"wait_{event}", lambda self, queue=f"{event}s": getattr(self, queue).get(timeout=30)
+    )
 # This one expects no reason string, but our broker sends one.
 suite.Test.test_subscribe_failure = unittest.expectedFailure(suite.Test.test_subscribe_failure)
 
