@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import time
 from abc import ABC, abstractmethod
@@ -16,7 +15,6 @@ from uuid import UUID
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.sighting import Place
-from covey.system.readers import wait_ready
 from covey.system.sockets import open_socket
 from covey.timers import EarliestTimer
 from covey.unexpected import contained, note
@@ -261,16 +259,14 @@ async def port_failure(place: Place, timeout: float, owner: UUID | None) -> OSEr
 
     The connection is closed at once, so idle nodes stay unconnected, and the other end keeps no state (`ports.py`).
     """
-    is_ipv6, host = ":" in place.host, place.host.partition("%")[0]
+    is_ipv6, host, loop = ":" in place.host, place.host.partition("%")[0], asyncio.get_running_loop()
     address = (host, place.port, 0, place.index) if is_ipv6 else (host, place.port)
     try:
         with open_socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, socket.SOCK_STREAM) as sock:
-            with suppress(BlockingIOError):
-                sock.connect(address)
-            if not await wait_ready(sock, timeout, to_write=True):
-                return TimeoutError()
-            if number := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-                return OSError(number, os.strerror(number))
+            with suppress(TimeoutError):  # The timeout also wins if this process was stalled.
+                async with asyncio.timeout(timeout):
+                    await loop.sock_connect(sock, address)
+            sock.getpeername()
     except OSError as error:
         return error
     if owner is None:
