@@ -7,7 +7,6 @@ work there.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network
 
@@ -25,19 +24,25 @@ _DOWN, _NO_ADDRESS = _TEMPORARY = "is down", "has no IPv4 address"
 """Reasons that may be temporary."""
 MUTE = "cannot multicast"
 """Reason for not using an IPv6 address."""
-_VIRTUAL_NAME = re.compile(
-    r"docker|br-|veth|virbr|vmnet|vboxnet|lxc|lxd|incusbr|cni|podman|flannel|cali|cilium|kube-|nodelocaldns|weave|"
-    r"ovs-|genev_|dummy|tap|(?:vnet|cbr|ifb)\d+$|"
-    r"vEthernet|VirtualBox Host-Only|VMware (?:Network|Virtual Ethernet) Adapter|Hyper-V Virtual Ethernet"
+# These are not regular expressions, because compiling them would slow down every short command.
+_VIRTUAL_PREFIXES = (
+    *("docker", "br-", "veth", "virbr", "vmnet", "vboxnet", "lxc", "lxd", "incusbr", "cni", "podman"),
+    *("flannel", "cali", "cilium", "kube-", "nodelocaldns", "weave", "ovs-", "genev_", "dummy", "tap"),
+    *("vEthernet", "VirtualBox Host-Only", "Hyper-V Virtual Ethernet"),
+    *("VMware Network Adapter", "VMware Virtual Ethernet Adapter"),
 )
 """Prefixes of interface names that belong to containers and virtual machines; the last ones are for Windows."""
 _REAL_BRIDGE = "br-lan"
 """The LAN bridge of OpenWrt."""
-_TUNNEL_NAME = re.compile(
-    r"u?tun|tap|wg|ppp|tailscale|zt|nordlynx|proton|gre|erspan|ip6|ipip|ip_vti|vti|l2tp|(?:sit|ham)\d+$"
+_TUNNEL_PREFIXES = (
+    *("tun", "utun", "tap", "wg", "ppp", "tailscale", "zt", "nordlynx", "proton"),
+    *("gre", "erspan", "ip6", "ipip", "ip_vti", "vti", "l2tp"),
 )
-_TUNNEL_LINK = re.compile(
-    r"tun|wireguard|ovpn(-dco)?|ppp|xfrm|vxlan|geneve|gtp|l2tp|(ip6)?(gre|gretap|erspan)|ipip|ip6tnl|sit|vti6?"
+_VIRTUAL_STEMS, _TUNNEL_STEMS = ("vnet", "cbr", "ifb"), ("sit", "ham")
+"""These also begin ordinary names, so they count only if just a number follows."""
+_TUNNEL_LINKS = (
+    *("tun", "wireguard", "ovpn", "ovpn-dco", "ppp", "xfrm", "vxlan", "geneve", "gtp", "l2tp", "gre"),
+    *("gretap", "erspan", "ip6gre", "ip6gretap", "ip6erspan", "ipip", "ip6tnl", "sit", "vti", "vti6"),
 )
 """Kinds of interfaces that are tunnels."""
 _AGGREGATES = frozenset({"bridge", "bond", "team", "openvswitch"})
@@ -252,19 +257,28 @@ def why_skipped(interface: Interface) -> str:
         return "is the loopback, used only when selected"
     if interface.has(Flag.SLAVE):
         return "is part of a bond"
-    if interface.hardware in _TUNNEL_KINDS or _TUNNEL_LINK.fullmatch(interface.kind):
+    if interface.hardware in _TUNNEL_KINDS or interface.kind in _TUNNEL_LINKS:
         return TUNNEL
-    if _TUNNEL_NAME.match(interface.name):
+    if interface.name.startswith(_TUNNEL_PREFIXES) or _stem(interface.name) in _TUNNEL_STEMS:
         return TUNNEL
     if interface.kind == "dummy":
         return "is a dummy interface"
-    if interface.name.startswith(_REAL_BRIDGE) or not all(map(_VIRTUAL_NAME.match, interface.ports)):
+    if interface.name.startswith(_REAL_BRIDGE) or not all(map(_is_virtual, interface.ports)):
         return ""
     if interface.has_gateway:
         return ""  # Hyper-V's external switches, through which Windows itself reaches the network
-    if _VIRTUAL_NAME.match(interface.name) or _VIRTUAL_NAME.match(interface.label) or interface.ports:
+    if _is_virtual(interface.name) or _is_virtual(interface.label) or interface.ports:
         return INNER
     return "is a bridge without ports" if interface.kind == "bridge" else ""
+
+
+def _is_virtual(name: str) -> bool:
+    return name.startswith(_VIRTUAL_PREFIXES) or _stem(name) in _VIRTUAL_STEMS
+
+
+def _stem(name: str) -> str:
+    """Return a name without its final number, or an empty string if it has none."""
+    return name.rstrip("0123456789") if name[-1:].isdigit() else ""
 
 
 def is_pinned(interface: Interface, pins: Sequence[str]) -> bool:

@@ -19,7 +19,7 @@ from covey.system.shell import shell_command
 
 MAX_KEY_FILE = 65_536
 """Maximum size of a key file, in bytes."""
-_LEFTOVER = re.compile(r"\..+\.[0-9a-f]{16}")
+_LEFTOVER = r"\..+\.[0-9a-f]{16}"
 
 
 def read_key_file(
@@ -114,7 +114,7 @@ def write_key_file(path: str | os.PathLike[str], text: str, *, secret: bool, ove
 def remove_leftovers(folder: str) -> None:
     """Remove temporary files left by an interrupted `write_key_file`. The folder must have no other writer."""
     with contextlib.suppress(OSError):
-        for name in filter(_LEFTOVER.fullmatch, os.listdir(folder)):
+        for name in filter(re.compile(_LEFTOVER).fullmatch, os.listdir(folder)):
             os.unlink(os.path.join(folder, name))
 
 

@@ -20,7 +20,6 @@ from ..topics.values import EncodingName
 from ..trust_mode import Trust
 from .dispatcher import ServiceDispatcher
 from .server import Handler, Serving
-from .targets import matching, name_of, why_not_found
 from .values import encode_content, read_value
 
 if TYPE_CHECKING:
@@ -101,6 +100,7 @@ class Services:
         Raises:
             NoRoute: there is no such peer, or several have that name.
         """
+        from .targets import matching, why_not_found
 
         def details_of(known: Peer) -> str:
             return self._connections.table.records[known.uuid].details
@@ -192,6 +192,7 @@ class Services:
     ) -> Answers[Any]:
         """Implement `Node.call_all`."""
         from .fan_out import Answers, recipients
+        from .targets import name_of
 
         groups = [checked_group(tag) for tag in as_tags(tags)]
         checked_timeout(timeout)

@@ -19,14 +19,12 @@ from covey.security.mechanism import Security
 
 from ..peer import Peer
 from .host import AccessPolicy, NodeCounters, TopicHost
-from .latest import LatestSubscription
 from .message import TopicMessage
 from .properties import WAITED
 from .publishing.publisher import TopicPublisher
 from .publishing.table import TopicTable
 from .subscribing.local import LocalDelivery
 from .subscribing.reader import TopicReader
-from .subscribing.snapshot import collect
 from .subscribing.traffic import TrafficWatch, wants
 from .subscription import Subscription
 from .tombstones import Signatures, TombstoneLog
@@ -273,6 +271,8 @@ class Topics:
 
         subscription: Subscription[Any]
         if latest:
+            from .latest import LatestSubscription
+
             is_due = self._reader.is_replacement_due
             subscription = LatestSubscription(
                 pattern, start, self._close, exact=exact, own=own, kind=kind, is_replacement_due=is_due
@@ -295,6 +295,7 @@ class Topics:
         self, pattern: str, since: float | None, timeout: float | None, *, exact: bool = False
     ) -> list[TopicMessage[Any]]:
         """Implement `Node.get`."""
+        from .subscribing.snapshot import collect
 
         async def fill(snapshot: Subscription[Any]) -> None:
             for keeper in self.publisher.stored.keepers:
