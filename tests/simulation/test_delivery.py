@@ -5,6 +5,7 @@ from itertools import pairwise
 
 import pytest
 
+from covey.mesh.topics.subscribing.requests import Requests
 from covey.mesh.topics.wire import Kind
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.layouts import limits
@@ -108,6 +109,25 @@ async def test_a_session_survives_a_connection_that_breaks_right_after_its_hello
         await asyncio.sleep(0.01)
         pair.publisher.host.reset_connections()
     assert await pair.check() > 0
+
+
+@simulated
+async def test_a_session_survives_a_second_hello_on_one_connection(world, monkeypatch, caplog):
+    """Older releases send the requests that a broken connection has left queued, and then start over."""
+    pair, begin = await Pair.start(world), Requests.begin
+
+    def begin_twice(*arguments, **options):
+        monkeypatch.setattr(Requests, "begin", begin)
+        begin(*arguments, **options)
+        begin(*arguments, **options)
+
+    pair.subscribe()
+    await asyncio.sleep(3)
+    monkeypatch.setattr(Requests, "begin", begin_twice)
+    pair.publisher.host.reset_connections()
+    await until(lambda: Requests.begin is begin, interval=0.1)
+    assert await pair.check() == 0
+    assert "unexpected" not in caplog.text
 
 
 async def overflow(pair):
