@@ -290,6 +290,7 @@ def never_blocks() -> Iterator[None]:
             function.can_block_in("environment.py", "resolve_trust")
             function.can_block_in("member_files.py", ("memberships", "stores"))
             function.can_block_in("messaging/waiting.py", "resume")  # The test's own task continues in it.
+            function.can_block_in("system/readers.py", "interrupt")  # It waits only for a thread switch.
         yield
 
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import select
 import socket
 import threading
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -144,3 +146,29 @@ def test_an_error_in_a_callback_reaches_the_loop_and_stops_nothing(
         return errors
 
     assert [str(error) for error in runner.run(main())] == ["first"]
+
+
+@pytest.mark.parametrize("is_the_last", [True, False])
+def test_the_thread_no_longer_uses_a_removed_socket(runner, pair, monkeypatch, is_the_last):
+    mine, theirs = pair
+    real_select, in_use, selecting = select.select, [], threading.Event()
+
+    def late_select(readers, *rest):
+        in_use.extend(readers)
+        selecting.set()
+        time.sleep(0.02)
+        ready = real_select(readers, *rest)
+        in_use.clear()
+        return ready
+
+    async def main():
+        watcher = socket_watcher(asyncio.get_running_loop())
+        for sock in pair[: 1 if is_the_last else 2]:
+            watcher.add_reader(sock, pytest.fail, "nothing came")
+        await asyncio.to_thread(selecting.wait)
+        watcher.remove_reader(mine)
+        assert mine.fileno() not in in_use
+        watcher.remove_reader(theirs)
+
+    monkeypatch.setattr(select, "select", late_select)
+    runner.run(main())

@@ -28,6 +28,8 @@ _MAX_SOCKETS = 500
 """Maximum number of sockets per `select`; Python's limit on Windows is 512."""
 _SELECT_TIMEOUT = 0.01
 """Timeout in seconds for each `select` if the sockets must be split over several."""
+_INTERRUPT_TIMEOUT = 5.0
+"""Maximum seconds to wait for the thread to leave `select`. It no longer runs while the interpreter shuts down."""
 
 
 class SocketWatcher(Protocol):
@@ -90,6 +92,10 @@ class _ThreadWatcher:
     def _remove(self, calls: _Calls, fd: FileDescriptorLike) -> bool:
         if calls.pop(_fileno(fd), None) is None:
             return False
+        if self._thread is not None:
+            # The caller may close the socket next. Windows forbids that while another thread uses it, and would give
+            # its number to the next new socket.
+            self._thread.interrupt()
         self._changed()
         return True
 
@@ -141,11 +147,13 @@ class _Thread:
         self._wake_writer, self._wake_reader = socket.socketpair()
         self._wake_writer.setblocking(False)
         self.is_waiting = False
+        self._is_idle = threading.Event()
         threading.Thread(target=self._run, name="covey socket watcher", daemon=True).start()
 
     def watch(self, readers: _Calls, writers: _Calls) -> None:
         """Wait until one of these sockets is ready."""
         self.is_waiting = True
+        self._is_idle.clear()
         self._work.put((readers.copy(), writers.copy()))
 
     def wake(self) -> None:
@@ -153,6 +161,11 @@ class _Thread:
         if self.is_waiting:
             self.is_waiting = False
             self._wake_writer.send(b"\0")
+
+    def interrupt(self) -> None:
+        """End the current wait, and return once the thread no longer uses the sockets."""
+        self.wake()
+        self._is_idle.wait(_INTERRUPT_TIMEOUT)
 
     def end(self) -> None:
         """End the thread; it makes no more reports."""
@@ -166,6 +179,7 @@ class _Thread:
                 readable, writable, closed = _wait(self._wake_reader, list(readers), list(writers))
                 if self._wake_reader in readable:
                     self._wake_reader.recv(1)
+                self._is_idle.set()
                 try:
                     self._loop.call_soon_threadsafe(
                         self._report, self, _subset(readers, readable), _subset(writers, writable), closed
