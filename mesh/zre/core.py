@@ -288,7 +288,7 @@ class ZreCore:
         is_first = not record.hello_size
         self.table.detector.heard(record, now)
         self._store_hello(record, hello, now, size)
-        if not is_first:
+        if not is_first or (hello.heard and record.session.pings_sent):  # An earlier answer may be lost.
             # The peer has dropped its record of us, and skips our retransmitted offers and PINGs as duplicates.
             if hello.heard:
                 self.outbound.send_subscription_flag(record)

@@ -5,9 +5,10 @@ import asyncio
 import pytest
 
 from tests.mesh.key_helpers import CertificateAuthority
-from tests.simulation import TCP, simulated
+from tests.simulation import TCP, UDP, simulated
 from tests.simulation.meshes import Mesh
 from tests.simulation.world.tcp import SYN
+from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 
@@ -31,3 +32,24 @@ async def test_a_member_could_not_connect_back_for_a_while(world, tmp_path, seco
     await mesh.call_each_other()
     await asyncio.sleep(20)
     assert not mesh.exits
+
+
+@simulated
+async def test_a_member_that_dropped_a_peer_before_it_could_answer_learns_the_services_again(world):
+    mesh = Mesh(world, "link", relay=False)
+    patient, hasty = await mesh.add(evasive=30, expired=60), await mesh.add()
+    await mesh.heals()
+
+    def is_answer(packet, _):
+        return packet.protocol is TCP and packet.sender is hasty.host and b"X-COVEY" in packet.data
+
+    with world.drop(is_answer):
+        await patient.run(patient.node.whisper(hasty.name, b"early"))
+        await asyncio.sleep(0.1)
+        with world.cut(patient.host, hasty.host):
+            await until(lambda: not hasty.node.peers(), interval=0.1, timeout=30)
+            hasty.host.reset_connections()
+            patient.host.reset_connections()
+    with world.cut(patient.host, hasty.host, protocol=UDP):  # Announcements would list the services too.
+        await asyncio.sleep(10)
+        await mesh.call_each_other()
