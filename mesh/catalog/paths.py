@@ -7,7 +7,6 @@ to them. A peer chooses the addresses and ports, so each peer has a budget of pr
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from uuid import UUID
@@ -16,7 +15,8 @@ from covey.bounded import BoundedTable
 from covey.endpoint import TcpAddress
 from covey.rate_limits import TokenBucket
 from covey.system.descriptors import OUT_OF_RESOURCES
-from covey.system.sockets import CONNECTS_UNNOTICED, connect_unnoticed, open_socket
+from covey.system.port_check import check_port
+from covey.system.sockets import CONNECTS_UNNOTICED
 from covey.unexpected import contained
 
 from ..connections.port_owner import has_other_owner
@@ -179,13 +179,7 @@ async def _answering_port(node: UUID, host: str, path: _Path) -> int:
 async def _connect(host: str, port: int) -> bool | None:
     """Return whether a port accepts connections; None if nothing answers. Raises OSError without a free descriptor."""
     try:
-        with open_socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM) as sock:
-            connect_unnoticed(sock)
-            try:
-                async with asyncio.timeout(_TIMEOUT):
-                    await asyncio.get_running_loop().sock_connect(sock, (host, port))
-            except TimeoutError:
-                sock.getpeername()  # This succeeds if only this process was slow.
+        await check_port(host, port, _TIMEOUT)
     except ConnectionRefusedError:
         return False
     except OSError as error:

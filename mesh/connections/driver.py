@@ -15,7 +15,7 @@ from uuid import UUID
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.sighting import Place
-from covey.system.sockets import open_socket
+from covey.system.port_check import check_port
 from covey.timers import EarliestTimer
 from covey.unexpected import contained, note
 
@@ -116,9 +116,7 @@ class PeerDriver(MembershipHost, ABC):
                         table.departures.abandon(action.uuid)
             if table.changes:
                 self.membership.handle_changes()
-            elif (
-                table.events and not self._is_reporting
-            ):  # In a nested call, an event would overtake another.
+            elif table.events and not self._is_reporting:  # A nested call would reorder events.
                 self._is_reporting = True
                 try:
                     self._report(table.events.popleft())
@@ -130,7 +128,7 @@ class PeerDriver(MembershipHost, ABC):
             self.announcer.transmit()
         except Exception as error:
             note("queries to peers", error)
-        self.timer.set(max(self._next_timeout(), self.clock()))
+        self.set_timer()
 
     def process_message(self, wake_at: float) -> None:
         """Do the same after a peer's message. Most are whispers that leave the detector's `wake_at` as it was."""
@@ -255,18 +253,9 @@ class PeerDriver(MembershipHost, ABC):
 
 
 async def port_failure(place: Place, timeout: float, owner: UUID | None) -> OSError | None:
-    """Return why a port accepts no connections, or None. Firewalls and NATs often pass only datagrams.
-
-    The connection is closed at once, so idle nodes stay unconnected, and the other end keeps no state (`ports.py`).
-    """
-    is_ipv6, host, loop = ":" in place.host, place.host.partition("%")[0], asyncio.get_running_loop()
-    address = (host, place.port, 0, place.index) if is_ipv6 else (host, place.port)
+    """Return why a port accepts no connections, or None. Firewalls and NATs often pass only datagrams."""
     try:
-        with open_socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, socket.SOCK_STREAM) as sock:
-            with suppress(TimeoutError):  # The timeout also wins if this process was stalled.
-                async with asyncio.timeout(timeout):
-                    await loop.sock_connect(sock, address)
-            sock.getpeername()
+        await check_port(place.host, place.port, timeout, place.index)
     except OSError as error:
         return error
     if owner is None:

@@ -29,7 +29,7 @@ from uuid import UUID
 
 from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
-from covey.system.readers import socket_watcher
+from covey.system.readers import socket_watcher, wait_ready
 from covey.system.sockets import keep_alive, open_socket, set_user_timeout
 from covey.transports.lookup import lookup
 from covey.unexpected import contained
@@ -108,21 +108,15 @@ async def _wait_for_greeting(sock: socket.socket) -> Evidence | None:
         sock.send(_GREETING_START)
     except OSError:
         return None  # The peer has reset the connection.
-    watcher, readable = socket_watcher(asyncio.get_running_loop()), asyncio.Event()
-    watcher.add_reader(sock.fileno(), readable.set)
     try:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_HELD):
-                await readable.wait()
-        result = sock.recv(1)  # After a pause of this process, a result may be waiting despite the timeout.
+        await wait_ready(sock, _HELD)
+        result = sock.recv(1)
     except BlockingIOError:
         return Evidence.ACCEPTS
     except ConnectionResetError:
         return None
     except OSError:
         return Evidence.SILENT
-    finally:
-        watcher.remove_reader(sock.fileno())
     if not result:
         return None
     return Evidence.GREETS if result == _GREETING_START else Evidence.REFUSED

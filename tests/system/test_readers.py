@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from covey.system.readers import SocketWatcher, socket_watcher
+from covey.system.readers import SocketWatcher, socket_watcher, wait_ready
 
 
 class LoopWithoutReaders(asyncio.SelectorEventLoop):
@@ -172,3 +172,20 @@ def test_the_thread_no_longer_uses_a_removed_socket(runner, pair, monkeypatch, i
 
     monkeypatch.setattr(select, "select", late_select)
     runner.run(main())
+
+
+@pytest.mark.parametrize("loop", [LoopWithoutReaders, asyncio.SelectorEventLoop])
+def test_a_wait_ends_with_readiness_or_its_timeout_and_leaves_no_callback(loop):
+    async def main():
+        near, far = socket.socketpair()
+        with near, far:
+            assert not await wait_ready(near, 0.01)
+            assert await wait_ready(near, to_write=True)
+            far.send(b"x")
+            assert await wait_ready(near)
+            watcher = socket_watcher(asyncio.get_running_loop())
+            assert not watcher.remove_reader(near.fileno())
+            assert not watcher.remove_writer(near.fileno())
+
+    with asyncio.Runner(loop_factory=loop) as runner:
+        runner.run(main())

@@ -62,6 +62,29 @@ def socket_watcher(loop: asyncio.AbstractEventLoop) -> SocketWatcher:
     return watcher
 
 
+async def wait_ready(sock: socket.socket, timeout: float | None = None, *, to_write: bool = False) -> bool:
+    """Wait until a socket is readable or writable; return False after `timeout` seconds.
+
+    Unlike with `asyncio.timeout`, readiness wins if both hold after a pause of this process.
+    """
+    loop, fd = asyncio.get_running_loop(), sock.fileno()
+    watcher = socket_watcher(loop)
+    ready: asyncio.Future[bool] = loop.create_future()
+
+    def wake(is_ready: bool = True) -> None:  # noqa: FBT001, FBT002 - a callback
+        if not ready.done():
+            ready.set_result(is_ready)
+
+    (watcher.add_writer if to_write else watcher.add_reader)(fd, wake)
+    timer = None if timeout is None else loop.call_later(timeout, wake, False)
+    try:
+        return await ready
+    finally:
+        (watcher.remove_writer if to_write else watcher.remove_reader)(fd)
+        if timer is not None:
+            timer.cancel()
+
+
 class _ThreadWatcher:
     """Runs a thread that waits with `select` while there are sockets to watch.
 

@@ -1,0 +1,39 @@
+"""Checks whether a TCP port accepts connections, at the least cost for both ends."""
+
+from __future__ import annotations
+
+import os
+import socket
+from contextlib import suppress
+
+from .interfaces import zone_number
+from .readers import wait_ready
+from .sockets import CONNECTS_UNNOTICED, connect_unnoticed, open_socket
+
+
+async def check_port(host: str, port: int, timeout: float, index: int = 0) -> None:
+    """Connect to a numeric address and close the connection at once. On Linux, the listener does not even wake up.
+
+    Args:
+        index: the interface of a link-local address, if `host` has no zone.
+
+    Raises:
+        OSError: the reason for a failure; TimeoutError if nothing has answered within `timeout` seconds.
+    """
+    is_ipv6, (host, _, zone) = ":" in host, host.partition("%")
+    with open_socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, socket.SOCK_STREAM) as sock:
+        connect_unnoticed(sock)
+        with suppress(BlockingIOError):
+            sock.connect(
+                (host, port, 0, index or (zone_number(zone) if zone else 0)) if is_ipv6 else (host, port)
+            )
+        if CONNECTS_UNNOTICED:
+            with suppress(OSError):
+                # Between containers, the handshake is over by now. A busy event loop would return here too late to
+                # keep the connection from the listener.
+                sock.getpeername()
+                return
+        if not await wait_ready(sock, timeout, to_write=True):
+            raise TimeoutError
+        if number := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            raise OSError(number, os.strerror(number))
