@@ -71,7 +71,7 @@ _MIN_BATCHED_RATE = 10.0
 _BRIDGE_QUERY_INTERVAL = 0.1
 """Seconds between the two announcements of a new node on container bridges. Then it only listens."""
 _CHANGE_DEBOUNCE = 0.01
-"""Seconds for which changes to the advertisement are collected."""
+"""Seconds after an announcement for which further changes to the advertisement are collected."""
 
 _logger = logging.getLogger(__name__)
 
@@ -132,7 +132,7 @@ class BeaconService:
         )
         self._calm_after = settings.calm_after
         self._node_count = 0
-        self._changed_at = -inf
+        self._changed_at = self._sent_at = -inf
         self._change = EarliestTimer(self.announce)
         self._watch: InterfaceWatch | None = None
         self._watch_later = EarliestTimer(self._watch_host)
@@ -158,7 +158,7 @@ class BeaconService:
             raise
         self._watch_later.set(self._clock() + _WATCH_DELAY)
         if self._announcer is not None:
-            self._announcer.attach(self._transmit, lambda: self._change.set(self._clock() + _CHANGE_DEBOUNCE))
+            self._announcer.attach(self._transmit, lambda: self._change.set(self._sent_at + _CHANGE_DEBOUNCE))
             self._query_bridges()
             self._bridge_timer.set(self._clock() + _BRIDGE_QUERY_INTERVAL)
         return self
@@ -211,7 +211,7 @@ class BeaconService:
 
     def announce(self) -> None:
         """Send a beacon now, followed by the same burst as at startup."""
-        self._changed_at = now = self._clock()
+        self._changed_at = self._sent_at = now = self._clock()
         self._core.start(self._routes, now)
         self._transmit()
 

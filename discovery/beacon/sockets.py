@@ -71,7 +71,7 @@ class BeaconSockets:
         self._after_batch = after_batch
         self._own_port = own_port
         self.anywhere = anywhere
-        self._read_delay = read_delay
+        self._read_delay, self._read_at = read_delay, -inf
         self._shared: dict[int, UdpSocket] = {}
         self._own: dict[int, UdpSocket] = {}
         """Private sockets by address family. If there is none, beacons are sent from the shared socket."""
@@ -185,7 +185,7 @@ class BeaconSockets:
         pause = self._flood_pause
         try:
             if (count := self._read_batch(udp)) < _DATAGRAMS_PER_WAKEUP:
-                pause = self._read_delay() if count and udp in self._shared.values() else 0.0
+                pause = self._batching_delay(count) if count and udp in self._shared.values() else 0.0
             elif self._full_wakeups.take(asyncio.get_running_loop().time()):
                 pause = 0.0
             self._after_batch()
@@ -195,6 +195,11 @@ class BeaconSockets:
             elif udp in self._pauses:
                 del self._pauses[udp]
                 self._read(udp)
+
+    def _batching_delay(self, count: int) -> float:
+        """Return the delay after reading `count` broadcasts. After an isolated one, it would only add a wake-up."""
+        delay, previous, self._read_at = self._read_delay(), self._read_at, asyncio.get_running_loop().time()
+        return delay if count > 1 or self._read_at < previous + 2 * delay else 0.0
 
     def _read_batch(self, udp: UdpSocket) -> int:
         sources: list[str] = []

@@ -65,28 +65,32 @@ async def test_broadcasts_may_be_delayed_but_answers_are_not(loopback: str) -> N
     with sockets(loopback, listener) as board:
         send(b"first")
         await listener.hears([b"first"])
+        assert not board._pauses  # A pause after an isolated datagram would only add a wake-up.
+        send(b"second")
+        await listener.hears([b"first", b"second"])
         for number in range(3):
             send(b"%d" % number)
             await a_few_iterations()
-        assert listener.heard == [b"first"]
+        assert listener.heard == [b"first", b"second"]
         own = board._own[4]._socket.getsockname()[1]  # type: ignore[attr-defined]
         send(b"answer", own)
-        await listener.hears([b"first", b"answer"])
+        await listener.hears([b"first", b"second", b"answer"])
 
 
 async def test_delayed_datagrams_are_read_and_a_shorter_delay_takes_effect(loopback: str) -> None:
     listener = Listener(read_delay=0.01)
     with sockets(loopback, listener) as board:
         send(b"first")
-        await listener.hears([b"first"])
+        send(b"first")
+        await listener.hears([b"first", b"first"])
         assert len(board._pauses) == 1
         listener.read_delay = 0.0
         send(b"second")
-        await listener.hears([b"first", b"second"])
+        await listener.hears([b"first", b"first", b"second"])
         await a_few_iterations()
         assert not board._pauses
         send(b"third")
-        await listener.hears([b"first", b"second", b"third"])
+        await listener.hears([b"first", b"first", b"second", b"third"])
 
 
 async def test_a_backlog_is_read_without_a_pause(loopback: str) -> None:
