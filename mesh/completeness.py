@@ -195,7 +195,7 @@ class Completeness:
 
     def _neighbour_gaps(self, now: float) -> Iterator[_Gap]:
         census, start, limit = self._census, self._started_at, self._started_at + _MAX_WAIT
-        peers = [record.uuid for record in self._connections.table.ready()]
+        peers = self._connections.table.peers
         absent = census.count_missing(peers) if now < limit + _MAX_WAIT else 0
         if absent:
             yield _Gap(f"{_count(absent, 'member')} not answered", limit, limit, is_certain=True)
@@ -239,8 +239,8 @@ class Completeness:
         connections, now = self._connections, self._loop.time()
         if not self._is_confirmed and now < self._started_at + ESTABLISHED_AFTER:
             return None
-        nodes = [record.uuid for record in connections.table.ready()]
-        nodes += [uuid for uuid in connections.announcer.being_verified() if uuid not in connections.table]
+        peers = connections.table.peers
+        nodes = [*peers, *(uuid for uuid in connections.announcer.being_verified() if uuid not in peers)]
         is_local = uses_several_links and place.relay is None and is_local_address(place.host)
         if is_local or connections.announcer.links() <= {"", place.interface}:
             return nodes

@@ -221,6 +221,9 @@ class FailureDetector:
         """Move the timer of a peer that was just heard, which saves a needless wake-up."""
         if self._lost_neighbours:
             self._update_neighbours(now)
+        time_left = self._timers.due.get(record, now) - now
+        if 2 * time_left > (record.health.interval or inf) and not record.is_off_link:
+            return  # It was heard a moment ago, and its next announcement will move the timer in time.
         if record.is_routine and not (record.health.needs_ping or record.is_evasive) and self.wake_at > now:
             self._timers.set(record, max(now, self._first_ping_at(record)))
             self.wake_at = self._next_timeout()

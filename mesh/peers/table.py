@@ -64,6 +64,7 @@ class PeerTable:
         own: this node's UUID, which is its position on the ring.
 
     Attributes:
+        peers: the records that have entered, in that order.
         changes: the records that have entered, fallen silent or gone, with the reason for an exit.
         paths: the paths to the peers, and to the nodes that are reported or lost.
         former_sessions: sessions of peers that are gone.
@@ -88,7 +89,7 @@ class PeerTable:
         self.former_sessions: BoundedTable[UUID, PeerSession] = BoundedTable(_MAX_FORMER)
         self.changes: deque[tuple[PeerRecord, PeerState, ExitReason | None]] = deque()
         self.paths: BoundedTable[UUID, Path] = BoundedTable(_MAX_PATHS)
-        self.count = 0
+        self.peers: dict[UUID, PeerRecord] = {}
         self.on_details: Callable[[UUID], None] = lambda _uuid: None
         self.detector = FailureDetector(self, own, timings, intervals, rtt or RttEstimator())
         self.departures = Departures(self.records, self.actions, timings, self.detector, self._exit)
@@ -98,12 +99,16 @@ class PeerTable:
         """The node that was last seen at each endpoint."""
 
     def __contains__(self, uuid: UUID) -> bool:
-        record = self.records.get(uuid)
-        return record is not None and record.is_ready
+        return uuid in self.peers
+
+    @property
+    def count(self) -> int:
+        """The number of peers."""
+        return len(self.peers)
 
     def ready(self) -> Iterator[PeerRecord]:
         """Yield the peers, in the order in which they entered."""
-        return (record for record in self.records.values() if record.is_ready)
+        return iter(self.peers.values())
 
     def value(self, record: PeerRecord) -> Peer:
         """Return a record as a `Peer` for applications."""
@@ -124,8 +129,7 @@ class PeerTable:
 
     def peer(self, uuid: UUID) -> Peer | None:
         """Return a `Peer` for applications; None if the node is not a peer."""
-        record = self.records.get(uuid)
-        return self.value(record) if record is not None and record.is_ready else None
+        return None if (record := self.peers.get(uuid)) is None else self.value(record)
 
     def uuid_of(self, peer: Peer | UUID | str) -> UUID | None:
         """Return the uuid for a `Peer`, uuid or name; None if no peer, or several, have that name."""
@@ -168,9 +172,7 @@ class PeerTable:
 
     def enter(self, record: PeerRecord, now: float) -> None:
         """Report a node as a peer, and start watching it."""
-        self.records[record.uuid] = self.records.pop(record.uuid)  # keep the records in order of entry
-        record.state = PeerState.ALIVE
-        self.count += 1
+        self.peers[record.uuid], record.state = self.records[record.uuid], PeerState.ALIVE
         _log.debug("%s (%s) enters by %s; path %s", record.uuid, record.name, record.via, record.path.text)
         self.changes.append((record, PeerState.ALIVE, None))
         self.detector.watch(record, now)
@@ -206,7 +208,7 @@ class PeerTable:
         `Membership` then releases all else that is kept about the node.
         """
         self.changes.append((record, PeerState.GONE, reason))
-        self.count -= record.is_ready
+        self.peers.pop(record.uuid, None)
         record.state = PeerState.GONE
         self.detector.forget(record)
         record.path.close()

@@ -29,17 +29,20 @@ class RttEstimator:
     recent query, because an earlier query or its reply may have been lost.
     """
 
-    __slots__ = ("_fast_samples", "_samples", "_slow_at")
+    __slots__ = ("_fast_samples", "_round_trips", "_slow_at", "_times")
 
     def __init__(self) -> None:
-        self._samples: deque[tuple[float, float]] = deque(maxlen=_SAMPLES)
+        self._round_trips: deque[float] = deque(maxlen=_SAMPLES)
+        self._times: deque[float] = deque([-inf] * _SAMPLES, maxlen=_SAMPLES)
+        """When each sample was taken."""
         self._slow_at = -inf
         self._fast_samples = 0
         """The number of samples since the last slow one."""
 
     def answered(self, sent_at: float, now: float) -> None:
         """Record a reply from a node that was last queried at `sent_at`."""
-        self._samples.append((now, now - sent_at))
+        self._round_trips.append(now - sent_at)
+        self._times.append(now)
         if now - sent_at >= _MIN_RTT:
             self._slow_at, self._fast_samples = now, 0
         else:
@@ -47,11 +50,8 @@ class RttEstimator:
 
     def delay(self, now: float) -> float:
         """Return how many seconds to add to the usual retry timeout."""
-        if now >= self._slow_at + (
-            _RECOVERY_TIME if self._fast_samples >= _RECOVERY_SAMPLES else _SAMPLE_TTL
-        ):
+        memory = _RECOVERY_TIME if self._fast_samples >= _RECOVERY_SAMPLES else _SAMPLE_TTL
+        if now >= self._slow_at + memory or now - self._times[0] >= _SAMPLE_TTL:
             return 0.0
-        times = sorted(took for at, took in self._samples if now - at < _SAMPLE_TTL)
-        if len(times) < _SAMPLES or times[_PERCENTILE_INDEX] < _MIN_RTT:
-            return 0.0
-        return min(_MARGIN * times[_PERCENTILE_INDEX], _MAX_DELAY)
+        round_trip = sorted(self._round_trips)[_PERCENTILE_INDEX]
+        return 0.0 if round_trip < _MIN_RTT else min(_MARGIN * round_trip, _MAX_DELAY)
