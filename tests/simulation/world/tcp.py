@@ -36,6 +36,8 @@ class Segment(Struct, frozen=True, gc=False):
     sequence: int
     acknowledged: int
     window: int
+    timestamp: float = 0.0
+    """When it was sent; in an ACK, that of the segment that it answers."""
 
 
 def receive(host, packet):
@@ -79,6 +81,8 @@ class Connection:
         self._peer_limit = self._advertised = 0
         self._congestion_window, self._threshold = _INITIAL_WINDOW, inf
         self._recovering_until = 0
+        self._undo = None
+        """The time of an unanswered retransmission timeout, and the congestion window and threshold before it."""
         self._round_trip = 0.0
         self._waiting_since = self._opened_at = self._probed_at = self._loop.now
         self._retransmit_at = self._timer_at = inf
@@ -140,11 +144,11 @@ class Connection:
 
     # Sending
 
-    def _send(self, kind, sequence=0, data=b""):
+    def _send(self, kind, sequence=0, data=b"", echo=None):
         if self._host.owns(self._ends[0][0]):
             window = max(0, self.sock.buffer_size(SO_RCVBUF) - len(self.received))
             self._advertised = self._expected + window
-            header = Segment(kind, sequence, self._expected, window)
+            header = Segment(kind, sequence, self._expected, window, self._loop.now if echo is None else echo)
             return self._host.network.send(
                 self._host, Packet(TCP, *self._ends, data, self.sock.process, header)
             )
@@ -214,9 +218,10 @@ class Connection:
         if kind is DATA or kind is FIN:
             self._store(header.sequence, data)
         if kind is not ACK:
-            self._send(
-                ACK, bool(self._early)
-            )  # The sequence number stands in for a selective acknowledgement.
+            # The sequence number stands in for a selective acknowledgement.
+            self._send(ACK, bool(self._early), echo=header.timestamp)
+        if self._undo and header.acknowledged > self._acknowledged:
+            self._undo_if_spurious(header.timestamp)
         self._handle_acknowledgement(header.acknowledged, has_gap=kind is ACK and header.sequence)
         self._end_if_finished()
 
@@ -241,6 +246,13 @@ class Connection:
             self._expected += len(data) or 1
             self.has_received_fin = not data
             self.sock.wake()
+
+    def _undo_if_spurious(self, echo):
+        """End the recovery if a segment was only delayed, as Linux does (RFC 3522). The whole window is resent otherwise."""
+        (timed_out_at, *before), self._undo = self._undo, None
+        if echo < timed_out_at:
+            self._congestion_window, self._threshold = before
+            self._recovering_until = 0
 
     def _handle_acknowledgement(self, acknowledged, has_gap):
         in_flight = self.in_flight
@@ -336,6 +348,7 @@ class Connection:
             return
         self.retries += 1
         if self.in_flight:
+            self._undo = self._undo or (self._loop.now, self._congestion_window, self._threshold)
             self._retransmit()
         else:
             self._probe()
