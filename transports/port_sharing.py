@@ -7,7 +7,7 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 
-from covey.system.readers import socket_watcher
+from covey.system.readers import wait_ready
 
 from .authentication import Spawner
 
@@ -49,7 +49,7 @@ def dispatch_by_prefix(
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_SILENCE_TIMEOUT) as undecided[sock]:
-                    await _readable(sock)
+                    await wait_ready(sock)
                     while is_undecided(sock):  # noqa: ASYNC110 - peeked bytes keep the socket readable
                         await asyncio.sleep(_POLL_INTERVAL)
             dispatch(sock)
@@ -78,12 +78,3 @@ def _peek(sock: socket.socket, size: int) -> bytes | None:
         return None
     except OSError:
         return b""
-
-
-async def _readable(sock: socket.socket) -> None:
-    watcher, is_readable = socket_watcher(asyncio.get_running_loop()), asyncio.Event()
-    watcher.add_reader(sock.fileno(), is_readable.set)
-    try:
-        await is_readable.wait()
-    finally:
-        watcher.remove_reader(sock.fileno())

@@ -7,7 +7,6 @@ node is. After all data has been read, reading fails with a reset instead of an 
 
 from __future__ import annotations
 
-import asyncio
 import ctypes
 import errno
 import os
@@ -19,6 +18,7 @@ from struct import Struct
 from typing import Any
 
 from covey.errors import ResourceError
+from covey.system.readers import wait_ready
 
 from .address import ADDR_SERVICE, Ephemeral, Scope, ServiceAddress, ServiceRange, SocketAddress, from_tuple
 
@@ -133,7 +133,7 @@ async def connect(address: ServiceAddress | SocketAddress, kind: int = socket.SO
     try:
         error = _start_connecting(sock, address)
         if error == errno.EINPROGRESS:
-            await _wait_writable(sock)
+            await wait_ready(sock, to_write=True)
             error = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if error:
             raise OSError(error, os.strerror(error), str(address))
@@ -153,18 +153,3 @@ def _start_connecting(sock: socket.socket, address: ServiceAddress | SocketAddre
     raw = _SERVICE_SOCKADDR.pack(sock.family, ADDR_SERVICE, 0, address.type, address.instance, domain)
     libc = ctypes.CDLL(None, use_errno=True)
     return ctypes.get_errno() if libc.connect(sock.fileno(), raw, len(raw)) else 0
-
-
-async def _wait_writable(sock: socket.socket) -> None:
-    loop = asyncio.get_running_loop()
-    ready: asyncio.Future[None] = loop.create_future()
-
-    def wake() -> None:
-        if not ready.done():
-            ready.set_result(None)
-
-    loop.add_writer(sock, wake)
-    try:
-        await ready
-    finally:
-        loop.remove_writer(sock)
