@@ -162,8 +162,22 @@ async def finish(
         if pipe in slow and isinstance(pipe.link, StreamLink):
             pipe.link.release_send_buffer()
     deadline = clock() + _REPORT_TIMEOUT
-    await wait_while_progressing(
-        lambda: [pipe for pipe in slow if pipe.unsent and clock() < deadline], _REPORT_STALL_TIMEOUT
+
+    def pending() -> list[Pipe]:
+        return [pipe for pipe in slow if pipe.unsent and clock() < deadline]
+
+    await wait_while_progressing(pending, _REPORT_STALL_TIMEOUT)
+    while any(map(_waits_for_network, pending())):
+        await wait_while_progressing(pending, _REPORT_STALL_TIMEOUT)
+
+
+def _waits_for_network(pipe: Pipe) -> bool:
+    """Return whether data is on its way to a reachable subscriber. On a slow link, acknowledgements are far apart."""
+    link = pipe.link
+    return (
+        isinstance(link, StreamLink)
+        and link.unanswered_for > 0
+        and not (link.is_retransmitting and link.is_unacknowledged)
     )
 
 
