@@ -2,6 +2,8 @@
 
 python -m tests.simulation.fan_out 100 200     seeds 100 to 199
 python -m tests.simulation.fan_out 137 -v      one seed, with its scenario and the publisher's log
+
+A seed that fails is also run with TCP against TCP. If that fails alike, the scenario is too chaotic to show a fault.
 """
 
 from __future__ import annotations
@@ -311,6 +313,18 @@ def lateness(plain, tested):
 def compare(scenario):
     """Run a scenario both ways. Return the run with multicast, and how its subscribers did worse."""
     plain, tested = (run(scenario, multicast=multicast) for multicast in (False, True))
+    return tested, _faults(scenario, plain, tested)
+
+
+def noise(scenario):
+    """Return how subscribers do worse by chance alone: in runs without multicast that have other random numbers."""
+    plain, *others = (
+        run(replace(scenario, seed=scenario.seed + shift * 10**6), multicast=False) for shift in range(3)
+    )
+    return [fault for other in others for fault in _faults(scenario, plain, other)]
+
+
+def _faults(scenario, plain, tested):
     faults = []
     for index, traits in enumerate(scenario.subscribers):
         before, after = plain.outcomes[index], tested.outcomes[index]
@@ -329,7 +343,7 @@ def compare(scenario):
         allowed = (MAX_DELAY_AFTER_CUT if traits.cut else MAX_DELAY) + traits.work
         if (late := lateness(before, after)) > allowed:
             faults.append(f"s{index} got a message {late:.2f} s later")
-    return tested, faults
+    return faults
 
 
 def _log_virtual_time():
@@ -365,7 +379,9 @@ def main():
         tested, faults = compare(scenario)
         summary = f"{tested.copies:.2f} copies for {len(scenario.subscribers)} subscribers"
         print(f"{seed}: {summary}; {'; '.join(faults) or 'ok'}", flush=True)
-        failed += [seed] if faults else []
+        if faults:
+            failed.append(seed)
+            print(f"    TCP against TCP: {'; '.join(noise(scenario)) or 'ok'}", flush=True)
     sys.exit(f"failed: {failed}" if failed else 0)
 
 

@@ -33,9 +33,14 @@ def test_no_subscriber_does_worse_in_a_generated_scenario(seed):
     assert not compare(generate(seed, max_bytes=2_000_000))[1]
 
 
-@pytest.mark.parametrize("seed", [305, 402, 423, 430, 674, 700])
+@pytest.mark.parametrize("seed", [305, 402, 423, 430, 674, 700, 91015, 91016])
 def test_no_subscriber_does_worse_in_a_scenario_that_has_failed_before(seed):
     assert not compare(generate(seed))[1]
+
+
+@pytest.mark.parametrize("seed", [2050, 3008])
+def test_latest_subscribers_get_fresh_messages_from_a_full_link(seed):
+    assert not compare(generate(seed, max_bytes=1_000_000))[1]
 
 
 @pytest.mark.parametrize("size", [70_000, 300_000])
@@ -123,7 +128,7 @@ class Studio:
 
     published = 0
 
-    async def start(self, world, options=lambda name: {}):
+    async def start(self, world, options=lambda name: {}, members=4):
         link = world.link()
         self.publisher, *self.viewers = [
             await world.host(name, link).start_node(**options(name)) for name in ("publisher", *"abcd")
@@ -136,7 +141,7 @@ class Studio:
             viewer.run(self._read(subscription, messages))
         self.stream = self.publisher.run(self._stream())
         await asyncio.sleep(2)
-        assert self.publisher.node.statistics().multicast_subscribers == 4
+        assert self.publisher.node.statistics().multicast_subscribers == members
         return self
 
     async def _read(self, subscription, messages):
@@ -189,6 +194,17 @@ async def test_a_publisher_that_leaves_on_a_slow_link_delivers_or_counts_everyth
     await asyncio.sleep(5)
     assert all(studio.missed()) != wait
     assert sum(studio.missed()) == studio.publisher.node.statistics().publish_dropped
+
+
+@simulated
+async def test_a_publisher_that_leaves_waits_for_connections_that_take_turns_on_a_slow_link(world):
+    studio = await Studio().start(world, lambda name: {"multicast": False}, members=0)
+    studio.publisher.host.interface.bandwidth = 10 * MBIT
+    studio.publisher.host.interface.queue_size = 1_500_000
+    await studio.burst(30, 100_000)
+    await studio.publisher.exit()
+    await asyncio.sleep(5)
+    assert all(studio.missed())
 
 
 @simulated

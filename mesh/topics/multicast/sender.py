@@ -49,6 +49,8 @@ _KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
 """Maximum lifetime of a key: two minutes, or 6 GB."""
 _REPORT_SPREAD = MAX_PIECES // 4
 """Datagrams by which the answers of equally fast members to one request may differ."""
+_MIN_CUT_RECORD = MAX_PIECES * 3 // 4
+"""The fewest datagrams to which a record is cut in order to fit into the window."""
 _REST_BYTES = 64 << 10
 _MAX_FRAMING = 18
 """Bytes that ZMTP adds to a frame of two parts."""
@@ -196,8 +198,8 @@ class FeedSender:
         self._has_new_reports = True
         if member.is_started and member.failure is None and report.heard and report.status is Status.OK:
             member.check_lag(self._lag_at(member.heard))
-            if not self._first_heard or self._first_heard[-1][0] < member.heard:
-                self._first_heard.append((member.heard, self._ticks))
+            if not self._first_heard or self._first_heard[-1][0] < report.heard:
+                self._first_heard.append((report.heard, self._ticks))
         if member not in self._full or member.limit < self._record_end:
             return False
         self._full.remove(member)
@@ -249,6 +251,13 @@ class FeedSender:
             self._fenced.clear()
         for frame in frames:
             self.queue.add(frame, messages, now)
+
+    def skip_outdated(self, queued_before: float, skips: Callable[[bytes], bool]) -> None:
+        """Skip the old messages in the queue that have a successor there, on the topics that `skips`."""
+        entries = list(self.queue)[bool(self.queue.offset) :]
+        for entry, replacement in zip(entries, _skip_outdated(entries, skips), strict=True):
+            if replacement is not entry and entry.queued_at < queued_before:
+                self.queue.skip(entry, replacement.frame)
 
     def before_direct(self, member: Member) -> None:
         """Keep both streams in order: a frame is about to be written to a member's connection."""
@@ -314,7 +323,9 @@ class FeedSender:
         """The number after the last datagram that the next record may need."""
         queue = self.queue
         remaining = max(0, queue.size - queue.offset) + _MAX_FRAMING * len(queue)
-        return self._next + min(MAX_PIECES, remaining // self.size + 3)
+        end = self._next + min(MAX_PIECES, remaining // self.size + 3)
+        # A small record in flight would otherwise leave half of the smallest window unused.
+        return self._limit if self._next + _MIN_CUT_RECORD <= self._limit < end else end
 
     @property
     def _ask_step(self) -> int:
@@ -396,13 +407,16 @@ class FeedSender:
             return 1
         return _BURST_TAIL_TICKS if self._next - self._burst_start >= _BURST else _TAIL_TICKS
 
-    def tick(self, elapsed: int = 1, *, blame: float = 1.0, is_link_busy: bool = False) -> list[Member]:
+    def tick(
+        self, elapsed: int = 1, *, blame: float = 1.0, is_link_busy: bool = False, is_behind: bool = False
+    ) -> list[Member]:
         """Advance all timeouts, and return the members that have failed. Members' timers advance by only one tick.
 
         Args:
             elapsed: the ticks since the last call.
             blame: how much this tick counts against members that hold up the others; 0 if the feed cannot send anyway.
             is_link_busy: whether datagrams are waiting for the link, so that no member can have heard them.
+            is_behind: whether the feed has little time left to wait for a member.
         """
         if self._has_new_reports:
             self._release()
@@ -416,6 +430,8 @@ class FeedSender:
                 member.holding = 0
             if member.tick(self._ack_mark, holds_others=blame * (member in holding)):
                 self._send_urgent(member, bytes((Kind.POLL,)))
+            if is_behind:
+                member.check_holding()
             self._wants_probe |= member.needs_probe
             self._wants_heartbeat |= member.is_reached and member.is_overdue and self._ticks % 2 == 0
         self._check_idle(elapsed)
@@ -449,7 +465,8 @@ class FeedSender:
         full = self._members_without_room() if self.queue else set()
         if len(full) == len(self._started):
             return set()
-        level = max(member.heard for member in self._started) - _REPORT_SPREAD
+        # Only reports count. A member that has just started has not heard the datagrams before its first one.
+        level = (self._first_heard[-1][0] if self._first_heard else 0) - _REPORT_SPREAD
         return {member for member in full if member.heard < level or not is_link_busy}
 
 

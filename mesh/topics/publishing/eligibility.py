@@ -50,13 +50,18 @@ class Eligibility:
         self._listed_at = -inf
 
     def links(
-        self, subscribers: Iterable[TopicSubscriber], feed_lags: Mapping[Interface, float], now: float
+        self,
+        subscribers: Iterable[TopicSubscriber],
+        feed_lags: Mapping[Interface, float],
+        feed_rates: Mapping[Interface, float],
+        now: float,
     ) -> dict[TopicSubscriber, Interface]:
         """Return the given subscribers that are eligible for multicast, each with its link.
 
         Args:
             subscribers: those of busy topics.
             feed_lags: for each link with a feed, the seconds by which its most current one is behind.
+            feed_rates: for each link with a feed, the bytes per second of its fastest one.
             now: monotonic seconds.
         """
         links, best, lags = self._permitted(subscribers, now), dict(feed_lags), dict[TopicSubscriber, float]()
@@ -65,10 +70,11 @@ class Eligibility:
                 lags[subscriber] = self._lag_of(subscriber).seconds()
                 best[link] = min(best.get(link, inf), lags[subscriber])
         for subscriber, lag in lags.items():
-            candidate = self._candidates[subscriber]
+            candidate, link = self._candidates[subscriber], links[subscriber]
+            is_fast = self._lag_of(subscriber).could_take(feed_rates.get(link, 0.0), now)
             if now < candidate.retry_at:
                 del links[subscriber]
-            elif not keeps_up(lag, best[links[subscriber]], was_slow=candidate.failure in SLOWNESS):
+            elif not (is_fast and keeps_up(lag, best[link], was_slow=candidate.failure in SLOWNESS)):
                 del links[subscriber]
                 if not self.has_failed(subscriber):
                     self.explain(subscriber, Failure.SLOW.value)

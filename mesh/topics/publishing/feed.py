@@ -7,6 +7,7 @@ import os
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import cache
 from math import inf
 from time import monotonic_ns
 
@@ -14,6 +15,7 @@ from covey.errors import ResourceError
 from covey.messaging.pipe import Pipe
 from covey.system.interface import Interface
 from covey.transports.link import Message, message_size
+from covey.transports.multicast.group import GroupSender
 from covey.transports.stream import StreamLink
 
 from ..multicast import network
@@ -50,6 +52,8 @@ _CATCH_UP_TIME = 0.25
 """While members hold it up, a feed queues what it recently sent in this many seconds, before it skips for `latest`."""
 _DRAIN_GRACE = 0.1
 """Seconds for which a new feed waits for the other connections, after the first has delivered its backlog."""
+_TCP_BURST = 64 << 10
+"""Connections take turns on a link with up to this many bytes, so a smaller lead says nothing about their ports."""
 _CURRENT_FOR = 0.05
 """Seconds for which frames may wait before a feed asks for more reports in order to keep the link busy."""
 _JOIN_TIME = 0.03
@@ -89,9 +93,9 @@ class FeedSlot:
         self._urgent_bytes = 0
         self._offered_at, self._delivered_before = asyncio.get_running_loop().time(), delivered_by(pipe)
 
-    def rate(self, now: float) -> float:
-        """Return the bytes per second that its connection has delivered since the offer."""
-        return (delivered_by(self.pipe) - self._delivered_before) / max(now - self._offered_at, TICK)
+    def rate(self, now: float, extra: int = 0) -> float:
+        """Return the bytes per second that its connection has delivered since the offer, given `extra` more bytes."""
+        return (delivered_by(self.pipe) - self._delivered_before + extra) / max(now - self._offered_at, TICK)
 
     @property
     def is_drained(self) -> bool:
@@ -160,6 +164,7 @@ class MulticastFeed:
 
     Attributes:
         sent: the bytes in its datagrams so far.
+        rate: the bytes per second that it has sent recently; infinite until that is measured.
         is_leaving: set by the owner when little time is left, so that the feed tolerates slow members for less time.
 
     Raises:
@@ -188,6 +193,8 @@ class MulticastFeed:
         if self._socket.max_datagram_size < MIN_DATAGRAM_SIZE:
             self._socket.close()
             raise ResourceError(link.name, "its MTU is too small")
+        self._old_sockets: list[GroupSender] = []
+        """Those of former groups, while their datagrams are still waiting for the link."""
         self.sender = FeedSender(feed_id, self._socket.max_datagram_size, sealer)
         self.slots: dict[Member, FeedSlot] = {}
         self.conflator = Conflator(self)
@@ -198,8 +205,8 @@ class MulticastFeed:
         self.opened_at = self._loop.time()
         self.pace = Pace(self.opened_at)
         self._meter = LagMeter(self.conflator)
-        self._rate, self._measured = inf, (self.opened_at, 0)
-        """The bytes per second that it has sent recently, and the time and `sent` of that measurement."""
+        self.rate, self._measured = inf, (self.opened_at, 0)
+        """The time and `sent` of the last measurement of `rate`."""
         self._checked_at = self._idle_at = self.opened_at
         """When the connections' backlogs were last looked at, and when the link was last seen without a queue."""
         self._timer: asyncio.TimerHandle | None = None
@@ -227,15 +234,21 @@ class MulticastFeed:
         On a saturated link, a feed gets a larger share than a connection. One that yields has not begun to deliver.
         """
         is_saturated = self._is_loaded and self._loop.time() > self._idle_at + _SATURATED_AFTER
-        return inf if self._yields or (is_saturated and self._socket.is_busy) else self._meter.seconds
+        return inf if self._yields or (is_saturated and self._is_link_busy) else self._meter.seconds
+
+    @property
+    def _is_link_busy(self) -> bool:
+        while self._old_sockets and not self._old_sockets[0].is_busy:
+            self._old_sockets.pop(0).close()
+        return bool(self._old_sockets) or self._socket.is_busy
 
     def measure(self) -> None:
         """Sample the lag, and look at the link again."""
         now, (measured_at, sent) = self._loop.time(), self._measured
         self._meter.record(self.sender.queue.age(now))
         if now > measured_at + _CATCH_UP_TIME:
-            self._rate, self._measured = (self.sent - sent) / (now - measured_at), (now, self.sent)
-        if not self._is_loaded and self._socket.is_busy:
+            self.rate, self._measured = (self.sent - sent) / (now - measured_at), (now, self.sent)
+        if self._is_link_busy and not self._is_loaded:
             self._is_loaded, self._idle_at = True, now
 
     # -- members
@@ -271,10 +284,15 @@ class MulticastFeed:
 
     def _admit_if_ready(self, slot: FeedSlot, now: float) -> None:
         # A loop that is often blocked would notice too late when the backlogs end, and leave the link idle.
-        if slot.is_admitted or (self.is_postponed and not (slot.was_drained or slot.is_drained)):
+        if slot.is_admitted or (self.is_postponed and not self._can_start_with(slot)):
             return
         if slot.member.is_reached or (slot.member.has_joined and now < slot.trusted_until):
             self.admit(slot)
+
+    def _can_start_with(self, slot: FeedSlot) -> bool:
+        """Return whether this connection and most others keep up. On a full link, they only finish in turn."""
+        ready = [other for other in self.slots.values() if other.was_drained or other.is_drained]
+        return slot in ready and 2 * len(ready) > len(self.slots)
 
     @property
     def is_postponed(self) -> bool:
@@ -315,10 +333,15 @@ class MulticastFeed:
             )
         behind = [slot for slot in self.slots.values() if not slot.is_drained]
         if behind and now < self._yields_until:
+            if self.sender.queue.size + _TCP_BURST < self._best_rate * _DRAIN_GRACE:
+                self.conflator.release_all()  # The members that are ready would not have skipped these.
             return
         self._yields = False
+        if self.sender.queue.age(drained_at := self._yields_until - _DRAIN_GRACE) > 0:
+            self.conflator.release_all()
+            self._skip_outdated(drained_at)  # They were queued for some members when others were admitted.
         for slot in behind:
-            if 2 * slot.rate(now) < self._best_rate:
+            if 2 * slot.rate(now, _TCP_BURST) < self._best_rate:
                 slot.member.failure = Failure.SLOW
                 self.dismiss(slot)
         self.conflator.set_paused(is_paused=self._yields)
@@ -421,7 +444,14 @@ class MulticastFeed:
     def _could_catch_up(self, now: float) -> bool:
         """Return whether the feed has shown that it could soon send its queue. If not, it had better skip."""
         queue = self.sender.queue
-        return queue.age(now) < MAX_DELAY and queue.size < self._rate * _CATCH_UP_TIME
+        return queue.age(now) < MAX_DELAY and queue.size < self.rate * _CATCH_UP_TIME
+
+    def _skip_outdated(self, queued_before: float) -> None:
+        """Skip for `latest` the messages that were queued before that time, if newer ones follow them."""
+        subscribers = [slot.subscriber for slot in self.admitted]
+        if subscribers and all(subscriber.latest for subscriber in subscribers):
+            skips = cache(lambda topic: all(subscriber.conflates(topic) for subscriber in subscribers))
+            self.sender.skip_outdated(queued_before, skips)
 
     @property
     def is_full(self) -> bool:
@@ -464,11 +494,11 @@ class MulticastFeed:
         self._check_yielding()
         sender, now, taken, sent = self.sender, self._loop.time(), self.sender.queue.taken, 0
         # Asking the kernel about the link is not worth a system call for each small message.
-        is_link_busy = self._is_loaded and self._socket.is_busy
+        is_link_busy = self._is_loaded and self._is_link_busy
         self._resume_pace(now, is_link_busy=is_link_busy)
         self._idle_at = self._idle_at if is_link_busy else now
         self._is_queueing = now > self._idle_at + _QUEUEING_AFTER
-        if self._must_move:
+        if self._must_move and not self._socket.is_blocked:
             # A switch would go on flooding the port of a former member for seconds, or for as long as it is stopped.
             self._move(int.from_bytes(os.urandom(4)))
         sender.is_current = sender.queue.age(now) < _CURRENT_FOR and not self._is_loop_slow
@@ -479,14 +509,19 @@ class MulticastFeed:
                 self._blocked_at = self._loop.time()
         self.write_output()
         self.sent += sent
+        # Behind a full link, a message would only age in the queue, whereas a newer one can replace it in the conflator.
+        is_backed_up = self._is_queueing and (socket.is_blocked or bool(sender.queue))
+        self.conflator.set_paused(is_paused=self._yields or is_backed_up)
         if not sender.queue:
             self.pace.share.reset()
         self._is_loaded = is_link_busy or sent > (sender.size if sender.queue else _CONGESTED_BYTES)
         if self.pace.is_too_slow and sender.queue:
             self._give_up()
         self.pace.suspend(self._loop.time(), sent, is_waiting=bool(sender.queue))
-        if self._timer is None and sender.needs_ticks:
-            ticks = sender.ticks_to_sleep
+        # The rates of the connections are only known if the end of their backlogs is noticed in time.
+        is_watching = self._yields and bool(self.admitted)
+        if self._timer is None and (is_watching or sender.needs_ticks):
+            ticks = 1 if is_watching else sender.ticks_to_sleep
             self._timer = self._loop.call_later(ticks * TICK, self._tick, ticks)
         if self._is_waited_for and sender.queue.taken > taken:
             self._is_waited_for = False
@@ -517,7 +552,10 @@ class MulticastFeed:
             return
         with suppress(ResourceError):
             old, self._socket = self._socket, network.open_sender(self.link, group, self.send)
-            old.close()
+            if old.is_busy and not old.is_blocked:
+                self._old_sockets.append(old)
+            else:
+                old.close()
             self._group, self._moving_until = group, self._loop.time() + _JOIN_TIME
             self.sender.move(self.sender.members, group)
             self._loop.call_at(self._moving_until, self._end_move)
@@ -540,7 +578,7 @@ class MulticastFeed:
     def _tick(self, ticks: int) -> None:
         self._timer, now, sender = None, self._loop.time(), self.sender
         self._is_contended &= now < self._contended_at + _CONTENDED_FOR
-        is_link_busy = self._is_loaded and self._socket.is_busy
+        is_link_busy = self._is_loaded and self._is_link_busy
         is_link_full = is_link_busy or now < self._blocked_at + _FULL_FOR
         for member in sender.lagging():
             member.is_congested = is_link_full or _is_congested(self.slots[member].pipe)
@@ -548,17 +586,23 @@ class MulticastFeed:
         if not any(member.has_joined for member in self.slots):
             self.pace.forgive()  # Subscribers that cannot answer an offer would not have read their connections either.
         can_send = not (self._socket.is_blocked or self._yields)
-        for member in sender.tick(ticks, blame=blame * can_send, is_link_busy=is_link_busy):
+        for member in sender.tick(
+            ticks, blame=blame * can_send, is_link_busy=is_link_busy, is_behind=self.pace.is_behind
+        ):
             if member in self.slots:
                 self.dismiss(self.slots[member])
         self._acknowledge(is_held=sender.is_held and self._could_catch_up(now))
+        if self._is_queueing and sender.queue.age(now) > _QUEUEING_AFTER:
+            self._skip_outdated(now - _QUEUEING_AFTER)
         self.send()
 
     def close(self) -> None:
         """Move all members back to their connections, and close the socket."""
         self._is_closed = True
         self.conflator.release_all()
-        self._socket.close()
+        for socket in (*self._old_sockets, self._socket):
+            socket.close()
+        self._old_sockets.clear()
         if self._timer is not None:
             self._timer.cancel()
         for slot in list(self.slots.values()):

@@ -326,12 +326,14 @@ class Feeds:
         )
 
     def _groups(self) -> list[tuple[Interface, frozenset[TopicSubscriber]]]:
-        loads, feed_lags = self._heaviest(), dict[Interface, float]()
+        loads, feed_lags, feed_rates = self._heaviest(), dict[Interface, float](), dict[Interface, float]()
         for feed in self._feeds:
             feed_lags[feed.link] = min(feed_lags.get(feed.link, inf), feed.lag)
+            if feed.rate < inf:
+                feed_rates[feed.link] = max(feed_rates.get(feed.link, 0.0), feed.rate)
         subscribers = self._table.subscribers
         interested = {subscribers[pipe] for load in loads for pipe in load.topic.pipes if pipe in subscribers}
-        links = self._eligibility.links(interested, feed_lags, self._loop.time())
+        links = self._eligibility.links(interested, feed_lags, feed_rates, self._loop.time())
         audiences: defaultdict[Interface, list[tuple[set[TopicSubscriber], int]]] = defaultdict(list)
         for topic, size, _ in loads:
             parts: defaultdict[tuple[Interface, bool], set[TopicSubscriber]] = defaultdict(set)

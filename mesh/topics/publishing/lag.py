@@ -22,6 +22,8 @@ _BEHIND, _UNFAIRNESS, _UNFAIRNESS_IF_SLOW = 0.25, 3, 1.5
 unevenly that their lags may differ by the first factor. The second applies to one that was too slow for a feed,
 because an offer would flood its port."""
 _SAMPLES = 3
+_MIN_RATE_SHARE, _MIN_RATE_PERIOD = 0.5, 0.4
+"""A connection that skips messages must deliver this part of a feed's rate, measured over this many seconds."""
 
 
 def keeps_up(lag: float, best: float, *, was_slow: bool = False) -> bool:
@@ -78,6 +80,21 @@ class ConnectionLag:
         self._subscriber, self._is_suspect = subscriber, is_suspect
         self._meter = LagMeter(subscriber.conflator)
         self._token = 0
+        self._sample = -inf, 0, 0
+        """A time, with the bytes delivered and the messages skipped until then."""
+        self._max_rate = inf
+
+    def could_take(self, rate: float, now: float) -> bool:
+        """Return whether its port may be fast enough for a feed that sends `rate` bytes per second.
+
+        A connection that skips messages for `latest` has a short lag on any port, so only its rate tells.
+        """
+        subscriber, (sampled_at, delivered, skipped) = self._subscriber, self._sample
+        if now >= sampled_at + _MIN_RATE_PERIOD and subscriber.pipe is not None:
+            self._sample = now, delivered_by(subscriber.pipe), subscriber.conflator.replaced
+            is_limited = sampled_at > -inf and subscriber.conflator.replaced > skipped
+            self._max_rate = (self._sample[1] - delivered) / (now - sampled_at) if is_limited else inf
+        return self._max_rate >= _MIN_RATE_SHARE * rate
 
     def measure(self) -> None:
         """Send a SYNC frame if there is a reason to doubt the connection, unless one is still unanswered."""
