@@ -161,7 +161,12 @@ async def finish(
             subscriber.send_control(bytes((Kind.END,)))
         if pipe in slow and isinstance(pipe.link, StreamLink):
             pipe.link.release_send_buffer()
-    deadline = clock() + _REPORT_TIMEOUT
+    await _wait_for_reports(slow, clock() + _REPORT_TIMEOUT)
+
+
+async def _wait_for_reports(slow: Collection[Pipe], deadline: float) -> None:
+    """Wait until the kernel has the final loss reports, except for subscribers that do not read or are cut off."""
+    clock = asyncio.get_running_loop().time
 
     def pending() -> list[Pipe]:
         return [pipe for pipe in slow if pipe.unsent and clock() < deadline]

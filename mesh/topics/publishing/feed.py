@@ -105,6 +105,11 @@ class FeedSlot:
         return remaining <= _CONGESTED_BYTES or not _is_congested(self.pipe)
 
     @property
+    def keeps_up(self) -> bool:
+        """Whether its connection has no backlog, or had none before the latest message."""
+        return self.was_drained or self.is_drained
+
+    @property
     def is_admitted(self) -> bool:
         """Whether it gets the frames of the feed."""
         return self.member.first_frame is not None
@@ -291,8 +296,7 @@ class MulticastFeed:
 
     def _can_start_with(self, slot: FeedSlot) -> bool:
         """Return whether this connection and most others keep up. On a full link, they only finish in turn."""
-        ready = [other for other in self.slots.values() if other.was_drained or other.is_drained]
-        return slot in ready and 2 * len(ready) > len(self.slots)
+        return slot.keeps_up and 2 * sum(other.keeps_up for other in self.slots.values()) > len(self.slots)
 
     @property
     def is_postponed(self) -> bool:
@@ -509,7 +513,7 @@ class MulticastFeed:
                 self._blocked_at = self._loop.time()
         self.write_output()
         self.sent += sent
-        # Behind a full link, a message would only age in the queue, whereas a newer one can replace it in the conflator.
+        # Behind a full link, a message would only age in the queue. In the conflator, a newer one can replace it.
         is_backed_up = self._is_queueing and (socket.is_blocked or bool(sender.queue))
         self.conflator.set_paused(is_paused=self._yields or is_backed_up)
         if not sender.queue:

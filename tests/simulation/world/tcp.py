@@ -248,7 +248,7 @@ class Connection:
             self.sock.wake()
 
     def _undo_if_spurious(self, echo):
-        """End the recovery if a segment was only delayed, as Linux does (RFC 3522). The whole window is resent otherwise."""
+        """End the recovery if a segment was only delayed, as Linux does (RFC 3522)."""
         (timed_out_at, *before), self._undo = self._undo, None
         if echo < timed_out_at:
             self._congestion_window, self._threshold = before
