@@ -17,15 +17,17 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from types import ModuleType
 
 import pytest
-from blockbuster import blockbuster_ctx
+from blockbuster import BlockBuster
 from hypothesis import HealthCheck, settings
 
+import covey
 from covey import unexpected
 from tests.lan import Lan, LanUnavailable, is_isolated, isolate
 from tests.lan.isolation import is_in_user_namespace
@@ -90,6 +92,10 @@ def pytest_configure(config: pytest.Config) -> None:
     config.stash[_stderr] = os.dup(2)  # pytest captures descriptor 2 while tests run.
     # Shells make background jobs ignore Ctrl-C.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
+        signal.signal(
+            signal.SIGHUP, lambda *_: None
+        )  # Under nohup, programs would inherit that it is ignored.
     usual_profile = "covey-quick" if _runs_unit_tier(config) else "covey"
     settings.load_profile(config.getoption("hypothesis_profile") or usual_profile)
     guard = config.stash[_guard] = NetworkGuard()
@@ -194,6 +200,7 @@ def pytest_collection() -> Iterator[object]:
     finally:
         gc.collect()
         gc.freeze()
+        gc.set_threshold(20_000)  # Most objects of a test then die before a collection visits them.
         gc.enable()
 
 
@@ -267,13 +274,18 @@ def _check_installed(package: str) -> None:
 
 @pytest.fixture(autouse=True)
 def never_blocks() -> Iterator[None]:
-    """Fail a test in which covey blocks the event loop with file I/O, a sleep or a blocking socket.
-
-    Key files are exempt: callers read and write them explicitly, before the loop is busy: `Secret.load(path)`.
-    """
+    """Fail a test in which covey blocks the event loop with file I/O, a sleep or a blocking socket."""
     if sys.platform == "win32":  # where `socket.socketpair` counts as blocking
         yield
         return
+    _blockbuster().activate()
+    yield
+    _blockbuster().deactivate()
+
+
+@cache
+def _blockbuster() -> BlockBuster:
+    """Key files are exempt: callers read and write them explicitly, before the loop is busy: `Secret.load(path)`."""
     # The test LAN drives its hosts through the benchmark's shells, which block.
     excluded = [
         "covey.security",
@@ -284,14 +296,30 @@ def never_blocks() -> Iterator[None]:
         "covey.system.permissions",
         "covey.tools.bench.multicast.segment",
     ]
-    with blockbuster_ctx("covey", excluded_modules=excluded) as blockbuster:
+    blockbuster = BlockBuster("covey", excluded_modules=excluded)
+    for function in blockbuster.functions.values():
         # The constructor of `Node` reads this machine's membership, and warnings list the others.
-        for function in blockbuster.functions.values():
-            function.can_block_in("environment.py", "resolve_trust")
-            function.can_block_in("member_files.py", ("memberships", "stores"))
-            function.can_block_in("messaging/waiting.py", "resume")  # The test's own task continues in it.
-            function.can_block_in("system/readers.py", "interrupt")  # It waits only for a thread switch.
-        yield
+        function.can_block_in("environment.py", "resolve_trust")
+        function.can_block_in("member_files.py", ("memberships", "stores"))
+        function.can_block_in("messaging/waiting.py", "resume")  # The test's own task continues in it.
+        function.can_block_in("system/readers.py", "interrupt")  # It waits only for a thread switch.
+        function.can_block_predicate = _or_outside_covey(function.can_block_predicate)
+    return blockbuster
+
+
+def _or_outside_covey(can_block: Callable[..., bool]) -> Callable[..., bool]:
+    """Let the tests' own calls pass early. blockbuster would compare every frame with every exemption."""
+    folder = covey.__path__[0]
+
+    def predicate(*arguments: object, **options: object) -> bool:
+        if can_block(*arguments, **options):
+            return True
+        frame = sys._getframe()
+        while frame and not frame.f_code.co_filename.startswith(folder):
+            frame = frame.f_back
+        return frame is None
+
+    return predicate
 
 
 @pytest.fixture(autouse=True)

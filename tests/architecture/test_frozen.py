@@ -23,6 +23,8 @@ UNUSED = """
     pygments pytest segno setuptools sphinx tkinter tornado unittest uvloop yaml zenoh
 """
 """Packages that these tests do not need. PyInstaller would spend most of its time on them."""
+WITHOUT_COLLECTIONS = "import gc; gc.disable(); from PyInstaller.__main__ import run; run()"
+"""PyInstaller keeps the syntax trees and the graph of all modules, so collecting garbage would only cost time."""
 FREEZE_TIMEOUT = 1200
 """Seconds. PyInstaller's analysis is CPU-bound, so it takes several minutes on a busy machine."""
 
@@ -40,7 +42,15 @@ def freeze(*scripts: Path, place: Path) -> str:
         missing("needs PyInstaller")
     options = [word for name in UNUSED.split() for word in ("--exclude-module", name)]
     places = [f"--{name}path={place / name}" for name in ("dist", "work", "spec")]
-    command = [sys.executable, "-m", "PyInstaller", "--log-level=WARN", "--name=frozen", *places, *options]
+    command = [
+        sys.executable,
+        "-c",
+        WITHOUT_COLLECTIONS,
+        "--log-level=WARN",
+        "--name=frozen",
+        *places,
+        *options,
+    ]
     built = subprocess.run([*command, *scripts], capture_output=True, text=True, check=False)
     assert built.returncode == 0, built.stderr
     return str(place / "dist" / "frozen" / "frozen")

@@ -23,25 +23,26 @@ _LAYERS = ("security", "transports", "messaging", "discovery", "mesh", "mqtt", "
 _IMPORT_EACH_ALONE = """
 import asyncio, gc, importlib, json, os, sys
 import aiohttp, click, cryptography.x509, msgspec, nacl.bindings, rich.console, zeroconf.asyncio
-lower, names = json.load(sys.stdin)
+lower, packages = json.load(sys.stdin)
 for name in lower:
     importlib.import_module(name)
 gc.disable()  # A collection would make each child copy the memory that it shares.
 failed = {}
-for name in names:
+for package, names in packages.items():
     reader, writer = os.pipe()
     if os.fork() == 0:
         try:
-            importlib.import_module(name)
+            for name in names:
+                importlib.import_module(name)
         except BaseException as error:
-            os.write(writer, f"{type(error).__name__}: {error}".encode())
+            os.write(writer, f"{name}: {type(error).__name__}: {error}".encode())
         os._exit(0)
     os.close(writer)
     with open(reader) as pipe:
         text = pipe.read()
     os.wait()
     if text:
-        failed[name] = text
+        failed[package] = text
 print(json.dumps(failed))
 """
 
@@ -72,11 +73,17 @@ def _part_of(module: str) -> str:
 
 
 @pytest.mark.parametrize("part", [*_LAYERS, "others"])
-def test_every_module_imports_alone_in_a_fresh_process(part: str) -> None:
+def test_every_package_imports_alone_in_a_fresh_process(part: str) -> None:
+    """A package's modules are imported after it, in one process. `lint-imports` rules out cycles among them."""
     below = _LAYERS[: _LAYERS.index(part)] if part in _LAYERS else ()
-    names = [name for name in module_names() if _part_of(name) == part]
+    packages: dict[str, list[str]] = {}
+    paths = modules()
+    for name in module_names():
+        if _part_of(name) == part:
+            is_entry = paths[name].name == "__init__.py" or name.count(".") == 1
+            packages.setdefault(name if is_entry else name.rpartition(".")[0], []).append(name)
     lower = [name for name in module_names() if _part_of(name) in below]
-    assert json.loads(_python(_IMPORT_EACH_ALONE, json.dumps([lower, names]))) == {}
+    assert json.loads(_python(_IMPORT_EACH_ALONE, json.dumps([lower, packages]))) == {}
 
 
 def test_a_quoted_annotation_is_a_single_string() -> None:

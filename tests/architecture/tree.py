@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from pathlib import Path
 
 __all__ = ["ROOT", "SOURCE", "module_names", "modules", "subpackages"]
@@ -16,6 +17,7 @@ def subpackages() -> list[Path]:
     return [folder for folder in folders if folder.is_dir() and folder.name != "__pycache__"]
 
 
+@cache
 def modules() -> dict[str, Path]:
     """Return every module of the package, by its dotted name."""
     files = [(SOURCE, path) for path in SOURCE.glob("*.py")]

@@ -41,7 +41,7 @@ class Driver:
         """Start a program on a host of a LAN, or on the test's network."""
         if host is not None:
             return cls(await host.start(argv))
-        return cls(await Program.start([], argv, environment()))
+        return cls(await Program.start_python(argv, environment()))
 
     async def ask(self, op: str, *, reply_timeout: float = 60, **arguments: Any) -> Any:
         """Send a request and return the program's reply.

@@ -18,16 +18,15 @@ SECURITIES = ["null", "plain", "curve-client", "curve-server"]
 
 @pytest.mark.parametrize("security", SECURITIES)
 @pytest.mark.parametrize("binder", ["ours", "theirs"])
-@pytest.mark.parametrize("kinds", PAIRS, ids="-".join)
-async def test_messages_cross(
-    libzmq: LibzmqFactory, kinds: tuple[str, str], binder: str, security: str
-) -> None:
-    peer = await libzmq()
-    async with match(peer, kinds, binder=binder, security=security) as pair:
-        for size in SIZES if security != "plain" else SIZES[:4]:
-            body = pattern(size, size)
-            await exchange(pair, kinds, [body])
-            await exchange(pair, kinds, [b"a", body, b""])
+async def test_messages_cross(libzmq: LibzmqFactory, binder: str, security: str) -> None:
+    peer = await libzmq()  # Starting it costs more than a pair's messages, so all pairs share it.
+    for kinds in PAIRS:
+        print(kinds)
+        async with match(peer, kinds, binder=binder, security=security) as pair:
+            for size in SIZES if security != "plain" else SIZES[:4]:
+                body = pattern(size, size)
+                await exchange(pair, kinds, [body])
+                await exchange(pair, kinds, [b"a", body, b""])
 
 
 @pytest.mark.parametrize("security", ["null", "curve-server", "curve-client"])

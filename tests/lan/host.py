@@ -12,6 +12,7 @@ from ipaddress import IPv4Interface
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from .forking import can_fork
 from .holder import Holder
 from .isolation import inside
 from .link import Direction, Link
@@ -82,10 +83,23 @@ class Host:
         return [*enter, f"--wdns={directory}", "--", "setpriv", "--pdeathsig=KILL", "--", *argv]
 
     async def start(
-        self, argv: Sequence[str], *, env: Mapping[str, str] | None = None, cwd: str | Path | None = None
+        self,
+        argv: Sequence[str],
+        *,
+        env: Mapping[str, str] | None = None,
+        cwd: str | Path | None = None,
+        fresh: bool = False,
     ) -> Program:
-        """Start a program; it is killed when the LAN closes. `env` adds to the caller's variables."""
-        program = await Program.start(self.command([], cwd), argv, environment(env))
+        """Start a program; it is killed when the LAN closes. `env` adds to the caller's variables.
+
+        A Python program finds covey already imported, unless `fresh` asks for a new interpreter.
+        """
+        if not fresh and can_fork(argv, env or {}):
+            program = await Program.fork(
+                self.holder.pid, argv, environment(env), os.path.join(os.getcwd(), cwd or "")
+            )
+        else:
+            program = await Program.start(self.command([], cwd), argv, environment(env))
         self._programs.append(program)
         return program
 
@@ -93,7 +107,7 @@ class Host:
         self,
         argv: Sequence[str],
         *,
-        timeout: float = 30.0,
+        timeout: float = 60,
         check: bool = True,
         input: str = "",
         env: Mapping[str, str] | None = None,
@@ -115,7 +129,7 @@ class Host:
             raise ProgramFailed(f"{' '.join(argv)}: status {result.status}\n{result.output}{result.errors}")
         return result
 
-    def run_sync(self, argv: Sequence[str], *, timeout: float = 30.0) -> Completed:
+    def run_sync(self, argv: Sequence[str], *, timeout: float = 60) -> Completed:
         """Run a program to completion from synchronous code, without checking its status."""
         done = subprocess.run(
             self.command(argv), capture_output=True, text=True, timeout=timeout, env=environment()

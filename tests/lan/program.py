@@ -12,6 +12,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from .forking import ForkedProcess, can_fork
+from .isolation import is_isolated
+
 __all__ = ["Completed", "Program", "ProgramFailed"]
 
 _LINE_LIMIT = 1 << 24
@@ -35,7 +38,9 @@ class Completed:
 class Program:
     """A running program, created by `Host.start` and killed when its LAN closes."""
 
-    def __init__(self, argv: Sequence[str], process: asyncio.subprocess.Process, errors: Any) -> None:
+    def __init__(
+        self, argv: Sequence[str], process: asyncio.subprocess.Process | ForkedProcess, errors: Any
+    ) -> None:
         self.argv = tuple(argv)
         self._process = process
         self._errors = errors
@@ -53,6 +58,22 @@ class Program:
             env=env,
             limit=_LINE_LIMIT,
             start_new_session=True,
+        )
+        return cls(argv, process, errors)
+
+    @classmethod
+    async def start_python(cls, argv: Sequence[str], env: Mapping[str, str]) -> Program:
+        """Start a Python program next to the test, if possible with covey already imported."""
+        if is_isolated() and can_fork(argv, {}):
+            return await cls.fork(os.getpid(), argv, env, os.getcwd())
+        return await cls.start([], argv, env)
+
+    @classmethod
+    async def fork(cls, host: int, argv: Sequence[str], env: Mapping[str, str], cwd: str) -> Program:
+        """Start a Python program with covey already imported, in the namespaces of the process `host`."""
+        errors = tempfile.TemporaryFile()  # noqa: SIM115 - closed by close()
+        process = await ForkedProcess.start(
+            argv, host=host, cwd=cwd, env=env, stderr=errors.fileno(), limit=_LINE_LIMIT
         )
         return cls(argv, process, errors)
 
@@ -123,7 +144,7 @@ class Program:
 
     def terminate(self) -> None:
         """Send SIGTERM."""
-        self._process.terminate()
+        self.send_signal(signal.SIGTERM)
 
     def kill(self) -> None:
         """Send SIGKILL to the program and its children."""
@@ -142,7 +163,7 @@ class Program:
         except TimeoutError:
             raise TimeoutError(self._story(f"did not end within {timeout} s")) from None
 
-    async def finish(self, timeout: float = 30.0, input: str = "") -> Completed:
+    async def finish(self, timeout: float = 60, input: str = "") -> Completed:
         """Give it `input`, close its standard input, and wait for it to exit.
 
         Raises:
@@ -160,11 +181,14 @@ class Program:
     async def close(self) -> None:
         """Kill its remaining processes and close its pipes, even if a child still holds them."""
         self.kill()
-        transport = self._process._transport  # type: ignore[attr-defined]
-        for descriptor in (0, 1):  # before the wait, which would last until that child ends
-            transport.get_pipe_transport(descriptor).close()
-        await self._process.wait()
-        transport.close()
+        if isinstance(self._process, ForkedProcess):
+            await self._process.close()
+        else:
+            transport = self._process._transport  # type: ignore[attr-defined]
+            for descriptor in (0, 1):  # before the wait, which would last until that child ends
+                transport.get_pipe_transport(descriptor).close()
+            await self._process.wait()
+            transport.close()
         await asyncio.sleep(0)
         self._errors.close()
 

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import signal
-import sys
 
 import pytest
 
@@ -73,50 +70,6 @@ async def test_a_vanished_host_is_removed_but_a_briefly_unplugged_one_is_not(
         ("known", "expired"),
         ("connected", "expired"),
     }
-
-
-async def test_a_host_that_is_frozen_and_thawed_loses_nobody_and_is_not_lost(
-    remote: RemoteFactory, lan: LanFactory
-) -> None:
-    hosts = lan(hosts=2).hosts
-    awake = [await remote(name, hosts[0], "mesh=lab") for name in ("a", "b")]
-    asleep = [await remote(name, hosts[1], "mesh=lab") for name in ("c", "d")]
-    nodes = (*awake, *asleep)
-    for node in nodes:
-        for _ in range(3):
-            await node.wait_event("Entered")
-    await connect(awake[0], asleep[0])
-    for node in asleep:
-        node.driver.program.send_signal(signal.SIGSTOP)
-    for node in awake:
-        for _ in asleep:
-            await node.wait_event("Evasive")
-    await asyncio.sleep(8.5)
-    for node in asleep:
-        node.driver.program.send_signal(signal.SIGCONT)
-    await connect(asleep[1], awake[1])
-    await asyncio.sleep(2.0)
-    for name, node in zip("abcd", nodes, strict=True):
-        await node.wait_alive(*set("abcd") - {name})
-        assert exits(node) == []
-
-
-async def test_an_overloaded_machine_reports_no_false_failures(
-    remote: RemoteFactory, lan: LanFactory
-) -> None:
-    hosts = lan(hosts=3).hosts
-    nodes = [await remote(f"n{number}", host, "mesh=lab") for number, host in enumerate(hosts)]
-    for node in nodes:
-        for _ in range(2):
-            await node.wait_event("Entered")
-    await connect(nodes[0], nodes[1])
-    spin = [sys.executable, "-c", "while True: pass"]
-    spinning = [await hosts[0].start(spin) for _ in range(4 * (os.cpu_count() or 1))]
-    await asyncio.sleep(4.0)
-    for program in spinning:
-        program.kill()
-    for node in nodes:
-        assert exits(node) == []
 
 
 async def test_failure_detection_works_with_ten_times_shorter_intervals(

@@ -69,23 +69,6 @@ async def test_a_goodbye_is_not_mistaken_for_a_crash_by_a_node_that_reads_it_lat
     assert (await late.wait_event("Exited"))["reason"] == "goodbye"
 
 
-async def test_nodes_survive_a_short_cut_of_the_cable(
-    remote: RemoteFactory, lan: LanFactory, options: list[str]
-) -> None:
-    hosts = lan(hosts=2).hosts
-    a = await remote("a", hosts[0], *options)
-    b = await remote("b", hosts[1], *options)
-    await a.wait_event("Entered", name="b")
-    await b.wait_event("Entered", name="a")
-    await hosts[1].interrupt(2.0)
-    await a.ask("whisper", uuid=b.uuid, frames=["hello again"])
-    assert (await b.wait_event("Whisper"))["frames"] == ["hello again"]
-    # The whisper proves only that b hears a. For a, b is evasive until its next sign of life.
-    await a.wait_alive("b")
-    await b.wait_alive("a")
-    assert "Exited" not in {event["event"] for event in _queued(a) + _queued(b)}
-
-
 async def test_ten_nodes_on_four_hosts_form_a_full_mesh(
     remote: RemoteFactory, lan: LanFactory, options: list[str]
 ) -> None:

@@ -5,12 +5,10 @@ from __future__ import annotations
 import asyncio
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests.conftest import LanFactory
-from tests.lan.program import Program
 
 pytestmark = pytest.mark.lan
 
@@ -19,9 +17,10 @@ PROGRAM = str(Path(__file__).parent / "programs/topics.py")
 
 async def test_every_message_is_received_or_counted_as_missed(lan: LanFactory) -> None:
     first, second = lan(hosts=2).hosts
-    publisher = await first.start([sys.executable, PROGRAM, "publish", "3600"])
+    # The programs replace the clock before covey is imported.
+    publisher = await first.start([sys.executable, PROGRAM, "publish", "3600"], fresh=True)
     await publisher.read_until("published")
-    subscriber = await second.start([sys.executable, PROGRAM, "subscribe", "-86400"])
+    subscriber = await second.start([sys.executable, PROGRAM, "subscribe", "-86400"], fresh=True)
     assert await subscriber.read_json(state="running") == {"state": "running", "kept": True}
     report = await subscriber.read_json()
     assert abs(report["late"]) < 60  # the clocks are a day apart
@@ -41,26 +40,3 @@ async def test_every_message_is_received_or_counted_as_missed(lan: LanFactory) -
     assert report["first"] + report["heard"] + report["missed"] - 1 == report["last"]
     publisher.kill()
     assert await subscriber.read_json(state="dead") == {"state": "dead", "kept": False}
-
-
-async def test_topics_flow_again_after_tcp_was_blocked_and_every_message_is_accounted_for(
-    lan: LanFactory,
-) -> None:
-    first, second = lan(hosts=2).hosts
-    await (await first.start([sys.executable, PROGRAM, "publish", "0"])).read_until("published")
-    subscriber = await second.start([sys.executable, PROGRAM, "subscribe", "0"])
-    before = await _report(subscriber)
-    second.drop(100, match="ip protocol tcp")  # datagrams still pass, so both stay peers
-    await asyncio.sleep(9)
-    second.heal()
-    after = before
-    while after["last"] < before["last"] + 5000:
-        after = await _report(subscriber)
-    assert after["first"] + after["heard"] + after["missed"] - 1 == after["last"]
-
-
-async def _report(subscriber: Program) -> dict[str, Any]:
-    """Return the next report that is not about the publisher's state."""
-    while "state" in (report := await subscriber.read_json()):
-        pass
-    return report

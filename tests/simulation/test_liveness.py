@@ -67,6 +67,34 @@ async def test_a_stopped_member_is_evasive_and_stays(world, layout, connected):
     assert not mesh.exits
 
 
+@both_states
+@simulated
+async def test_members_that_are_stopped_together_lose_nobody_and_are_not_lost(world, connected):
+    mesh = await started(world, "link", connected, size=2)
+    await mesh.add(mesh.members[1].host, name="neighbour")
+    await mesh.heals()
+    for member in mesh.members[1:]:
+        member.stop()
+    await asyncio.sleep(10)
+    for member in mesh.members[1:]:
+        member.resume()
+    await mesh.heals()
+    await mesh.call_each_other()
+    assert not mesh.exits
+
+
+@layouts
+@simulated
+async def test_members_that_are_starved_of_processor_time_stay(world, layout):
+    mesh = await started(world, layout, connected=True)
+    for _ in range(20):
+        for member in mesh.members:
+            member.block(world.random.uniform(0.1, 1.0))
+        await asyncio.sleep(1.01)
+    await mesh.call_each_other()
+    assert not mesh.exits
+
+
 @layouts
 @both_states
 @simulated

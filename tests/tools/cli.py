@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 from tests.lan.host import environment
+from tests.lan.program import Completed, Program
 
 __all__ = ["covey_command", "covey_environment", "run_covey"]
 
@@ -24,14 +27,16 @@ def covey_environment() -> dict[str, str]:
 
 
 def run_covey(*arguments: str, text: str = "") -> subprocess.CompletedProcess[str]:
-    """Run a command to completion, with `text` as its input."""
-    return subprocess.run(
-        covey_command(*arguments),
-        env=covey_environment(),
-        input=text,
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT,
-        check=False,
-        start_new_session=True,  # without the terminal in which the tests run
-    )
+    """Run a command to completion, with `text` as its input, and without the terminal in which the tests run."""
+
+    async def run() -> Completed:
+        program = await Program.start_python(command, covey_environment())
+        try:
+            return await program.finish(TIMEOUT, text)
+        finally:
+            await program.close()
+
+    command = covey_command(*arguments)
+    with ThreadPoolExecutor(1) as thread:  # The caller may be a coroutine.
+        done = thread.submit(asyncio.run, run()).result()
+    return subprocess.CompletedProcess(command, done.status, done.output, done.errors)

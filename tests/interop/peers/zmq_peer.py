@@ -148,6 +148,7 @@ class Process:
     def __init__(self) -> None:
         self.context = zmq.Context()
         self.workers: dict[str, Worker] = {}
+        self.known: Request = {}
 
     def do_versions(self, request: Request) -> Request:
         able = [name for name in _CAPABILITIES if zmq.has(name)]
@@ -160,6 +161,10 @@ class Process:
         return [key.decode() for key in zmq.curve_keypair()]
 
     def do_authenticate(self, request: Request) -> None:
+        if self.known:
+            self.known.update(request)
+            return
+        self.known = request
         handler = self.context.socket(zmq.REP)
         handler.bind("inproc://zeromq.zap.01")
         threading.Thread(target=serve_zap, args=(handler, request), daemon=True).start()

@@ -69,6 +69,7 @@ def _end_server() -> None:
 
 
 def _server(option: str, host: Host | None = None) -> None:
-    streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+    """Leave standard error to pytest. If the server crashes, it says so there, and its programs end silently."""
+    streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL}
     command = [_SERVER, option] if host is None else host.command([_SERVER, option], os.sep)
     subprocess.run(command, check=False, cwd=os.sep, **streams)
