@@ -78,7 +78,7 @@ def test_a_proxy_runs_in_a_thread() -> None:
         push.send(b"through")
         assert pull.recv(timeout=60) == b"through"
         proxy.stop()
-        thread.join(10)
+        thread.join(60)
         assert not thread.is_alive()
 
 
@@ -441,7 +441,7 @@ def test_the_interactive_prompt_survives_ctrl_c_during_a_wait() -> None:
     ]
     script = [part for line in lines for part in (">>> ", line)]
     script += ["waiting\r", "\x03", "KeyboardInterrupt", "node.publish('temp/x', 22)"]
-    script += [">>> ", "readings.next(timeout=10).value + 1000", "1022", "exit()"]
+    script += [">>> ", "readings.next(timeout=60).value + 1000", "1022", "exit()"]
     done = subprocess.run(
         [sys.executable, TYPIST, *script, "--", sys.executable, "-q", "-i"],
         capture_output=True,

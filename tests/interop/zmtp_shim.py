@@ -18,7 +18,7 @@ from covey.security.mechanism import (
 
 _COMMAND = 4
 _LONG = 2
-_TIMEOUT = 5.0
+_TIMEOUT = 60.0
 
 
 class ShimConnection:

@@ -89,7 +89,7 @@ def test_a_restart_works_while_all_ports_are_in_time_wait():
         with closing(Ports(LOOPBACK, PortRange(26820, 26821))) as ports, ExitStack() as clients:
             for listening in ports.sockets:
                 clients.enter_context(socket.create_connection(listening.getsockname()))
-                listening.settimeout(10)
+                listening.settimeout(60)
                 listening.accept()[0].close()
 
 

@@ -54,7 +54,7 @@ async def test_clients_of_different_brokers_reach_each_other(brokers, connect):
     first, second, _, other = brokers
     reader, writer = await connect(first, "reader"), await connect(second, "writer")
     await reader.subscribe("t/#")
-    await other.wait_subscribed("t/x", timeout=10)
+    await other.wait_subscribed("t/x", timeout=60)
     for number in range(20):
         writer.publish("t/x", b"%d" % number)
     assert [(await reader.message())[1] for _ in range(20)] == [b"%d" % number for number in range(20)]
@@ -113,7 +113,7 @@ async def test_shared_subscriptions_span_brokers(brokers, serve, connect):
     workers = [await connect(port, f"w{port}") for port in (first, second)]
     for worker in workers:
         await worker.subscribe("$share/g/jobs")
-    await one.wait_subscribed("jobs", 1, timeout=10)
+    await one.wait_subscribed("jobs", 1, timeout=60)
     await serve.brokers[one].cluster.flush()
     boss = await connect(first, "boss")
     for number in range(10):

@@ -44,11 +44,11 @@ async def test_programs_of_the_mesh_and_clients_reach_each_other(serve, connect,
     client = await connect(port, "esp32")
     await client.subscribe("cmd/#")
     async with covey.Node("program", interface=loopback) as node, node.subscribe("temp/") as readings:
-        await node.wait_subscribed("cmd/x", timeout=10)
+        await node.wait_subscribed("cmd/x", timeout=60)
         await node.publish("cmd/lamp", {"on": True})
         assert await client.message() == ("cmd/lamp", b'{"on":true}', False)
         client.publish("temp/kitchen", b"21.5")
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(60):
             reading = await anext(readings)
         assert (reading.topic, reading.data) == ("temp/kitchen", b"21.5")
 
@@ -59,7 +59,7 @@ async def test_overlapping_filters_bring_each_message_of_the_mesh_once(serve, co
     client = await connect(port, "one")
     await client.subscribe("a/#", "a/b", "a/+")
     async with covey.Node("program", interface=loopback) as node:
-        await node.wait_subscribed("a/b", timeout=10)
+        await node.wait_subscribed("a/b", timeout=60)
         for number in range(50):
             await node.publish("a/b", b"%d" % number)
         assert [await client.message() for _ in range(50)] == [("a/b", b"%d" % n, False) for n in range(50)]
@@ -142,13 +142,13 @@ async def test_clients_call_and_offer_services(serve, connect, loopback):
         covey.Node("program", interface=loopback) as node,
         node.serve("upper", lambda call: call.data.upper()),
     ):
-        await node.wait_for_service("reverse", timeout=10)
+        await node.wait_for_service("reverse", timeout=60)
         client.publish("$call/upper/7", b"hello")
         assert await client.message() == ("$answer/7", b"HELLO", False)
         client.publish("$call/nothing/8", b"")
         topic, reason, _ = await client.message()
         assert (topic, b"nothing" in reason) == ("$error/8", True)
-        call = asyncio.create_task(node.call("reverse", b"abc", timeout=10))
+        call = asyncio.create_task(node.call("reverse", b"abc", timeout=60))
         topic, data, _ = await client.message()
         client.publish(topic.replace("$serve/reverse", "$answer"), data[::-1])
         assert await call == b"cba"

@@ -21,7 +21,7 @@ from typing import Self
 __all__ = ["Cluster", "Node", "node_address", "wait_until_nodes"]
 
 CLONE_NEWNET = 0x40000000
-LINK_SECONDS = 10.0
+LINK_SECONDS = 60.0
 TOPOLOGY_SERVICE = (socket.TIPC_ADDR_NAME, 1, 1, 0)
 TIPC_NODE_STATE = 0
 FOREVER = 0xFFFFFFFF

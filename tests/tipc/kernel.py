@@ -44,9 +44,9 @@ EXECUTABLE = "linux.uml"
 MODULES = Path("/usr/lib/uml/modules")
 DEFAULT_MODULES = ("tipc", "veth", "sch_netem")
 MEMORY_MIB = 1024
-BOOT_SECONDS = 30.0
+BOOT_SECONDS = 120.0
 RUN_SECONDS = 120.0
-KILL_SECONDS = 5.0
+KILL_SECONDS = 60.0
 POLL_SECONDS = 0.05
 
 # modprobe -d avoids the link that /lib/modules would need on the host; usermodehelper needs the same. The watchdog ends

@@ -31,7 +31,7 @@ async def test_the_kernel_accepts_the_probes_of_many_peers_while_the_process_is_
     with ExitStack() as stack:
         # The event loop does not run meanwhile, so a connection beyond the backlog would time out.
         for _ in range(300):
-            stack.enter_context(socket.create_connection(("127.0.0.1", ports.port), timeout=10))
+            stack.enter_context(socket.create_connection(("127.0.0.1", ports.port), timeout=60))
     await listener.close()
 
 

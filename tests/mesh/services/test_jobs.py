@@ -203,6 +203,7 @@ async def test_a_thread_that_outlives_its_timeout_keeps_its_slot(enter):
     async with stuck.serve("work", hang, limit=1, thread=True) as serving:
         jobs = boss.map("work", [1, 2], timeout=0.05)
         assert isinstance((await anext(jobs)).error, covey.CallTimeout)
+        await until(lambda: started)
         await asyncio.sleep(0.1)
         assert len(serving.tasks) == 1
         may_return.set()

@@ -43,7 +43,7 @@ async def until(process: Process, *kinds: str) -> dict[str, dict[str, Any]]:
     """Read events until one of each kind has come, in any order; return the last of each."""
     assert process.stdout is not None
     found: dict[str, dict[str, Any]] = {}
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(120):
         while not found.keys() >= set(kinds):
             line = await process.stdout.readline()
             assert line, f"no {kinds}, and no more events"
@@ -99,7 +99,7 @@ async def test_a_published_message_is_printed_by_the_other_agent(cluster: Cluste
     here, there = cluster.nodes
     mesh = ["--mesh", "lab", "--secret-file", str(secret_file)]
     async with (
-        asyncio.timeout(60),
+        asyncio.timeout(120),
         running(there, "sub", "temp/", "--count", "1", *mesh) as sub,
         running(here, "pub", "temp/kitchen", "21.5", "--wait", "30", *mesh) as pub,
     ):

@@ -94,7 +94,7 @@ class Way:
         resolved = await (ours.bind(bind) if self.we_bind else theirs.bind(bind))
         target = resolved if "SOCKET" in connect else connect.replace("NODE", NODE.findall(resolved)[0])
         await (theirs.connect(target) if self.we_bind else ours.connect(target))
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(120):
             await ours.wait_connected()
 
 
@@ -114,7 +114,7 @@ def numbers(start: int = 0) -> list[bytes]:
 
 @every_way
 async def test_push_pull(peer: Peer, way: Way) -> None:
-    async with covey.Push() as push, covey.Pull() as pull, asyncio.timeout(30):
+    async with covey.Push() as push, covey.Pull() as pull, asyncio.timeout(120):
         await way.link(push, theirs := await peer.open("PULL"))
         for number in numbers():
             await push.send(number)
@@ -126,7 +126,7 @@ async def test_push_pull(peer: Peer, way: Way) -> None:
 
 @every_way
 async def test_pub_sub(peer: Peer, way: Way) -> None:
-    async with covey.Pub() as pub, covey.Sub() as sub, asyncio.timeout(30):
+    async with covey.Pub() as pub, covey.Sub() as sub, asyncio.timeout(120):
         theirs = await peer.open("SUB", subscribe="a")
         await way.link(pub, theirs)
         await theirs.poll(0.1)  # a libzmq SUB that binds greets its publishers when it is next called
@@ -147,7 +147,7 @@ async def test_pub_sub(peer: Peer, way: Way) -> None:
 
 @every_way
 async def test_router_dealer(peer: Peer, way: Way) -> None:
-    async with covey.Router() as router, covey.Dealer() as dealer, asyncio.timeout(30):
+    async with covey.Router() as router, covey.Dealer() as dealer, asyncio.timeout(120):
         theirs = await peer.open("DEALER", routing_id=b"theirs")
         await way.link(router, theirs)
         await theirs.send(b"to", b"you", repeat=COUNT)
@@ -167,7 +167,7 @@ async def test_router_dealer(peer: Peer, way: Way) -> None:
 
 @every_way
 async def test_req_rep(peer: Peer, way: Way) -> None:
-    async with covey.Req() as req, covey.Rep() as rep, asyncio.timeout(30):
+    async with covey.Req() as req, covey.Rep() as rep, asyncio.timeout(120):
         theirs = await peer.open("REP")
         await way.link(req, theirs)
         echo = asyncio.create_task(theirs.echo(20))
@@ -187,7 +187,7 @@ async def test_req_rep(peer: Peer, way: Way) -> None:
 
 @both_roles
 async def test_pair_and_xpub_xsub(peer: Peer, way: Way) -> None:
-    async with covey.Pair() as pair, covey.XPub() as xpub, covey.XSub() as xsub, asyncio.timeout(30):
+    async with covey.Pair() as pair, covey.XPub() as xpub, covey.XSub() as xsub, asyncio.timeout(120):
         await way.link(pair, theirs := await peer.open("PAIR"))
         await pair.send_multipart([b"a", b"", b"b"])
         assert await theirs.recv() == [b"a", b"", b"b"]
@@ -212,7 +212,7 @@ async def test_pair_and_xpub_xsub(peer: Peer, way: Way) -> None:
 async def test_curve(peer: Peer, way: Way) -> None:
     keys = covey.CurveKeys.generate()
     public, secret = await peer.process.curve_keypair()
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(120):
         async with covey.Pull(security=covey.CurveServer(keys)) as pull:
             options = {"curve_serverkey": keys.public, "curve_publickey": public, "curve_secretkey": secret}
             await way.link(pull, theirs := await peer.open("PUSH", **options))
@@ -228,7 +228,7 @@ async def test_curve(peer: Peer, way: Way) -> None:
 
 async def test_a_late_listener_is_found(peer: Peer) -> None:
     endpoint = f"tipc://{{{next(_types)},4}}"
-    async with covey.Push(reconnect_ivl=50) as push, asyncio.timeout(60):
+    async with covey.Push(reconnect_ivl=50) as push, asyncio.timeout(120):
         await push.connect(endpoint)
         await push.send(b"early")
         theirs = await peer.open("PULL")

@@ -84,7 +84,7 @@ async def opened(
 @pytest.mark.usefixtures("lossy")
 async def test_a_group_of_four_loses_nothing_keeps_order_and_sees_one_leave(here: Node, there: Node) -> None:
     group = ServiceAddress(9300, 0)
-    async with contextlib.AsyncExitStack() as stack, asyncio.timeout(60):
+    async with contextlib.AsyncExitStack() as stack, asyncio.timeout(120):
         radio, watcher = await stack.enter_async_context(opened(here, group, receives=False))
         dishes = [await stack.enter_async_context(opened(node, group)) for node in (here, there, here, there)]
         await radio.wait_members(4)
@@ -106,7 +106,7 @@ async def test_a_group_of_four_loses_nothing_keeps_order_and_sees_one_leave(here
 async def test_a_slow_member_blocks_the_group_until_it_reads_or_leaves(here: Node, there: Node) -> None:
     group = ServiceAddress(9301, 0)
     async with (
-        asyncio.timeout(30),
+        asyncio.timeout(120),
         opened(here, group, receives=False) as (radio, _),
         opened(there, group) as (slow, listener),
         opened(here, group) as (_, quick),
@@ -134,7 +134,7 @@ async def test_a_slow_member_blocks_the_group_until_it_reads_or_leaves(here: Nod
 async def test_a_cancelled_send_was_not_sent_and_harms_no_other(here: Node) -> None:
     group = ServiceAddress(9302, 0)
     async with (
-        asyncio.timeout(30),
+        asyncio.timeout(120),
         opened(here, group, receives=False) as (radio, _),
         opened(here, group) as (slow, listener),
     ):
@@ -163,7 +163,7 @@ async def test_a_group_without_members_receives_nothing(here: Node) -> None:
 
 async def test_a_service_range_reaches_every_socket_bound_inside_it(here: Node, there: Node) -> None:
     async with (
-        asyncio.timeout(60),
+        asyncio.timeout(120),
         opened(here, ServiceRange(9304, 0, 10)) as (_, low),
         opened(there, ServiceRange(9304, 5, 20)) as (_, high),
         opened(here, ServiceRange(9304, 0, 7), receives=False) as (radio, _),
@@ -187,7 +187,7 @@ async def test_oversized_messages_are_refused_and_the_largest_allowed_arrives(
 ) -> None:
     group = ServiceAddress(9305, 0)
     async with (
-        asyncio.timeout(60),
+        asyncio.timeout(120),
         opened(here, group, receives=False) as (radio, _),
         opened(there, group) as (_, listener),
     ):

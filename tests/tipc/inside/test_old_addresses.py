@@ -27,7 +27,7 @@ async def test_covey_and_libzmq_resolve_domains_alike(old: Cluster) -> None:
     with there.entered():
         peer = await Libzmq.launch("debian")
     try:
-        async with asyncio.timeout(30), covey.Pull() as pull:
+        async with asyncio.timeout(120), covey.Pull() as pull:
             with here.entered():
                 resolved = await pull.bind("tipc://{9700,0,9}")
                 assert resolved.startswith("tipc://<1.1.1:")

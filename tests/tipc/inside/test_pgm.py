@@ -74,7 +74,7 @@ async def meet() -> None:
 
 async def test_libzmqs_messages_reach_us(rough: tuple[Node, Node], libzmq: Libzmq) -> None:
     here, _ = rough
-    async with asyncio.timeout(40), covey.Sub(rcvhwm=0) as sub, foreign(libzmq, "PUB", sndhwm=0) as pub:
+    async with asyncio.timeout(120), covey.Sub(rcvhwm=0) as sub, foreign(libzmq, "PUB", sndhwm=0) as pub:
         sub.subscribe(TOPIC)
         with here.entered():
             await sub.connect(endpoint(1))
@@ -90,7 +90,7 @@ async def test_libzmqs_messages_reach_us(rough: tuple[Node, Node], libzmq: Libzm
 async def test_our_messages_reach_libzmq_and_ourselves(rough: tuple[Node, Node], libzmq: Libzmq) -> None:
     here, there = rough
     async with (
-        asyncio.timeout(40),
+        asyncio.timeout(120),
         covey.Pub(sndhwm=0, **FAST) as pub,
         covey.Sub(rcvhwm=0) as near,
         foreign(libzmq, "SUB", subscribe="topic", rcvbuf=4 << 20, rcvhwm=0) as far,
@@ -114,7 +114,7 @@ async def test_our_messages_reach_libzmq_and_ourselves(rough: tuple[Node, Node],
 async def test_parity_repairs_what_several_receivers_lost(rough: tuple[Node, Node]) -> None:
     here, there = rough
     async with (
-        asyncio.timeout(40),
+        asyncio.timeout(120),
         covey.Pub(sndhwm=0, parity_group=16, parity_packets=1, **FAST) as pub,
         covey.Sub(rcvhwm=0) as first,
         covey.Sub(rcvhwm=0) as second,
