@@ -23,6 +23,9 @@ _GROWTH = 1.5
 """If the interval grows by this factor, its first period is shortened according to the node's phase."""
 _BACKOFF = 4.0
 """Growth factor of the pauses after a start or a healed partition, until they reach the interval."""
+_MANY_NEW, _BURST_DELAY = 8, 0.1
+"""While so many nodes are new between two timeouts, the burst is postponed by these seconds. The first beacon has
+evidently arrived, and a repeat would only compete with the remaining answers."""
 _MAX_TRANSIENT_NODES = 1024
 """Maximum number of tracked nodes that were heard only once."""
 _TRANSIENT_LIFETIME = 10.0
@@ -87,6 +90,7 @@ class Pace:
         self._last_sent = self._last_answer = self._healed_at = -inf
         self._regular = self._answer = inf
         self._burst: list[float] = []
+        self._heard_before = 0
         self.last_was_answer = False
 
     def start(self, now: float) -> None:
@@ -174,7 +178,9 @@ class Pace:
 
     def _pop_due_burst(self, now: float) -> bool:
         """Remove the burst beacons that are due. Return whether to send one: not if a beacon was just sent."""
-        due = False
+        if self._heard >= self._heard_before + _MANY_NEW:
+            self._burst = [max(at, now + _BURST_DELAY) for at in self._burst]
+        due, self._heard_before = False, self._heard
         while self._burst and self._burst[0] <= now:
             due |= self._last_sent < self._burst.pop(0) - self._settings.answer_gap
         return due

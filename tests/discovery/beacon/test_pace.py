@@ -117,11 +117,12 @@ def test_nodes_that_started_together_desynchronize() -> None:
         pace.start(0.0)
         pace.is_due(0.0)
         pace.nodes_known(1999, 1999)
-        pace.is_due(0.1)
+        assert not pace.is_due(0.1)
+        assert pace.is_due(0.2)
         first = pace.next_timeout()
         pace.is_due(first)
         regular.append((round(first, 3), round(pace.next_timeout() - first, 3)))
-    assert regular == [(60.1, 60.0), (45.1, 60.0), (15.1, 60.0)]
+    assert regular == [(60.2, 60.0), (45.2, 60.0), (15.2, 60.0)]
 
 
 def test_phases_of_random_uuids_are_spread() -> None:
@@ -149,6 +150,14 @@ def test_nodes_that_keep_returning_cause_one_announcement_in_four_rounds() -> No
         pace.healed(tenth / 10)
         times += sent_times(pace, tenth / 10 + 0.05)
     assert times == pytest.approx([100, 104, 108])
+
+
+def test_the_burst_waits_while_many_nodes_answer() -> None:
+    pace = Pace(BeaconSettings())
+    pace.start(0.0)
+    assert pace.is_due(0.0)
+    pace.nodes_known(0, 20)
+    assert sent_times(pace, 0.5) == pytest.approx([0.2, 0.3])
 
 
 def test_a_small_ring_keeps_announcing_every_second() -> None:
