@@ -27,9 +27,10 @@ class Place:
         interface: name of the interface through which it is reached; empty if the kernel selects it.
         index: the interface index; 0 if it is unknown.
         relay: the hub that forwarded it, in which case it has no address; None for a UDP datagram.
+        is_remote: whether it is known to be another machine, which saves asking the kernel.
     """
 
-    __slots__ = ("host", "index", "interface", "port", "relay")
+    __slots__ = ("host", "index", "interface", "is_remote", "port", "relay")
 
     def __init__(self, host: str, port: int, interface: str, index: int, relay: UUID | None = None) -> None:
         self.relay = relay
@@ -37,6 +38,7 @@ class Place:
         self.port = port
         self.interface = interface
         self.index = index
+        self.is_remote = False
 
     @classmethod
     def through(cls, hub: UUID) -> Place:

@@ -40,7 +40,7 @@ class Publishers:
     def start(self, topics: Topics) -> None:
         """Connect to the current peers that publish."""
         self._topics = topics
-        for record in list(self._table.ready()):
+        for record in list(self._table.peers.values()):
             self.connect(self._table.value(record))
 
     def connect(self, peer: Peer) -> None:
@@ -63,7 +63,7 @@ class Publishers:
         """Start or stop reading the counters of all nodes."""
         self._watchers += 1 if enabled else -1
         if enabled and self._watchers == 1:
-            for record in [record for record in self._table.ready() if record.is_silent]:
+            for record in [record for record in self._table.peers.values() if record.is_silent]:
                 self._open_connections()
                 self.connect(self._table.value(record))
 

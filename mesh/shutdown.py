@@ -98,7 +98,7 @@ class Shutdown:
             await connections.arrivals.wait()
         if any(
             record.connection.is_remote or record.path.is_indirect or record.path.hub
-            for record in connections.table.ready()
+            for record in connections.table.peers.values()
         ):
             if has_published:
                 await connections.topics.wait_for_newcomers(lambda: False)

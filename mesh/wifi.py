@@ -51,7 +51,7 @@ class WifiMembers:
 
     def addresses(self) -> Iterator[tuple[str, str]]:
         """Yield each Wi-Fi address with its peer's name. A link-local one needs the zone from the peer's endpoint."""
-        for record in self._table.ready():
+        for record in self._table.peers.values():
             listed = self._announced.get(record, record.headers.get(HEADER_WIFI, ""))
             for address in listed.split(maxsplit=_MAX_ADDRESSES)[:_MAX_ADDRESSES]:
                 if not address.startswith("fe80:"):

@@ -229,9 +229,10 @@ class BeaconSockets:
         """Return the source of a datagram, or None if it arrived on an interface that is not in use."""
         source = datagram.source
         index = datagram.index or next(self._links_of(source), 0)  # Some systems do not report the interface.
-        name = self._names.get(index)
-        if name is not None:
-            return Place(source, datagram.port, name, index)
+        if (name := self._names.get(index)) is not None:
+            place = Place(source, datagram.port, name, index)
+            place.is_remote = source not in self._addresses
+            return place
         # Answers from nodes on this host arrive through the loopback, with any source address.
         local = self._addresses.get(source)
         return None if local is None else Place(source, datagram.port, *local)

@@ -213,7 +213,7 @@ class Connections(PeerDriver):
 
     def shout(self, group: str, content: Sequence[bytes]) -> int:
         """Send a message to the peers in a group whose queues have room; return their number."""
-        members = [record.uuid for record in self.table.ready() if group in record.groups]
+        members = [record.uuid for record in self.table.peers.values() if group in record.groups]
         if not members:
             return 0
         for uuid in members:
@@ -247,7 +247,7 @@ class Connections(PeerDriver):
 
     def lacks_relay(self) -> bool:
         """Whether a connection to a peer was relayed by a hub that has exited."""
-        relays = (relay.uuid for record in self.table.ready() for relay in record.path.relays.values())
+        relays = (relay.uuid for record in self.table.peers.values() for relay in record.path.relays.values())
         return any(hub != self._config.uuid and hub not in self.table for hub in relays if hub)
 
     def as_events(self) -> list[Event]:

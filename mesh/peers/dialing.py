@@ -78,7 +78,7 @@ class Dialing:
 
     def hubs_among_peers(self) -> list[tuple[PeerRecord, int]]:
         """Return a few peers that run a hub which this node can connect to, each with the hub's port."""
-        ports = ((record, record.headers.get(HEADER_HUB, "")) for record in self._table.ready())
+        ports = ((record, record.headers.get(HEADER_HUB, "")) for record in self._table.peers.values())
         return [
             (record, int(port))
             for record, port in ports

@@ -62,6 +62,7 @@ _AFTER_GREETING = 2.0    # intervals    until a peer that greeted is probed agai
 _BUSY_PROBE = 30.0       # seconds      at most between two probes of a busy peer with pending calls
 _RECONNECT = 4.5         # seconds      at least, if the connection broke and probes are inconclusive
 _MOVE_GRACE = 0.3        # intervals    in which a connected peer that moved must announce its new address
+_JUST_HEARD = (0.5, 1.2) # intervals    left on the timer of a peer that was heard a moment ago
 _SWEEP_LIMIT = (0.1, 1)  # rate, burst  of pings to all peers after a failure that nobody has reported
 _BATCH_SIZE = 25         # peers        that are pinged together when all have to be
 _BATCH_DELAY = 0.05      # seconds      between those batches
@@ -221,9 +222,9 @@ class FailureDetector:
         """Move the timer of a peer that was just heard, which saves a needless wake-up."""
         if self._lost_neighbours:
             self._update_neighbours(now)
-        time_left = self._timers.due.get(record, now) - now
-        if 2 * time_left > (record.health.interval or inf) and not record.is_off_link:
-            return  # It was heard a moment ago, and its next announcement will move the timer in time.
+        intervals_left = (self._timers.due.get(record, now) - now) / (record.health.interval or inf)
+        if _JUST_HEARD[0] < intervals_left < _JUST_HEARD[1] and not record.is_off_link:
+            return  # Its next announcement will move the timer in time.
         if record.is_routine and not (record.health.needs_ping or record.is_evasive) and self.wake_at > now:
             self._timers.set(record, max(now, self._first_ping_at(record)))
             self.wake_at = self._next_timeout()

@@ -287,7 +287,7 @@ class Finder:
         for uuid in () if others else self.retries.meet:
             self.retries.meet.cancel(uuid)
             self.meet(uuid, now)
-        for record in list(self._table.ready()):
+        for record in list(self._table.peers.values()):
             if record.path.is_indirect and record.path.datagrams is Datagrams.UDP and not record.is_connected:
                 self.meet(record.uuid, now)
 

@@ -168,7 +168,7 @@ class Forwarding(DatagramListener):
         elif reason not in (None, "restarted"):
             if self.is_hub(uuid):
                 self._exited_hubs[uuid] = None
-            if reason != "expired" and any(record.path.uses(uuid) for record in self._table.ready()):
+            if reason != "expired" and any(record.path.uses(uuid) for record in self._table.peers.values()):
                 self._await_restart(uuid, now)
             self._leave_hub(uuid, now)
             self.rerouted(None)
@@ -199,7 +199,7 @@ class Forwarding(DatagramListener):
 
         Without another hub, those with a UDP address are reached directly again, and the others will expire.
         """
-        orphans = [record for record in self._table.ready() if record.path.hub == hub]
+        orphans = [record for record in self._table.peers.values() if record.path.hub == hub]
         for record in () if self.has_hub else orphans:
             self._announcer.stop_forwarding(record.uuid)
         # A peer behind NAT has to ping first, to open its mapping.
@@ -215,7 +215,7 @@ class Forwarding(DatagramListener):
             if other != hub and now < until
         }
         self._finder.hub_connected(hub, others, now)
-        peers = [record for record in self._table.ready() if record.path.hub not in (None, *others)]
+        peers = [record for record in self._table.peers.values() if record.path.hub not in (None, *others)]
         self._detector.ping(peers, now)
         self._host.flush()
 
@@ -275,7 +275,7 @@ class Forwarding(DatagramListener):
                 self._leave_hub(hub, now)
 
     def _topics_through(self, hub: UUID) -> list[PeerRecord]:
-        relays = ((record, record.path.relays.get(TOPICS)) for record in self._table.ready())
+        relays = ((record, record.path.relays.get(TOPICS)) for record in self._table.peers.values())
         return [record for record, relay in relays if relay is not None and relay.uuid == hub]
 
     def _leave_relay(self, hub: UUID) -> None:

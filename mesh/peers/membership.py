@@ -87,7 +87,7 @@ class Membership(AnnouncementListener):
 
     def peers(self) -> tuple[Peer, ...]:
         """Return all peers, in the order in which they entered."""
-        peers = [self.table.value(record) for record in self.table.ready()]
+        peers = [self.table.value(record) for record in self.table.peers.values()]
         if self.forwarding is None:
             return tuple(peers)
         return tuple(
@@ -206,7 +206,7 @@ class Membership(AnnouncementListener):
             if hub is None and record is None:
                 former = table.record_at(address.endpoint(advertisement.port))
                 table.departures.replace(former, unless_up=True, is_proven=True)
-            is_reached = hub is None and self._host.is_local(address.host)
+            is_reached = hub is None and not place.is_remote and self._host.is_local(address.host)
             record = table.met(uuid, advertisement, address, now, where.via, is_reached=is_reached)
             is_pending = not record.is_ready
             if is_reached:
@@ -308,7 +308,7 @@ class Membership(AnnouncementListener):
     def relocated(self) -> None:
         """Handle the loss of a local address by contacting peers, whose ARP entries for the new one may be stale."""
         now = self._clock()
-        for record in islice(self.table.ready(), _MAX_NOTIFIED):
+        for record in islice(self.table.peers.values(), _MAX_NOTIFIED):
             self.announcer.ping(record.uuid, now)
         self.finder.retries.check_port.retry_all(now)
         self._host.relocated()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -106,10 +106,6 @@ class PeerTable:
         """The number of peers."""
         return len(self.peers)
 
-    def ready(self) -> Iterator[PeerRecord]:
-        """Yield the peers, in the order in which they entered."""
-        return iter(self.peers.values())
-
     def value(self, record: PeerRecord) -> Peer:
         """Return a record as a `Peer` for applications."""
         liveness = Liveness.EVASIVE if record.is_shown_evasive else _ALIVE
@@ -135,14 +131,14 @@ class PeerTable:
         """Return the uuid for a `Peer`, uuid or name; None if no peer, or several, have that name."""
         if not isinstance(peer, str):
             return peer.uuid if isinstance(peer, Peer) else peer
-        found = [one.uuid for one in self.ready() if peer in (one.name, str(one.uuid), one.uuid.hex)]
+        found = [one.uuid for one in self.peers.values() if peer in (one.name, str(one.uuid), one.uuid.hex)]
         return found[0] if len(found) == 1 else None
 
     def subscribers(self) -> list[UUID]:
         """Return the non-evasive peers that subscribe to topics, including those that do not say whether they do."""
         return [
             record.uuid
-            for record in self.ready()
+            for record in self.peers.values()
             if not (record.has_no_subscriptions or record.is_evasive) and HEADER_TOPICS in record.headers
         ]
 

@@ -130,7 +130,7 @@ class Connector:
 
     def relocated(self, now: float) -> None:
         """Handle the loss of a local address by checking the connections that may have used it."""
-        for record in self._table.ready():
+        for record in self._table.peers.values():
             if record.connection.state is ConnectionState.UP:
                 self._check(record, now, _PING_TIMEOUT)
 

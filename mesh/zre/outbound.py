@@ -29,7 +29,7 @@ class Outbound:
 
     def connected(self) -> Iterator[PeerRecord]:
         """Yield the connected peers."""
-        return (record for record in self.table.ready() if record.is_connected)
+        return (record for record in self.table.peers.values() if record.is_connected)
 
     def send(self, record: PeerRecord, message: Message, post: Post | None = None) -> None:
         """Sequence a message and queue a `Send`, or pass it straight to `post` if no action is pending."""

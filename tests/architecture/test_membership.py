@@ -37,7 +37,7 @@ def sources():
         for name, text in texts.items()
         if any(
             word in text
-            for word in ("PeerRecord", "table.records", "table.ready", "class Path", "PeerSession")
+            for word in ("PeerRecord", "table.records", "table.peers", "class Path", "PeerSession")
         )
     }
 

@@ -77,7 +77,7 @@ class SimNode:
         return {peer.name for peer in self.core.peers()}
 
     def members(self, group: str) -> list[UUID]:
-        return [record.uuid for record in self.core.table.ready() if group in record.groups]
+        return [record.uuid for record in self.core.table.peers.values() if group in record.groups]
 
     def take(self) -> list[Event]:
         """Return the events since the last call."""
