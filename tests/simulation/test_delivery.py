@@ -162,6 +162,17 @@ async def test_messages_dropped_before_a_checkpoint_do_not_hide_later_losses(wor
         assert await pair.check() > dropped
 
 
+@simulated
+async def test_messages_dropped_before_a_subscription_began_are_not_its_loss(world):
+    with limits(world, tight=True):
+        pair = await Pair.start(world, size=5000, interval=25)
+        await overflow(pair)
+        await asyncio.sleep(0.3)
+        late = await pair.subscriber.enter(pair.subscriber.node.subscribe("t/"))
+        assert await pair.check(200) > 0
+        assert late.missed == 0
+
+
 @pytest.mark.parametrize("turns", range(2))
 @simulated
 async def test_a_subscription_that_opens_as_the_connection_breaks_gets_nothing_twice(world, turns):
