@@ -177,9 +177,19 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.flaky(reruns=1))
         (deselected if is_integration and unit_only else selected).append(item)
     config.hook.pytest_deselected(items=deselected)
+    if hasattr(config, "workerinput"):
+        selected = _spread_lan_tests(selected)
     # Slow tests start first, so that no worker is left with one of them at the end.
     items[:] = sorted(selected, key=lambda item: item.get_closest_marker("slow") is None)
     return (yield)
+
+
+def _spread_lan_tests(items: list[pytest.Item]) -> list[pytest.Item]:
+    """Mix the tests that mostly wait among the others. If all workers ran them at once, processors would be idle."""
+    waiting = [item for item in items if "lan" in getattr(item, "fixturenames", ())]
+    places = {item: index / len(items) for index, item in enumerate(items)}
+    places.update({item: 0.9 * index / len(waiting) for index, item in enumerate(waiting)})
+    return sorted(items, key=places.__getitem__)
 
 
 @pytest.hookimpl(wrapper=True)

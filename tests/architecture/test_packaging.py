@@ -11,7 +11,7 @@ import pytest
 
 from tests.architecture.tree import ROOT, SOURCE, module_names
 
-pytestmark = pytest.mark.needs("build", "hatchling")
+pytestmark = [pytest.mark.needs("build", "hatchling"), pytest.mark.xdist_group("packaging")]
 
 
 def build(source: Path, folder: Path, *options: str) -> Path:

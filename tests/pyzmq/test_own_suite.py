@@ -20,15 +20,16 @@ _COUNT_REFERENCES = {"test_above_30", "test_lifecycle1", "test_lifecycle2"}
 _ELSEWHERE = {"test_mypy.py", "test_cython.py", "test_draft.py", "test_cffi_backend.py"}
 """Tests of type checkers, compilers and features that libzmq omits."""
 _ALWAYS_RUN = {"test_message.py", "test_socket.py"}
-"""Files that need no optional package. If none of their tests passes with libzmq, the suite itself is broken."""
+"""Files that need no optional package. If none of their tests runs, the suite itself is broken."""
 _FILES = sorted({path.name for path in _SUITE.glob("tests/test_*.py")} - _ELSEWHERE)
+_PARTS = 4
 
 
-def _run(file: str, backend: str) -> str:
-    """Return pytest's results for a file with one of the backends."""
-    command = [sys.executable, "-m", "pytest", "-q", "-rA", "-p", "no:cacheprovider", "--timeout", "60"]
-    return subprocess.run(
-        [*command, "-m", "not large", f"tests/{file}"],
+def _run(tests: list[str], backend: str) -> tuple[dict[str, str], str]:
+    """Return the outcome of each test with one of the backends, and pytest's report."""
+    command = [sys.executable, "-m", "pytest", "-q", "-vv", "-p", "no:cacheprovider", "--timeout", "60"]
+    report = subprocess.run(
+        [*command, "--color=no", "--continue-on-collection-errors", "-m", "not large", *tests],
         cwd=_SUITE,
         env={**os.environ, "PYZMQ_BACKEND": backend, "PYTHONWARNINGS": ""},
         stdout=subprocess.PIPE,
@@ -36,22 +37,29 @@ def _run(file: str, backend: str) -> str:
         text=True,
         check=False,
     ).stdout
+    assert re.search(r"^=+ .* in [\d.]+s", report, re.MULTILINE), f"pytest has crashed:\n{report[-20_000:]}"
+    outcomes = r"^(tests/\S+::.+?) (PASSED|FAILED|ERROR|SKIPPED|XFAIL|XPASS)\b"
+    found = re.findall(outcomes, report, re.MULTILINE)
+    # A test whose teardown fails has two lines.
+    return dict(found) | {name: "PASSED" for name, outcome in found if outcome == "PASSED"}, report
 
 
-def _passed(report: str) -> set[str]:
-    return set(re.findall(r"^PASSED \S*::(.+)$", report, re.MULTILINE))
-
-
+@pytest.mark.slow
 @pytest.mark.interop
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("file", _FILES or ["none"])
-def test_pyzmq_tests_that_pass_with_libzmq_pass_with_covey(file: str) -> None:
-    if file == "none":
+@pytest.mark.parametrize("part", range(_PARTS))
+def test_pyzmq_tests_that_pass_with_libzmq_pass_with_covey(part: int) -> None:
+    if not _FILES:
         missing(f"no tests of pyzmq in {_SUITE}")
-    report = _run(file, "covey.pyzmq")
-    if re.search(r"^\d+ passed(, \d+ (deselected|warnings?))* in ", report, re.MULTILINE):
-        return  # Nothing has failed or was skipped, so libzmq cannot do better.
-    expected = _passed(_run(file, "cython"))
-    assert expected or file not in _ALWAYS_RUN, "no test passes with libzmq, so there is nothing to compare"
-    failed = {name.rpartition("::")[2] for name in expected - _passed(report)} - _COUNT_REFERENCES - _FLAKY
-    assert not failed, report[-20_000:]
+    files = [f"tests/{name}" for name in _FILES[part::_PARTS]]
+    ours, report = _run(files, "covey.pyzmq")
+    passed = {name for name, outcome in ours.items() if outcome == "PASSED"}
+    # A file may have no outcomes at all, because it skips itself or cannot be imported.
+    silent = set(files) - {name.partition("::")[0] for name in ours}
+    assert not silent & {f"tests/{name}" for name in _ALWAYS_RUN}, report[-20_000:]
+    if doubtful := sorted(silent | (ours.keys() - passed)):
+        theirs, their_report = _run(doubtful, "cython")
+        assert "ERROR: not found" not in their_report, their_report[-20_000:]
+        failed = {name.rpartition("::")[2] for name, outcome in theirs.items() if outcome == "PASSED"}
+        assert not failed - _COUNT_REFERENCES - _FLAKY, report[-20_000:]
+    assert len(passed) > len(ours) / 4, report[-20_000:]
