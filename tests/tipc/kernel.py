@@ -11,6 +11,7 @@ from __future__ import annotations
 import compileall
 import contextlib
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -247,10 +248,13 @@ class TestKernel:
 
 
 def _compile_sources() -> None:
-    """Precompile the sources, because the guest cannot cache bytecode in its read-only checkout."""
+    """Precompile the sources, because the guest cannot cache bytecode in its read-only checkout.
+
+    pytest has compiled the test modules in its own way.
+    """
     package = PROJECT / "src" / "covey"
     for folder in (package, PROJECT / "tests", *(path for path in package.iterdir() if path.is_dir())):
-        compileall.compile_dir(folder.resolve(), quiet=2)
+        compileall.compile_dir(folder.resolve(), rx=re.compile(r"/test_\w+\.py$"), quiet=2)
 
 
 def _with_environment(argv: Sequence[str], extra: Mapping[str, str]) -> list[str]:
