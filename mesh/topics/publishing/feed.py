@@ -48,6 +48,8 @@ _SATURATED_AFTER = 0.5
 """A link is saturated if datagrams have been waiting for it for this many seconds without a break."""
 _QUEUEING_AFTER = 0.1
 """After this many seconds of that, the interface's queue may be what delays the members' reports."""
+_SCARCE_FOR = 1.0
+"""Seconds after that in which a feed skips for `latest` instead of queueing, because it could not catch up."""
 _CATCH_UP_TIME = 0.25
 """While members hold it up, a feed queues what it recently sent in this many seconds, before it skips for `latest`."""
 _DRAIN_GRACE = 0.1
@@ -223,7 +225,7 @@ class MulticastFeed:
         self._is_loop_slow = False
         self._is_scheduled = self._is_closed = self._is_waited_for = self._must_move = False
         self._is_full = self._is_contended = self._is_loaded = self._is_queueing = self.is_leaving = False
-        self._blocked_at = self._contended_at = self._moving_until = -inf
+        self._blocked_at = self._contended_at = self._moving_until = self._scarce_until = -inf
         self._overdraft = self._overdraft_since = 0
         """The weight of the `wait=True` messages admitted to a long queue, and the frame at which that count began."""
 
@@ -502,6 +504,7 @@ class MulticastFeed:
         self._resume_pace(now, is_link_busy=is_link_busy)
         self._idle_at = self._idle_at if is_link_busy else now
         self._is_queueing = now > self._idle_at + _QUEUEING_AFTER
+        self._scarce_until = now + _SCARCE_FOR if self._is_queueing else self._scarce_until
         if self._must_move and not self._socket.is_blocked:
             # A switch would go on flooding the port of a former member for seconds, or for as long as it is stopped.
             self._move(int.from_bytes(os.urandom(4)))
@@ -514,7 +517,7 @@ class MulticastFeed:
         self.write_output()
         self.sent += sent
         # Behind a full link, a message would only age in the queue. In the conflator, a newer one can replace it.
-        is_backed_up = self._is_queueing and (socket.is_blocked or bool(sender.queue))
+        is_backed_up = now < self._scarce_until and (socket.is_blocked or bool(sender.queue))
         self.conflator.set_paused(is_paused=self._yields or is_backed_up)
         if not sender.queue:
             self.pace.share.reset()
@@ -586,7 +589,9 @@ class MulticastFeed:
         is_link_full = is_link_busy or now < self._blocked_at + _FULL_FOR
         for member in sender.lagging():
             member.is_congested = is_link_full or _is_congested(self.slots[member].pipe)
-        blame = _LEAVING_BLAME if self.is_leaving else _AHEAD_BLAME if self.pace.is_ahead else 1.0
+        # Connections that skip messages would not have fallen behind.
+        is_ahead = self.pace.is_ahead and not any(slot.subscriber.latest for slot in self.slots.values())
+        blame = _LEAVING_BLAME if self.is_leaving else _AHEAD_BLAME if is_ahead else 1.0
         if not any(member.has_joined for member in self.slots):
             self.pace.forgive()  # Subscribers that cannot answer an offer would not have read their connections either.
         can_send = not (self._socket.is_blocked or self._yields)
@@ -596,7 +601,7 @@ class MulticastFeed:
             if member in self.slots:
                 self.dismiss(self.slots[member])
         self._acknowledge(is_held=sender.is_held and self._could_catch_up(now))
-        if self._is_queueing and sender.queue.age(now) > _QUEUEING_AFTER:
+        if now < self._scarce_until and sender.queue.age(now) > _QUEUEING_AFTER:
             self._skip_outdated(now - _QUEUEING_AFTER)
         self.send()
 
