@@ -25,9 +25,8 @@ _SLOW_PROBE_INTERVAL, _MAX_UNREACHED = 8, 1200
 open, multicast can start without a frame on the connection, which may be full of unicast copies by then."""
 _MAX_STALLED, _MAX_STALLED_CONGESTED = 40, 400
 """Maximum ticks without progress. Keys and repairs are slow on a connection that still has a backlog."""
-_MAX_HOLDING, _MAX_HOLDING_IF_BEHIND = 8, 4
-"""How long a member may hold up the others: ticks spent waiting for it, minus ticks spent not waiting. The lower limit
-applies if the feed has lost time before."""
+_MAX_HOLDING = 8
+"""How long a member may hold up the others: ticks spent waiting for it, minus ticks spent not waiting."""
 _MAX_LAG, _MAX_HOLDING_LAG = 10, 3
 """Ticks by which datagrams may reach a member later than the fastest one; the lower limit applies if it holds up the
 others. A busy process reports late but has heard everything, so such a lag means that its port is slow."""
@@ -210,11 +209,6 @@ class Member:
             return False
         self._is_polled = True
         return True
-
-    def check_holding(self) -> None:
-        """Judge a member of a feed that is behind, and would soon have to give up for all members."""
-        if self.holding >= _MAX_HOLDING_IF_BEHIND and self.failure is None:
-            self.fail(Failure.SLOW)
 
     def check_lag(self, lag: int) -> None:
         """Judge a report that shows less progress than the fastest member had made this many ticks ago."""

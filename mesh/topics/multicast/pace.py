@@ -15,8 +15,6 @@ MAX_DELAY: Final = 0.35
 """Seconds by which a feed may fall behind. The rest of the promised half second is for the change of transport."""
 _RECOVERY_TIME: Final = 0.2
 """Seconds that a feed gets to catch up after the members that held it back have left."""
-_BEHIND: Final = 0.18
-"""Seconds of delay from which a feed is less patient with its members."""
 _MAX_LEAD: Final = 2.0
 """Seconds of lead that a feed may spend later. The estimate is too rough to be trusted for longer."""
 _MAX_CPU_GAIN: Final = 4.0
@@ -97,11 +95,6 @@ class Pace:
     def is_ahead(self) -> bool:
         """Whether connections would be well behind by now."""
         return self.delay < -MAX_DELAY
-
-    @property
-    def is_behind(self) -> bool:
-        """Whether too little time is left to wait long for a member and still catch up."""
-        return self.delay > _BEHIND
 
     @property
     def blames_event_loop(self) -> bool:

@@ -407,16 +407,13 @@ class FeedSender:
             return 1
         return _BURST_TAIL_TICKS if self._next - self._burst_start >= _BURST else _TAIL_TICKS
 
-    def tick(
-        self, elapsed: int = 1, *, blame: float = 1.0, is_link_busy: bool = False, is_behind: bool = False
-    ) -> list[Member]:
+    def tick(self, elapsed: int = 1, *, blame: float = 1.0, is_link_busy: bool = False) -> list[Member]:
         """Advance all timeouts, and return the members that have failed. Members' timers advance by only one tick.
 
         Args:
             elapsed: the ticks since the last call.
             blame: how much this tick counts against members that hold up the others; 0 if the feed cannot send anyway.
             is_link_busy: whether datagrams are waiting for the link, so that no member can have heard them.
-            is_behind: whether the feed has little time left to wait for a member.
         """
         if self._has_new_reports:
             self._release()
@@ -430,8 +427,6 @@ class FeedSender:
                 member.holding = 0
             if member.tick(self._ack_mark, holds_others=blame * (member in holding)):
                 self._send_urgent(member, bytes((Kind.POLL,)))
-            if is_behind:
-                member.check_holding()
             self._wants_probe |= member.needs_probe
             self._wants_heartbeat |= member.is_reached and member.is_overdue and self._ticks % 2 == 0
         self._check_idle(elapsed)

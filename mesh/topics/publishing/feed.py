@@ -595,9 +595,7 @@ class MulticastFeed:
         if not any(member.has_joined for member in self.slots):
             self.pace.forgive()  # Subscribers that cannot answer an offer would not have read their connections either.
         can_send = not (self._socket.is_blocked or self._yields)
-        for member in sender.tick(
-            ticks, blame=blame * can_send, is_link_busy=is_link_busy, is_behind=self.pace.is_behind
-        ):
+        for member in sender.tick(ticks, blame=blame * can_send, is_link_busy=is_link_busy):
             if member in self.slots:
                 self.dismiss(self.slots[member])
         self._acknowledge(is_held=sender.is_held and self._could_catch_up(now))
