@@ -71,10 +71,11 @@ class Eligibility:
                 best[link] = min(best.get(link, inf), lags[subscriber])
         for subscriber, lag in lags.items():
             candidate, link = self._candidates[subscriber], links[subscriber]
-            is_fast = self._lag_of(subscriber).could_take(feed_rates.get(link, 0.0), now)
+            was_slow = candidate.failure in SLOWNESS
+            is_fast = self._lag_of(subscriber).could_take(feed_rates.get(link, 0.0), now, was_slow=was_slow)
             if now < candidate.retry_at:
                 del links[subscriber]
-            elif not (is_fast and keeps_up(lag, best[link], was_slow=candidate.failure in SLOWNESS)):
+            elif not (is_fast and keeps_up(lag, best[link], was_slow=was_slow)):
                 del links[subscriber]
                 if not self.has_failed(subscriber):
                     self.explain(subscriber, Failure.SLOW.value)

@@ -347,7 +347,8 @@ class MulticastFeed:
             self.conflator.release_all()
             self._skip_outdated(drained_at)  # They were queued for some members when others were admitted.
         for slot in behind:
-            if 2 * slot.rate(now, _TCP_BURST) < self._best_rate:
+            is_far_behind = backlog_of(slot.pipe) > _TCP_BURST + _CONGESTED_BYTES
+            if is_far_behind and 2 * slot.rate(now, _TCP_BURST) < self._best_rate:
                 slot.member.failure = Failure.SLOW
                 self.dismiss(slot)
         self.conflator.set_paused(is_paused=self._yields)

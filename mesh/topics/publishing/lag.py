@@ -23,7 +23,8 @@ unevenly that their lags may differ by the first factor. The second applies to o
 because an offer would flood its port."""
 _SAMPLES = 3
 _MIN_RATE_SHARE, _MIN_RATE_PERIOD = 0.5, 0.4
-"""A connection that skips messages must deliver this part of a feed's rate, measured over this many seconds."""
+"""A connection that skips messages must deliver this part of a feed's rate, measured over this many seconds. One
+that was too slow for a feed must deliver all of it."""
 
 
 def keeps_up(lag: float, best: float, *, was_slow: bool = False) -> bool:
@@ -84,7 +85,7 @@ class ConnectionLag:
         """A time, with the bytes delivered and the messages skipped until then."""
         self._max_rate = inf
 
-    def could_take(self, rate: float, now: float) -> bool:
+    def could_take(self, rate: float, now: float, *, was_slow: bool) -> bool:
         """Return whether its port may be fast enough for a feed that sends `rate` bytes per second.
 
         A connection that skips messages for `latest` has a short lag on any port, so only its rate tells.
@@ -94,7 +95,7 @@ class ConnectionLag:
             self._sample = now, delivered_by(subscriber.pipe), subscriber.conflator.replaced
             is_limited = sampled_at > -inf and subscriber.conflator.replaced > skipped
             self._max_rate = (self._sample[1] - delivered) / (now - sampled_at) if is_limited else inf
-        return self._max_rate >= _MIN_RATE_SHARE * rate
+        return self._max_rate >= (rate if was_slow else _MIN_RATE_SHARE * rate)
 
     def measure(self) -> None:
         """Send a SYNC frame if there is a reason to doubt the connection, unless one is still unanswered."""
