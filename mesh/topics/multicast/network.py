@@ -16,6 +16,8 @@ from covey.transports.transport import StreamOptions
 
 from .wire import PORT, group_of
 
+Sender = GroupSender
+"""The type of a publisher's socket, for modules that may not import the transport."""
 _SEND_BUFFER = 128 << 10
 """Small enough that a feed neither overflows the interface's queue nor delays other traffic by much."""
 

@@ -15,7 +15,6 @@ from covey.errors import ResourceError
 from covey.messaging.pipe import Pipe
 from covey.system.interface import Interface
 from covey.transports.link import Message, message_size
-from covey.transports.multicast.group import GroupSender
 from covey.transports.stream import StreamLink
 
 from ..multicast import network
@@ -200,7 +199,7 @@ class MulticastFeed:
         if self._socket.max_datagram_size < MIN_DATAGRAM_SIZE:
             self._socket.close()
             raise ResourceError(link.name, "its MTU is too small")
-        self._old_sockets: list[GroupSender] = []
+        self._old_sockets: list[network.Sender] = []
         """Those of former groups, while their datagrams are still waiting for the link."""
         self.sender = FeedSender(feed_id, self._socket.max_datagram_size, sealer)
         self.slots: dict[Member, FeedSlot] = {}
