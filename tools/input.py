@@ -20,7 +20,7 @@ _READ_AHEAD_CHUNKS = 16
 _MAX_LINE_BYTES = 256 << 20
 """Nodes do not accept longer messages."""
 _UTF_16_BOMS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
-_CONTROL_BYTE = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
+_CONTROL_BYTE = rb"[\x00-\x08\x0a-\x1f\x7f]"
 
 
 async def messages_from(data: str, stream: TextIO) -> AsyncIterator[bytes]:
@@ -156,7 +156,7 @@ def _from_windows(line: bytes) -> bytes:
     try:
         line.decode()
     except UnicodeDecodeError:
-        if not _CONTROL_BYTE.search(line):
+        if not re.search(_CONTROL_BYTE, line):
             with suppress(UnicodeDecodeError):
                 return line.decode("cp1252").encode()
     return line

@@ -21,7 +21,6 @@ from covey.errors import OptionError, StateError
 
 from ..peer import Peer
 from ..topics.host import ServiceCounters
-from ..topics.json_values import to_payload
 from . import DEFAULT_DRAIN
 from .messages import (
     BUSY,
@@ -329,7 +328,11 @@ class Provider:
         client, request, serving = call.client, call.request, call.serving
         del client.calls[request.number]
         if isinstance(outcome, tuple):
-            encoding, data = outcome if request.encoding is not None else (0, to_payload(*outcome))
+            encoding, data = outcome
+            if request.encoding is None:
+                from ..topics.json_values import to_payload
+
+                encoding, data = 0, to_payload(encoding, data)
             # A tracked call queued behind a hung handler would never start, and so never time out.
             capacity = serving._runner.capacity(allow_queue=not request.is_tracked)
             self.answered += 1

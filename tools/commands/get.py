@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 import click
 
 from covey.tools.durations import Duration
+from covey.tools.message_reports import age_text, message_fields, message_line
 from covey.tools.nodes import incomplete_text, no_peers_text, open_node, wait_until_found
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import json_line, write_line, write_notice
 from covey.tools.patterns import pattern_options, timestamps_option
-from covey.tools.reports import age_text, message_fields, message_line
 from covey.tools.signals import run_interruptible
 
 if TYPE_CHECKING:

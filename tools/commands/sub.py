@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from covey.tools.message_reports import message_fields, message_line
 from covey.tools.nodes import open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import LineWriter, json_line, write_notice
 from covey.tools.patterns import pattern_options, timestamps_option
-from covey.tools.reports import message_fields, message_line
 from covey.tools.signals import run_daemon, run_interruptible
 
 if TYPE_CHECKING:
