@@ -1,10 +1,13 @@
 """Which calls of a blocking publisher may leave their message for a later write."""
 
+import mmap
+import multiprocessing
 import random
 
 import pytest
 
 from covey.blocking.bursts import BurstPredictor
+from covey.blocking.program import Program, program
 
 
 def held_in(lengths):
@@ -34,3 +37,20 @@ def test_nothing_is_held_while_every_other_burst_is_short(seed):
     rng = random.Random(seed)
     lengths = [rng.randint(1, longest) for _ in range(50) for longest in (7, 32)]
     assert not any(map(any, held_in(lengths)))
+
+
+@pytest.mark.integration
+def test_a_forked_child_writes_what_it_holds_before_it_exits():
+    def hold_a_write(shared):
+        Program.hand_to_helper = lambda _: None  # The helper would usually come too late.
+        loop = program()
+        with loop:
+            loop.can_wait = True
+            loop.call_soon(loop.call_soon, shared.write, b"held")
+
+    with mmap.mmap(-1, 4) as shared:
+        child = multiprocessing.get_context("fork").Process(target=hold_a_write, args=(shared,))
+        child.start()
+        child.join(60)
+        assert child.exitcode == 0
+        assert shared[:] == b"held"

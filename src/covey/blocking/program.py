@@ -30,6 +30,8 @@ _EXIT_LINGER: Final = 1000
 """Time limit in milliseconds for sending queued messages of sockets that are still open when the program ends."""
 _EXIT_TIMEOUT: Final = 3.0
 """Time limit in seconds for closing all open objects when the program ends."""
+_FLUSH_TIME: Final = 0.001
+"""Any delay will do, because waiting for a timer takes more loop iterations than writing a batch."""
 
 
 class Program(Loop):
@@ -57,6 +59,14 @@ class Program(Loop):
         self.bursts = BurstPredictor()
         self.hand_to_helper()  # other event loops may use it before any thread does
         threading.Thread(target=self._watch_main_thread, name="covey exit watcher", daemon=True).start()
+        # A forked child of `multiprocessing` ends with `os._exit`, and runs only these finalizers.
+        if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
+            multiprocessing.Finalize(None, self._send_held, exitpriority=0)
+
+    def _send_held(self) -> None:
+        """Run the loop for a moment, so that it writes the end of a burst."""
+        if self.is_usable:
+            self.run(partial(asyncio.sleep, _FLUSH_TIME))
 
     def _watch_main_thread(self) -> None:
         """Interrupt other threads if Ctrl-C ends the main thread. Otherwise Python would wait for them."""
