@@ -87,7 +87,7 @@ class Pace:
         self._backoff = inf
         """The next pause, in rounds. A round is the time that it takes all nodes to answer once."""
         self.nodes_known(0, 0)
-        self._last_sent = self._last_answer = self._healed_at = -inf
+        self._last_sent = self._last_answer = -inf
         self._regular = self._answer = inf
         self._burst: list[float] = []
         self._heard_before = 0
@@ -122,14 +122,10 @@ class Pace:
             self._answer = self._slot(now, self._last_answer + self._heard / self._settings.answer_rate)
 
     def healed(self, now: float) -> None:
-        """Send the next beacons sooner after a partition heals, because other nodes may have dropped this one.
-
-        While nodes keep returning, the last beacon is still at work. More would only slow down their handshakes.
-        """
+        """Send the next beacons sooner after a partition heals, because other nodes may have dropped this one."""
         if self._regular < inf and self.interval > self._settings.interval:
-            pause = self._round() * (_BACKOFF if now < self._healed_at + _BACKOFF * self._round() else 1.0)
-            self._regular = min(self._regular, self._slot(now, self._last_sent + pause))
-            self._backoff, self._healed_at = _BACKOFF, now
+            self._regular = min(self._regular, self._slot(now, self._last_sent + self._round()))
+            self._backoff = 1.0
 
     def shorten(self, now: float) -> None:
         """Bring the next scheduled beacon forward after the interval has shrunk."""

@@ -137,19 +137,7 @@ def test_a_large_ring_announces_rarely_after_backing_off_and_early_again_after_a
     pace.start(0.0)
     assert sent_times(pace, 100.0) == pytest.approx([0, 4, 20, 74.76], abs=0.01)
     pace.healed(100.0)
-    assert sent_times(pace, 130.0) == pytest.approx([100, 104, 120])
-
-
-def test_nodes_that_keep_returning_cause_one_announcement_in_four_rounds() -> None:
-    pace = Pace(BeaconSettings(burst=()))
-    pace.nodes_known(99, 99, on_ring=True)
-    pace.start(0.0)
-    sent_times(pace, 100.0)
-    times = []
-    for tenth in range(1000, 1100):
-        pace.healed(tenth / 10)
-        times += sent_times(pace, tenth / 10 + 0.05)
-    assert times == pytest.approx([100, 104, 108])
+    assert sent_times(pace, 130.0) == pytest.approx([100, 101, 105, 121])
 
 
 def test_the_burst_waits_while_many_nodes_answer() -> None:
