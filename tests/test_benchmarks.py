@@ -49,3 +49,10 @@ def test_the_traffic_benchmark_runs_every_program() -> None:
 def test_the_fan_out_benchmark_applies_its_faults() -> None:
     scenarios = ["loss", "full-link", "forgotten", "1"]
     assert {row[0] for row in fan_out(*scenarios, "--programs", "covey")[2:]} == set(scenarios)
+
+
+@pytest.mark.lan
+def test_the_benchmark_of_commands_runs_each_one() -> None:
+    command = [sys.executable, "-m", "benchmarks.commands", "--rounds=1"]
+    rows = subprocess.check_output(command, text=True, cwd=Path(__file__).parents[1]).splitlines()[2:]
+    assert [row.split()[1] for row in rows] == ["floor", "pub", "get", "call", "find", "peers"]
