@@ -331,7 +331,8 @@ def test_ctrl_c_ends_the_waits_of_all_threads() -> None:
             thread.start()
         begun.wait()
         print("ready", flush=True)
-        time.sleep(60)
+        while True:
+            time.sleep(0.1)  # A signal that arrives while the thread hands over the GIL does not end its sleep.
         """,
         interrupt=True,
         expected=-signal.SIGINT,
