@@ -62,7 +62,11 @@ def authenticate_peer(
         on_verdict(reply)
     else:
         timeout = settings.connection.handshake_timeout
-        spawn(_await_verdict(reply, timeout, address, on_verdict), f"authenticate {address}")
+        task = spawn(_await_verdict(reply, timeout, address, on_verdict), f"authenticate {address}")
+        if isinstance(
+            reply, Coroutine
+        ):  # Python would warn if the task were cancelled before its first step.
+            task.add_done_callback(lambda _: reply.close())
 
 
 async def _await_verdict(
