@@ -3,7 +3,9 @@
 python -m tests.simulation.fan_out 100 200     seeds 100 to 199
 python -m tests.simulation.fan_out 137 -v      one seed, with its scenario and the publisher's log
 
-A seed that fails is also run with TCP against TCP. If that fails alike, the scenario is too chaotic to show a fault.
+On an overloaded link, chance decides which connection gets ahead and which messages `latest` skips, so that two runs
+with TCP can differ by more than the rule allows. A result therefore counts as worse only if it is worse than in each of
+eight controls, which differ in nothing but their random numbers. `--tcp` tests one more such run instead of multicast.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ MAX_DELAY, MAX_DELAY_AFTER_CUT = 0.5, 2.0
 _START = 3.0
 """Seconds in which the nodes connect, before anything is published."""
 _REPEATED_STALLS = 12
+_MAX_CONTROLS = 8
 _NUMBER = struct.Struct("!I")
 
 
@@ -103,6 +106,11 @@ class Outcome:
     @property
     def received(self):
         return sum(map(len, self.numbers.values()))
+
+    def arrival(self, topic, number):
+        """Return when a message, or a newer one of its topic, arrived."""
+        index, times = bisect_left(self.numbers.get(topic, []), number), self.times.get(topic, [])
+        return times[index] if index < len(times) else inf
 
 
 @dataclass
@@ -300,45 +308,49 @@ async def _compute(seconds):
     await asyncio.sleep(0)
 
 
-def lateness(plain, tested):
-    """Return the most seconds by which a message, or a newer one of its topic, arrived later than in `plain`."""
-    worst = 0.0
-    for topic, numbers in plain.numbers.items():
-        others, times = tested.numbers.get(topic, []), [*tested.times.get(topic, []), inf]
-        for number, arrival in zip(numbers, plain.times[topic], strict=True):
-            worst = max(worst, times[bisect_left(others, number)] - arrival)
-    return worst
-
-
-def compare(scenario):
-    """Run a scenario both ways. Return the run with multicast, and how its subscribers did worse."""
-    plain, tested = (run(scenario, multicast=multicast) for multicast in (False, True))
-    return tested, _faults(scenario, plain, tested)
-
-
-def noise(scenario):
-    """Return how subscribers do worse by chance alone: in runs without multicast that have other random numbers."""
-    plain, *others = (
-        run(replace(scenario, seed=scenario.seed + shift * 10**6), multicast=False) for shift in range(3)
+def lateness(controls, tested):
+    """Return the most seconds by which a message, or a newer one of its topic, arrived later than in all controls."""
+    return max(
+        (
+            tested.arrival(topic, number) - max(control.arrival(topic, number) for control in controls)
+            for topic, numbers in controls[0].numbers.items()
+            for number in numbers
+        ),
+        default=0.0,
     )
-    return [fault for other in others for fault in _faults(scenario, plain, other)]
 
 
-def _faults(scenario, plain, tested):
+def compare(scenario, *, multicast=True):
+    """Run a scenario both ways. Return the tested run, and how its subscribers did worse than in every control."""
+    tested, controls = run(scenario if multicast else _reseeded(scenario, -1), multicast=multicast), []
+    for index in range(_MAX_CONTROLS):
+        controls.append(run(_reseeded(scenario, index), multicast=False))
+        if not (faults := _faults(scenario, controls, tested)):
+            break
+    return tested, faults
+
+
+def _reseeded(scenario, index):
+    """Return the same scenario with other random numbers, which decide the network's jitter and the nodes' order."""
+    return replace(scenario, seed=scenario.seed + index * 10**6)
+
+
+def _faults(scenario, controls, tested):
     faults = []
     for index, traits in enumerate(scenario.subscribers):
-        before, after = plain.outcomes[index], tested.outcomes[index]
+        before, after = [control.outcomes[index] for control in controls], tested.outcomes[index]
+        missed, received = max(one.missed for one in before), min(one.received for one in before)
         if any(numbers != sorted(set(numbers)) for numbers in after.numbers.values()):
             faults.append(f"s{index} got messages twice or out of order")
-        if after.missed > before.missed:
-            faults.append(f"s{index} missed {after.missed} messages instead of {before.missed}")
+        if after.missed > missed:
+            faults.append(f"s{index} missed {after.missed} messages instead of {missed}")
         has_gaps = any(numbers[-1] - numbers[0] >= len(numbers) for numbers in after.numbers.values())
         if has_gaps and not (traits.latest or after.missed):
             faults.append(f"s{index} lacks messages that it was not told about")
         # Which messages `latest` skips, and where a late subscription begins, is partly chance.
         is_exact = not traits.latest and traits.joins_at < 0
-        if after.received < (before.received if is_exact else 0.85 * before.received - 2):
-            faults.append(f"s{index} received {after.received} messages instead of {before.received}")
+        if after.received < (received if is_exact else 0.85 * received - 2):
+            faults.append(f"s{index} received {after.received} messages instead of {received}")
         # A subscriber that computes looks for messages only now and then, and the two runs are not in phase.
         allowed = (MAX_DELAY_AFTER_CUT if traits.cut else MAX_DELAY) + traits.work
         if (late := lateness(before, after)) > allowed:
@@ -364,6 +376,7 @@ def main():
     parser.add_argument(
         "-v", "--verbose", action="store_true", help="print the scenario and the publisher's log"
     )
+    parser.add_argument("--tcp", action="store_true", help="compare TCP with TCP, to test the comparison")
     arguments, failed = parser.parse_args(), []
     if arguments.verbose:
         _log_virtual_time()
@@ -376,12 +389,11 @@ def main():
                 *scenario.subscribers,
                 sep="\n",
             )
-        tested, faults = compare(scenario)
+        tested, faults = compare(scenario, multicast=not arguments.tcp)
         summary = f"{tested.copies:.2f} copies for {len(scenario.subscribers)} subscribers"
         print(f"{seed}: {summary}; {'; '.join(faults) or 'ok'}", flush=True)
         if faults:
             failed.append(seed)
-            print(f"    TCP against TCP: {'; '.join(noise(scenario)) or 'ok'}", flush=True)
     sys.exit(f"failed: {failed}" if failed else 0)
 
 

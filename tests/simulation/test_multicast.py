@@ -43,6 +43,28 @@ def test_latest_subscribers_get_fresh_messages_from_a_full_link(seed):
     assert not compare(generate(seed, max_bytes=1_000_000))[1]
 
 
+def test_a_lossy_member_does_not_make_the_others_look_slow_on_a_full_link():
+    viewers = [Subscriber(latest=True, is_root=True, loss=loss) for loss in (0.05, 0, 0, 0, 0, 0)]
+    viewers.append(Subscriber(latest=True, multicast=False))
+    assert check([Stream(size=30_000, interval=0.004, count=300)], viewers, uplink=20).members == 6
+
+
+def test_a_slow_latest_subscriber_gets_no_outdated_frame_when_it_leaves_a_feed():
+    viewers = [Subscriber(latest=True, port=port) for port in (5, 1000, 1000, 1000)]
+    check([Stream(size=500_000, interval=0.25, count=4)], viewers)
+
+
+def test_a_large_message_does_not_cross_the_port_of_a_joining_subscriber_twice():
+    streams = [Stream(size=200, interval=0.03, count=60), Stream("t/b", 500_000, count=1, start=1.3)]
+    check(streams, [Subscriber(port=5, joins_at=1.215), *[FAST] * 4])
+
+
+def test_a_running_feed_ends_when_the_publisher_begins_to_block(log):
+    streams = [Stream(size=200, interval=0.25, count=10, start=0.3, computes=True), Stream("t/b", count=5)]
+    assert check(streams, [Subscriber(loss=0.05), *[FAST] * 3]).members == 0
+    assert "this program blocks its event loop" in log.text
+
+
 @pytest.mark.parametrize("size", [70_000, 300_000])
 def test_no_frame_waits_for_a_publisher_that_computes_for_a_second(size, log):
     check([Stream(size=size, interval=1, count=4, computes=True)], [FAST] * 4, uplink=1000)
@@ -98,7 +120,7 @@ def test_starved_latest_subscribers_do_not_make_a_feed_queue_what_the_link_canno
 
 
 def test_a_feed_gives_up_if_the_publisher_blocks_and_names_the_remedy(log):
-    tested = check([Stream(size=500_000, interval=0.1, count=12, computes=True)], [FAST] * 4, uplink=1000)
+    tested = check([Stream(size=1_100_000, interval=0.1, count=6, computes=True)], [FAST] * 4, uplink=1000)
     assert tested.members == 0
     assert "this program blocks its event loop" in log.text
     assert "net.core.rmem_max" in log.text

@@ -16,8 +16,6 @@ from covey.transports.transport import StreamOptions
 
 from .wire import PORT, group_of
 
-Sender = GroupSender
-"""The type of a publisher's socket, for modules that may not import the transport."""
 _SEND_BUFFER = 128 << 10
 """Small enough that a feed neither overflows the interface's queue nor delays other traffic by much."""
 
@@ -72,11 +70,48 @@ def _endpoint(link: Interface, feed: int) -> MulticastEndpoint:
     return group_endpoint(link, group_of(feed, link.family), PORT)
 
 
-def open_sender(link: Interface, feed: int, on_drained: Callable[[], None]) -> GroupSender:
-    """Open the publisher's socket. Raises ResourceError on failure."""
-    options = StreamOptions(multicast_loop=False, sndbuf=_SEND_BUFFER)
-    # A datagram that the interface's queue dropped silently would have to be repaired for every member.
-    return GroupSender(_endpoint(link, feed), options, on_drained, reports_drops=True)
+class SendingSockets:
+    """The publisher's socket for a feed's group, and those of former groups whose datagrams wait for the link.
+
+    Args:
+        link: the interface.
+        group: the identifier that selects the group.
+        on_drained: called when `current` is no longer blocked.
+
+    Raises:
+        ResourceError: here and in `move`, if a socket cannot be opened.
+    """
+
+    def __init__(self, link: Interface, group: int, on_drained: Callable[[], None]) -> None:
+        self._link, self._on_drained = link, on_drained
+        self.current, self.group = self._open(group), group
+        self._former: list[GroupSender] = []
+
+    def _open(self, group: int) -> GroupSender:
+        options = StreamOptions(multicast_loop=False, sndbuf=_SEND_BUFFER)
+        # A datagram that the interface's queue dropped silently would have to be repaired for every member.
+        return GroupSender(_endpoint(self._link, group), options, self._on_drained, reports_drops=True)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether datagrams are waiting for the link."""
+        while self._former and not self._former[0].is_busy:
+            self._former.pop(0).close()
+        return bool(self._former) or self.current.is_busy
+
+    def move(self, group: int) -> None:
+        """Send to another group from now on."""
+        old, self.current, self.group = self.current, self._open(group), group
+        if old.is_busy and not old.is_blocked:
+            self._former.append(old)
+        else:
+            old.close()
+
+    def close(self) -> None:
+        """Close all sockets."""
+        for sock in (*self._former, self.current):
+            sock.close()
+        self._former.clear()
 
 
 def open_receiver(link: Interface, feed: int, on_readable: Callable[[socket.socket], None]) -> GroupReceiver:

@@ -47,8 +47,6 @@ _TAIL_TICKS, _BURST_TAIL_TICKS, _BURST = 4, 2, 16
 needs no heartbeats, or sooner if at least `_BURST` datagrams were sent within a tick."""
 _KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
 """Maximum lifetime of a key: two minutes, or 6 GB."""
-_REPORT_SPREAD = MAX_PIECES // 4
-"""Datagrams by which the answers of equally fast members to one request may differ."""
 _MIN_CUT_RECORD = MAX_PIECES * 3 // 4
 """The fewest datagrams to which a record is cut in order to fit into the window."""
 _REST_BYTES = 64 << 10
@@ -91,7 +89,6 @@ class FeedSender:
         members: all members, including those that have only received an offer.
         queue: the frames that have not been sent yet.
         output: frames for the members' connections, in order.
-        is_held: whether the last tick found some members holding up the others.
         is_current: set by the owner while the queue is young and it reads reports promptly, so that fewer will do.
     """
 
@@ -108,6 +105,8 @@ class FeedSender:
         self._held: list[_Record] = []
         self._first_heard: list[tuple[int, int]] = []
         """The progress of the fastest member: its values of `heard`, each with the tick of its report."""
+        self._marks: list[int] = []
+        """The values of `_ack_mark` that some members have not acknowledged."""
         self._full: set[Member] = set()
         """The members whose reports the next record is waiting for."""
         self._epoch = bytes(EPOCH_SIZE)
@@ -116,9 +115,7 @@ class FeedSender:
         last tick, and the start of the current burst."""
         self._limit = self._window = self._announced_messages = self._ask_until = 0
         self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
-        self._wants_heartbeat = self._wants_probe = self._has_new_reports = self.is_held = self.is_current = (
-            False
-        )
+        self._wants_heartbeat = self._wants_probe = self._has_new_reports = self.is_current = False
 
     # -- members
 
@@ -133,15 +130,13 @@ class FeedSender:
         self._waiting.append(member)
         self._fenced[member] = None
 
-    def dismiss(
-        self, member: Member, *, is_connected: bool = True, skips: Callable[[bytes], bool] | None = None
-    ) -> None:
-        """End a membership. All frames that the member has not acknowledged are sent over its connection.
+    def dismiss(self, member: Member, rest: Iterable[Entry] | None) -> None:
+        """End a membership.
 
         Args:
             member: the one that leaves.
-            is_connected: whether it still has a connection.
-            skips: returns whether it gets only the newest of those messages on a topic.
+            rest: its `unacknowledged` frames or their replacements, which are sent over its connection. None if that
+                is gone.
         """
         self.members.remove(member)
         self._fenced.pop(member, None)
@@ -151,9 +146,9 @@ class FeedSender:
             self._key_end = 0
         elif member.first_frame is not None:
             self._waiting.remove(member)
-        if is_connected:
+        if rest is not None:
             self._send_urgent(member, bytes((Kind.MUTE,)))
-            self.output.extend(self._rest_for(member, skips))
+            self.output.extend(_rest_for(member, rest))
             self.output.append(Output(member, bytes((Kind.STOP,)), is_urgent=False))
         if not self._started:
             self.queue.discard(self._newcomer_frame)
@@ -170,14 +165,6 @@ class FeedSender:
         if (first := member.first_frame) is not None:
             unreported = (record.entries for record in self._held if record.end > member.received)
             yield from (entry for entry in chain(*unreported, self.queue) if entry.number >= first)
-
-    def _rest_for(self, member: Member, skips: Callable[[bytes], bool] | None) -> Iterator[Output]:
-        entries = self.unacknowledged(member)
-        for batch in _batches(entries if skips is None else _skip_outdated(list(entries), skips)):
-            rest = wire.encode_rest(
-                batch[0].number - (member.first_frame or 0), [entry.frame for entry in batch]
-            )
-            yield Output(member, rest, is_urgent=False, messages=sum(entry.messages for entry in batch))
 
     def move(self, members: Iterable[Member], group: int) -> None:
         """Tell members to listen to another group. What they miss meanwhile is repaired."""
@@ -231,6 +218,7 @@ class FeedSender:
         received = min([member.received for member in started], default=self._next)
         del self._held[: bisect_right(self._held, received, key=_END_OF)]
         del self._first_heard[: bisect_right(self._first_heard, received, key=_HEARD_OF)]
+        del self._marks[: bisect_right(self._marks, received)]
         self._limit = min([member.limit for member in started], default=self._next + MAX_WINDOW)
         self._window = min([member.window for member in started], default=MAX_WINDOW)
 
@@ -273,14 +261,11 @@ class FeedSender:
         """Have members report the frames written so far as soon as they get them."""
         self._ask_until = self.queue.frames
         if not self.queue and self._ack_mark < self._next:
-            self._ack_mark, self._wants_heartbeat = self._next, True
+            self._ask_by_heartbeat()
 
-    @property
-    def frames_at_fastest(self) -> int:
-        """The number of frames that at least one member has acknowledged."""
-        received = max([member.received for member in self._started], default=self._next)
-        lacking = (entry for record in self._held if record.end > received for entry in record.entries)
-        return next((entry.number for entry in lacking), self.queue.taken)
+    def _ask_by_heartbeat(self) -> None:
+        self._ack_mark, self._wants_heartbeat = self._next, True
+        self._marks.append(self._next)
 
     @property
     def is_reported(self) -> bool:
@@ -315,7 +300,7 @@ class FeedSender:
             self._wants_heartbeat |= self._announced_messages < self.queue.published
             # The answers to the last request may make enough room.
             if self._ack_mark < self._next and self._ack_mark + self._window < end:
-                self._ack_mark, self._wants_heartbeat = self._next, True
+                self._ask_by_heartbeat()
         return self._heartbeat() if self._wants_heartbeat else None
 
     @property
@@ -370,6 +355,7 @@ class FeedSender:
         ):
             flags |= ASK  # This needs no heartbeat, because a missing report reveals a loss at the end.
             self._ack_mark = self._announced = self._next
+            self._marks.append(self._next)
             self._ask_at = self._ticks + _REPORT_REQUEST_INTERVAL
         datagrams = _split(self.feed, first, record, piece, flags)
         self._held.append(_Record(first, self._next, datagrams, entries, self._ticks))
@@ -421,7 +407,6 @@ class FeedSender:
         if self._ticks >= self._key_ticks:
             self._key_end = 0
         holding, lagging = self._holding_others(is_link_busy=is_link_busy) if blame else set(), self.lagging()
-        self.is_held = bool(holding)
         for member in lagging:
             if not self.queue:
                 member.holding = 0
@@ -444,24 +429,22 @@ class FeedSender:
         if is_burst:
             self._burst_start = self._next
         if self._idle_ticks >= _TAIL_TICKS and self._ticks >= self._ask_at and self._ack_mark < self._next:
-            self._ack_mark, self._ask_at, self._wants_heartbeat = (
-                self._next,
-                self._ticks + _REPORT_REQUEST_INTERVAL,
-                True,
-            )
+            self._ask_by_heartbeat()
+            self._ask_at = self._ticks + _REPORT_REQUEST_INTERVAL
         elif self._announced < self._next and (is_burst or self._idle_ticks >= _TAIL_TICKS):
             self._wants_heartbeat = True
 
     def _holding_others(self, *, is_link_busy: bool) -> set[Member]:
         """Return the members that have no room for the next record, if any other has.
 
-        On a busy link, only those count that have heard less than another. They cost the feed its share of the link.
+        On a busy link, only those count that owe a report which another has sent. They cost the feed its share of it.
         """
         full = self._members_without_room() if self.queue else set()
         if len(full) == len(self._started):
             return set()
         # Only reports count. A member that has just started has not heard the datagrams before its first one.
-        level = (self._first_heard[-1][0] if self._first_heard else 0) - _REPORT_SPREAD
+        answered = bisect_right(self._marks, self._first_heard[-1][0] if self._first_heard else 0)
+        level = self._marks[answered - 1] if answered else 0
         return {member for member in full if member.heard < level or not is_link_busy}
 
 
@@ -476,6 +459,12 @@ def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) ->
         parts += pack(feed, first + index, 0), view[index * piece : (index + 1) * piece]
     parts += pack(feed, first + last, last_flags), view[last * piece :]
     return b"".join(parts)
+
+
+def _rest_for(member: Member, entries: Iterable[Entry]) -> Iterator[Output]:
+    for batch in _batches(entries):
+        rest = wire.encode_rest(batch[0].number - (member.first_frame or 0), [entry.frame for entry in batch])
+        yield Output(member, rest, is_urgent=False, messages=sum(entry.messages for entry in batch))
 
 
 def _skip_outdated(entries: list[Entry], skips: Callable[[bytes], bool]) -> Iterator[Entry]:

@@ -7,7 +7,9 @@ while acknowledgements return promptly and shrinks when they queue up, as in del
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections import OrderedDict, deque
+from collections.abc import Mapping
 from math import inf
 from time import monotonic_ns
 from typing import Protocol
@@ -23,8 +25,11 @@ _LOW_DELAY, _HIGH_DELAY = 50_000_000, 100_000_000
 """Queueing delays in nanoseconds below which the window grows, and above which it shrinks."""
 _ACKS_PER_WINDOW = 4
 
+HeldMessages = Mapping[bytes, tuple[Message, int]]
+"""By topic, the newest message and how many it replaced."""
 
-class Connection(Protocol):
+
+class Output(Protocol):
     """The part of a `TopicSubscriber` or a `MulticastFeed` that a conflator writes to."""
 
     def send_message(self, frame: Message) -> None:
@@ -35,31 +40,27 @@ class Connection(Protocol):
         """Write any other frame."""
         ...
 
+
+class Connection(Output, Protocol):
+    """An output whose receiver acknowledges frames."""
+
     def request_ack(self) -> int:
         """Write a SYNC frame, and return its token: the monotonic time in nanoseconds."""
         ...
 
 
-class Conflator:
-    """The send window and the held messages for one subscriber.
+class BaseConflator(ABC):
+    """Holds back the newest message of each topic while there is no room for it.
 
     Attributes:
         replaced: the number of held messages that newer ones have replaced.
-        round_trip: the seconds that the latest acknowledgement took, whoever requested it.
     """
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
+    def __init__(self, output: Output) -> None:
+        self._output = output
         self._held: OrderedDict[bytes, tuple[Message, int]] = OrderedDict()
-        """By topic, the newest message and how many it replaced. The topic that has waited longest comes first."""
-        self._window = _INITIAL_WINDOW
-        self._sent = self._synced = self._acknowledged = 0
-        """Bytes sent so far, those followed by a SYNC, and those acknowledged."""
-        self._syncs: deque[tuple[int, int]] = deque()
-        """The unanswered tokens, each with the bytes sent before it."""
-        self._min_round_trip = inf
-        self.replaced, self.round_trip = 0, 0.0
-        self._is_paused = False
+        """The topic that has waited longest comes first."""
+        self.replaced = self._sent = 0
 
     def offer(self, topic: bytes, frame: Message, skipped: int) -> None:
         """Send a message, or hold it back. `skipped` counts the skipped messages immediately before it."""
@@ -70,12 +71,80 @@ class Conflator:
             return
         if self._held or not self._has_room():
             self._held[topic] = frame, skipped
-            self._connection.send_control(bytes((Kind.HELD,)) + topic)
+            self._output.send_control(bytes((Kind.HELD,)) + topic)
         else:
             if skipped:
-                self._connection.send_control(SKIPPED_HEAD.pack(Kind.SKIPPED, 0, skipped) + topic)
+                self._output.send_control(SKIPPED_HEAD.pack(Kind.SKIPPED, 0, skipped) + topic)
             self._send(frame)
         self._sync()
+
+    def release_all(self) -> None:
+        """Send all held messages, because a frame follows that must not overtake them."""
+        while self._held:
+            self._release_oldest()
+        self._sync()
+
+    def _release_oldest(self) -> None:
+        topic, (frame, skipped) = self._held.popitem(last=False)
+        self._output.send_control(SKIPPED_HEAD.pack(Kind.SKIPPED, 0, skipped) + topic)
+        self._send(frame)
+
+    def _send(self, frame: Message) -> None:
+        self._sent += message_size(frame)
+        self._output.send_message(frame)
+
+    @abstractmethod
+    def _has_room(self) -> bool:
+        """Return whether another message may be sent."""
+
+    @abstractmethod
+    def _sync(self) -> None:
+        """Make sure that room will be reported, after a message was sent or held back."""
+
+
+class FeedConflator(BaseConflator):
+    """The held messages of a multicast feed. It needs no window, because the feed sees when its link is full."""
+
+    _is_paused = False
+
+    @property
+    def held(self) -> HeldMessages:
+        """The messages that are being held back."""
+        return self._held
+
+    def set_paused(self, *, is_paused: bool) -> None:
+        """Hold back all messages, or stop doing so."""
+        self._is_paused = is_paused
+        if self._held and not is_paused:
+            self.release_all()
+
+    def clear(self) -> None:
+        """Forget the held messages, because all recipients have taken them over."""
+        self._held.clear()
+
+    def _has_room(self) -> bool:
+        return not self._is_paused
+
+    def _sync(self) -> None:
+        pass
+
+
+class Conflator(BaseConflator):
+    """The send window and the held messages for one subscriber.
+
+    Attributes:
+        round_trip: the seconds that the latest acknowledgement took, whoever requested it.
+    """
+
+    def __init__(self, connection: Connection) -> None:
+        super().__init__(connection)
+        self._connection = connection
+        self._window = _INITIAL_WINDOW
+        self._synced = self._acknowledged = 0
+        """Of the bytes sent so far, those followed by a SYNC, and those acknowledged."""
+        self._syncs: deque[tuple[int, int]] = deque()
+        """The unanswered tokens, each with the bytes sent before it."""
+        self._min_round_trip, self.round_trip = inf, 0.0
 
     def handle_ack(self, token: int) -> None:
         """Adapt the window to an acknowledgement, and send held messages while there is room."""
@@ -97,27 +166,11 @@ class Conflator:
             self._release_oldest()
         self._sync()
 
-    def set_paused(self, *, is_paused: bool) -> None:
-        """Hold back all messages, or stop doing so."""
-        was_paused, self._is_paused = self._is_paused, is_paused
-        if was_paused and not is_paused:
-            self._release_into_window()
-
-    def take_over(self, feed: Conflator, in_flight: int) -> None:
+    def take_over(self, held: HeldMessages, in_flight: int) -> None:
         """Continue for a subscriber that has left a feed, whose last `in_flight` bytes are now on the connection."""
-        self._held.update(feed._held)
+        self._held.update(held)
         self._sent += in_flight
         self._release_into_window()
-
-    def clear(self) -> None:
-        """Forget the held messages, because all recipients have taken them over."""
-        self._held.clear()
-
-    def release_all(self) -> None:
-        """Send all held messages, because a frame follows that must not overtake them."""
-        while self._held:
-            self._release_oldest()
-        self._sync()
 
     def skip(self, topic: bytes) -> None:
         """Skip the held message of a topic, if any, because a feed carries a newer one."""
@@ -125,16 +178,7 @@ class Conflator:
             self._connection.send_control(SKIPPED_HEAD.pack(Kind.SKIPPED, 0, held[1] + 1) + topic)
 
     def _has_room(self) -> bool:
-        return self._sent - self._acknowledged < self._window and not self._is_paused
-
-    def _release_oldest(self) -> None:
-        topic, (frame, skipped) = self._held.popitem(last=False)
-        self._connection.send_control(SKIPPED_HEAD.pack(Kind.SKIPPED, 0, skipped) + topic)
-        self._send(frame)
-
-    def _send(self, frame: Message) -> None:
-        self._sent += message_size(frame)
-        self._connection.send_message(frame)
+        return self._sent - self._acknowledged < self._window
 
     def _sync(self) -> None:
         """Request an acknowledgement if enough was sent, or if a held message would otherwise wait forever."""

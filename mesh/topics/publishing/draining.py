@@ -170,9 +170,10 @@ async def _wait_for_reports(slow: Collection[Pipe], deadline: float) -> None:
     def pending() -> list[Pipe]:
         return [pipe for pipe in slow if pipe.unsent and clock() < deadline]
 
-    await wait_while_progressing(pending, _REPORT_STALL_TIMEOUT)
-    while any(map(_waits_for_network, pending())):
+    while True:
         await wait_while_progressing(pending, _REPORT_STALL_TIMEOUT)
+        if not any(map(_waits_for_network, pending())):
+            return
 
 
 def _waits_for_network(pipe: Pipe) -> bool:

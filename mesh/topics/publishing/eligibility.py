@@ -15,13 +15,16 @@ from ..host import TopicHost
 from ..multicast import network
 from ..multicast.member import OF_WHOLE_FEED, SLOWNESS, Failure
 from ..multicast.pace import MAX_DELAY
-from .lag import ConnectionLag, keeps_up
+from .lag import ConnectionLag, FeedSpeed, keeps_up
 from .subscriber import TopicSubscriber
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
 _FIRST_RETRY, _MAX_RETRY, _RESET_RETRY_AFTER = 1.0, 60.0, 60.0
 """Seconds until a subscriber for which multicast failed is tried again. The delay doubles unless multicast worked for a
 while."""
+_RETRY_IF_SKIPPING = 30.0
+"""The delay for one that left because it or its feed was slow, while its connection skips messages. Nothing shows that
+it would keep up now, but on a link that copies have filled, only an attempt can tell."""
 _INTERFACES_MAX_AGE = 3.0
 """Seconds for which the list of this machine's interfaces is reused."""
 
@@ -38,6 +41,13 @@ class _Candidate:
         self.retry_delay = 0.0
         self.logged = ""
 
+    def must_wait(self, now: float) -> bool:
+        """Return whether its last failure is too recent for another offer."""
+        is_unproven = (
+            self.failure in (*SLOWNESS, *OF_WHOLE_FEED) and self.lag is not None and self.lag.is_skipping
+        )
+        return now < self.retry_at or (is_unproven and now < self.failed_at + _RETRY_IF_SKIPPING)
+
 
 class Eligibility:
     """Applies the node's multicast setting and the Wi-Fi policy, backs off after failures, and tests who keeps up."""
@@ -50,30 +60,28 @@ class Eligibility:
         self._listed_at = -inf
 
     def links(
-        self,
-        subscribers: Iterable[TopicSubscriber],
-        feed_lags: Mapping[Interface, float],
-        feed_rates: Mapping[Interface, float],
-        now: float,
+        self, subscribers: Iterable[TopicSubscriber], feeds: Mapping[Interface, FeedSpeed], now: float
     ) -> dict[TopicSubscriber, Interface]:
         """Return the given subscribers that are eligible for multicast, each with its link.
 
         Args:
             subscribers: those of busy topics.
-            feed_lags: for each link with a feed, the seconds by which its most current one is behind.
-            feed_rates: for each link with a feed, the bytes per second of its fastest one.
+            feeds: for each link with feeds, their shortest lag and their highest rate.
             now: monotonic seconds.
         """
-        links, best, lags = self._permitted(subscribers, now), dict(feed_lags), dict[TopicSubscriber, float]()
+        links, lags = self._permitted(subscribers, now), dict[TopicSubscriber, float]()
+        best = {link: speed.lag for link, speed in feeds.items()}
         for subscriber, link in links.items():
             if subscriber.feed_slot is None or self._candidates[subscriber].lag is not None:
-                lags[subscriber] = self._lag_of(subscriber).seconds()
+                connection = self._lag_of(subscriber)
+                connection.sample_rate(now)
+                lags[subscriber] = connection.seconds()
                 best[link] = min(best.get(link, inf), lags[subscriber])
         for subscriber, lag in lags.items():
             candidate, link = self._candidates[subscriber], links[subscriber]
-            was_slow = candidate.failure in SLOWNESS
-            is_fast = self._lag_of(subscriber).could_take(feed_rates.get(link, 0.0), now, was_slow=was_slow)
-            if now < candidate.retry_at:
+            was_slow, rate = candidate.failure in SLOWNESS, feeds.get(link, FeedSpeed()).rate
+            is_fast = self._lag_of(subscriber).could_take(rate, was_slow=was_slow)
+            if candidate.must_wait(now):
                 del links[subscriber]
             elif not (is_fast and keeps_up(lag, best[link], was_slow=was_slow)):
                 del links[subscriber]

@@ -4,27 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from math import inf
-from time import monotonic_ns
 
 from covey.errors import ResourceError
-from covey.messaging.pipe import Pipe
 from covey.system.interface import Interface
-from covey.transports.link import Message, message_size
-from covey.transports.stream import StreamLink
+from covey.transports.link import Message
 
-from ..multicast import network
-from ..multicast.member import SLOWNESS, TICK, Failure, Member
-from ..multicast.pace import MAX_DELAY, PAUSE, Flow, Pace
+from ..multicast.member import TICK, Failure, Member
+from ..multicast.network import SendingSockets
+from ..multicast.pace import PAUSE, Flow, Pace
 from ..multicast.sender import FeedSender
 from ..multicast.wire import MIN_DATAGRAM_SIZE, Report
-from ..wire import MULTICAST_PROPERTY, Kind
-from .conflation import Conflator
-from .lag import SMALL_BACKLOG, LagMeter, backlog_of, delivered_by
+from .conflation import FeedConflator
+from .lag import LagMeter, backlog_of, delivered_by
+from .slot import CONGESTED_BYTES, FeedSlot, can_move
 from .subscriber import TopicSubscriber
 
 _MAX_FRAMES, _MAX_BYTES = 10_000, 256 << 20
@@ -33,9 +29,6 @@ _KERNEL_BYTES = 16 << 20
 its members miss messages."""
 _MAX_RELIABLE_FRAMES, _MAX_RELIABLE_BYTES = 256, 4 << 20
 """Queue length and size at which `wait=True` blocks."""
-_MAX_URGENT_BYTES = 16 << 20
-"""Maximum bytes of repairs and keys that may pile up on a member's connection."""
-_CONGESTED_BYTES = 16 << 10
 _MAX_NEWCOMER_WAIT = 0.1
 """Seconds for which a new member may have to wait for the frames of the others."""
 _AHEAD_BLAME, _LEAVING_BLAME = 0.5, 2.5
@@ -50,7 +43,7 @@ _QUEUEING_AFTER = 0.1
 _SCARCE_FOR = 1.0
 """Seconds after that in which a feed skips for `latest` instead of queueing, because it could not catch up."""
 _CATCH_UP_TIME = 0.25
-"""While members hold it up, a feed queues what it recently sent in this many seconds, before it skips for `latest`."""
+"""Otherwise, it skips once a message has waited for this many seconds. Its rate is measured over at least as long."""
 _DRAIN_GRACE = 0.1
 """Seconds for which a new feed waits for the other connections, after the first has delivered its backlog."""
 _TCP_BURST = 64 << 10
@@ -59,103 +52,6 @@ _CURRENT_FOR = 0.05
 """Seconds for which frames may wait before a feed asks for more reports in order to keep the link busy."""
 _JOIN_TIME = 0.03
 """Seconds that members get to join a new group, and switches to learn of it."""
-
-
-def can_be_offered(subscriber: TopicSubscriber) -> bool:
-    """Return whether a subscriber can be offered a feed. An offer may overtake at most one STOP frame."""
-    if subscriber.feed_slot is not None or subscriber.backlog.is_behind or subscriber.pipe is None:
-        return False
-    return subscriber.pipe.outbox.count(bytes((Kind.STOP,))) <= 1
-
-
-def can_move(pipe: Pipe | None) -> bool:
-    """Return whether the subscriber on a connection understands MOVE."""
-    properties = None if pipe is None else pipe.properties
-    return properties is not None and properties.metadata.get(MULTICAST_PROPERTY, b"1") != b"1"
-
-
-class FeedSlot:
-    """A subscriber's place in a feed. Implements `subscriber.FeedSlot`."""
-
-    def __init__(self, feed: MulticastFeed, subscriber: TopicSubscriber, pipe: Pipe, member_id: int) -> None:
-        self.feed, self.subscriber, self.pipe = feed, subscriber, pipe
-        self.member = Member(member_id)
-        self.is_connected = True
-        self.published_before = 0
-        """The number of messages that the feed had carried when the subscriber was admitted."""
-        self.drained_at = 0
-        """The position of the last byte that was written to its connection before it was admitted."""
-        self.was_idle = backlog_of(pipe) <= SMALL_BACKLOG
-        """Whether its connection had no backlog when the offer was made."""
-        self.was_drained = False
-        """Whether it had none before the latest message. This is only updated while the feed is postponed."""
-        self.trusted_until = -inf
-        """Until then, an answer to the offer admits it without a probe."""
-        self._urgent_bytes = 0
-        self._offered_at, self._delivered_before = asyncio.get_running_loop().time(), delivered_by(pipe)
-
-    def rate(self, now: float, extra: int = 0) -> float:
-        """Return the bytes per second that its connection has delivered since the offer, given `extra` more bytes."""
-        return (delivered_by(self.pipe) - self._delivered_before + extra) / max(now - self._offered_at, TICK)
-
-    @property
-    def is_drained(self) -> bool:
-        """Whether its connection has delivered what precedes its first frame of the feed."""
-        pipe = self.pipe
-        remaining = self.drained_at - delivered_by(pipe) if self.is_admitted else backlog_of(pipe)
-        return remaining <= _CONGESTED_BYTES or not _is_congested(self.pipe)
-
-    @property
-    def keeps_up(self) -> bool:
-        """Whether its connection has no backlog, or had none before the latest message."""
-        return self.was_drained or self.is_drained
-
-    @property
-    def is_admitted(self) -> bool:
-        """Whether it gets the frames of the feed."""
-        return self.member.first_frame is not None
-
-    def before_direct(self) -> None:
-        """Keep both streams in order: a frame is about to be written to the connection."""
-        self.feed.sender.before_direct(self.member)
-        self.feed.write_output()
-
-    def release_held(self) -> None:
-        """Send the conflated messages that the feed is holding back."""
-        self.feed.conflator.release_all()
-
-    def handle_report(self, frame: bytes) -> None:
-        """Handle a REPORT frame. Reports for an earlier membership are ignored."""
-        report = Report.decode(frame)
-        if report.member == self.member.id:
-            self.feed.handle_report(self, report)
-
-    def write(self, frame: Message, messages: int, *, is_urgent: bool) -> None:
-        """Write a frame that controls the feed, or a REST frame with this many messages."""
-        pipe, subscriber = self.pipe, self.subscriber
-        # A flush could call back, and write other frames ahead of the caller's.
-        pipe.flushes_immediately = False
-        if is_urgent:
-            self._count_urgent(frame)
-            subscriber.extra += 1
-            subscriber.urgent_until = pipe.write_ahead(frame, behind=subscriber.urgent_until)
-            pipe.full |= subscriber.backlog.is_behind
-            return
-        # From here on, these messages count as the connection's and not as the feed's.
-        subscriber.written -= messages
-        subscriber.extra -= messages
-        if subscriber.backlog.is_behind:
-            subscriber.backlog.add(frame, messages)
-        else:
-            subscriber.queue_control(frame)
-
-    def _count_urgent(self, frame: Message) -> None:
-        """End the membership if repairs pile up, because the limits of the connection's queue do not cover them."""
-        if self.pipe.sent >= self.subscriber.urgent_until:
-            self._urgent_bytes = 0
-        self._urgent_bytes += message_size(frame)
-        if self._urgent_bytes > _MAX_URGENT_BYTES:
-            self.member.failure = Failure.LOSSY
 
 
 class MulticastFeed:
@@ -193,20 +89,15 @@ class MulticastFeed:
             from ..multicast.sealing import Sealer
 
             sealer = Sealer(os.urandom)
-        self._group = feed_id = int.from_bytes(os.urandom(4))
-        """The identifier that selects its multicast group."""
-        self._socket = network.open_sender(link, feed_id, self.send)
-        if self._socket.max_datagram_size < MIN_DATAGRAM_SIZE:
-            self._socket.close()
+        feed_id = int.from_bytes(os.urandom(4))
+        self._sockets = SendingSockets(link, feed_id, self.send)
+        if (size := self._sockets.current.max_datagram_size) < MIN_DATAGRAM_SIZE:
+            self._sockets.close()
             raise ResourceError(link.name, "its MTU is too small")
-        self._old_sockets: list[network.Sender] = []
-        """Those of former groups, while their datagrams are still waiting for the link."""
-        self.sender = FeedSender(feed_id, self._socket.max_datagram_size, sealer)
+        self.sender = FeedSender(feed_id, size, sealer)
         self.slots: dict[Member, FeedSlot] = {}
-        self.conflator = Conflator(self)
+        self.conflator = FeedConflator(self)
         """Holds back messages on topics for which all members want only the newest."""
-        self._syncs: deque[tuple[int, int]] = deque()
-        """The conflator's unanswered tokens, each with the number of frames before it."""
         self._loop = asyncio.get_running_loop()
         self.opened_at = self._loop.time()
         self.pace = Pace(self.opened_at)
@@ -240,13 +131,7 @@ class MulticastFeed:
         On a saturated link, a feed gets a larger share than a connection. One that yields has not begun to deliver.
         """
         is_saturated = self._is_loaded and self._loop.time() > self._idle_at + _SATURATED_AFTER
-        return inf if self._yields or (is_saturated and self._is_link_busy) else self._meter.seconds
-
-    @property
-    def _is_link_busy(self) -> bool:
-        while self._old_sockets and not self._old_sockets[0].is_busy:
-            self._old_sockets.pop(0).close()
-        return bool(self._old_sockets) or self._socket.is_busy
+        return inf if self._yields or (is_saturated and self._sockets.is_busy) else self._meter.seconds
 
     def measure(self) -> None:
         """Sample the lag, and look at the link again."""
@@ -254,7 +139,7 @@ class MulticastFeed:
         self._meter.record(self.sender.queue.age(now))
         if now > measured_at + _CATCH_UP_TIME:
             self.rate, self._measured = (self.sent - sent) / (now - measured_at), (now, self.sent)
-        if self._is_link_busy and not self._is_loaded:
+        if self._sockets.is_busy and not self._is_loaded:
             self._is_loaded, self._idle_at = True, now
 
     # -- members
@@ -267,15 +152,15 @@ class MulticastFeed:
     def offer(self, subscriber: TopicSubscriber, member_id: int) -> None:
         """Invite a subscriber. It is admitted when it has reported a probe."""
         assert subscriber.pipe is not None
-        if self._group != self.sender.feed and not can_move(subscriber.pipe):
+        if self._sockets.group != self.sender.feed and not can_move(subscriber.pipe):
             self._move(self.sender.feed)
-            if self._group != self.sender.feed:
+            if self._sockets.group != self.sender.feed:
                 return
         subscriber.feed_slot = slot = FeedSlot(self, subscriber, subscriber.pipe, member_id)
         self.slots[slot.member] = slot
         self.sender.offer(slot.member)
-        if self._group != self.sender.feed:
-            self.sender.move([slot.member], self._group)
+        if self._sockets.group != self.sender.feed:
+            self.sender.move([slot.member], self._sockets.group)
         self.write_output()
         slot.pipe.flush()  # A message that follows in this iteration would otherwise not be sent at once.
 
@@ -288,26 +173,26 @@ class MulticastFeed:
         self._on_change(slot)
         self._check_yielding()
 
+    @property
+    def newcomers(self) -> list[FeedSlot]:
+        """The subscribers without a backlog that are just joining its group, if it is running."""
+        since = inf if self._yields else self._loop.time() - _JOIN_TIME
+        return [
+            slot
+            for slot in self.slots.values()
+            if slot.offered_at > since and slot.was_idle and not slot.is_admitted
+        ]
+
     def _admit_if_ready(self, slot: FeedSlot, now: float) -> None:
-        # A loop that is often blocked would notice too late when the backlogs end, and leave the link idle.
-        if slot.is_admitted or (self.is_postponed and not self._can_start_with(slot)):
+        if slot.is_admitted or self.is_postponed:
             return
         if slot.member.is_reached or (slot.member.has_joined and now < slot.trusted_until):
             self.admit(slot)
 
-    def _can_start_with(self, slot: FeedSlot) -> bool:
-        """Return whether this connection and most others keep up. On a full link, they only finish in turn."""
-        return slot.keeps_up and 2 * sum(other.keeps_up for other in self.slots.values()) > len(self.slots)
-
     @property
     def is_postponed(self) -> bool:
-        """Whether it can start only with subscribers whose connections keep up."""
-        return self._yields and self._is_loop_slow
-
-    def note_backlogs(self) -> None:
-        """Note which connections have delivered everything, just before the next message is written."""
-        for slot in self.slots.values():
-            slot.was_drained = slot.is_drained
+        """Whether it admits nobody, because the program blocks its event loop."""
+        return self._is_loop_slow
 
     def note_loop_delay(self, seconds: float) -> None:
         """Note for how long the program has blocked its event loop after a message."""
@@ -346,17 +231,14 @@ class MulticastFeed:
             self.conflator.release_all()
             self._skip_outdated(drained_at)  # They were queued for some members when others were admitted.
         for slot in behind:
-            is_far_behind = backlog_of(slot.pipe) > _TCP_BURST + _CONGESTED_BYTES
+            is_far_behind = backlog_of(slot.pipe) > _TCP_BURST + CONGESTED_BYTES
             if is_far_behind and 2 * slot.rate(now, _TCP_BURST) < self._best_rate:
                 slot.member.failure = Failure.SLOW
                 self.dismiss(slot)
         self.conflator.set_paused(is_paused=self._yields)
 
-    def dismiss(self, slot: FeedSlot, *, is_link_full: bool = False) -> None:
-        """Move a subscriber back to its connection, and resend all frames that it has not acknowledged.
-
-        If it is slow or the link is full, it gets only the newest of them for its `latest` subscriptions.
-        """
+    def dismiss(self, slot: FeedSlot) -> None:
+        """Move a subscriber back to its connection, and resend what it has not acknowledged."""
         if not slot.is_connected:
             self.conflator.release_all()
         if slot.member not in self.sender.members:  # Its connection broke while frames were written.
@@ -364,21 +246,22 @@ class MulticastFeed:
         member, subscriber = slot.member, slot.subscriber
         if subscriber.was_cut_off and not slot.is_connected:
             subscriber.in_transit += sum(entry.messages for entry in self.sender.unacknowledged(member))
-        is_slow = member.is_reached and member.failure in SLOWNESS
         # One that has not answered yet will still read the offer, and join the group.
         self._must_move |= slot.is_connected
         if member.holding:
             self.pace.begin_recovery()
-        skips = subscriber.conflates if (is_slow or is_link_full) and subscriber.latest else None
-        self.sender.dismiss(member, is_connected=slot.is_connected, skips=skips)
-        rest = sum(message_size(output.frame) for output in self.sender.output if output.member is member)
+        rest, held = list(self.sender.unacknowledged(member)), dict(self.conflator.held)
+        if slot.is_connected and subscriber.latest:
+            slot.conflate(rest, held, self.sender.queue.taken)
+        in_flight = sum(entry.size for entry in rest)
+        self.sender.dismiss(member, rest if slot.is_connected else None)
         self.write_output()
         del self.slots[slot.member]
         slot.subscriber.feed_slot = None
         if slot.is_admitted:
             slot.subscriber.written += self.sender.queue.published - slot.published_before
             if slot.is_connected and subscriber.latest:
-                subscriber.conflator.take_over(self.conflator, rest)
+                subscriber.conflator.take_over(held, in_flight)
         if not (admitted := self.admitted):
             self.conflator.clear()
         if not any(other.is_drained for other in admitted):
@@ -396,7 +279,6 @@ class MulticastFeed:
             self.dismiss(slot)
         else:
             self._admit_if_ready(slot, now)
-        self._acknowledge(is_held=False)
         if is_unblocked:
             self.send()  # The program may block the event loop before its next iteration.
             return
@@ -423,6 +305,12 @@ class MulticastFeed:
             self.write_output()
             self._send_soon()
 
+    def write_newest(self, topic: bytes, frame: Message, skipped: int, *, at_once: bool) -> None:
+        """Queue a message for `latest` subscriptions, or hold it back while the link is full."""
+        self.conflator.offer(topic, frame, skipped)
+        if at_once:
+            self.send()
+
     def send_message(self, frame: Message) -> None:
         """Write a MESSAGE frame for the conflator."""
         self.write((frame,), 1, at_once=False)
@@ -430,27 +318,6 @@ class MulticastFeed:
     def send_control(self, frame: Message) -> None:
         """Write any other frame for the conflator."""
         self.write((frame,), 0, at_once=False)
-
-    def request_ack(self) -> int:
-        """Return a token that the conflator gets back once the fastest member has the frames so far."""
-        self._syncs.append((monotonic_ns(), self.sender.queue.frames))
-        self.sender.request_reports()
-        self._send_soon()
-        return self._syncs[-1][0]
-
-    def _acknowledge(self, *, is_held: bool) -> None:
-        """Answer the conflator. Members that hold up the feed must not make it skip messages for the others."""
-        if self._syncs:
-            frames, token = self.sender.queue.frames if is_held else self.sender.frames_at_fastest, 0
-            while self._syncs and self._syncs[0][1] <= frames:
-                token = self._syncs.popleft()[0]
-            if token:
-                self.conflator.handle_ack(token)
-
-    def _could_catch_up(self, now: float) -> bool:
-        """Return whether the feed has shown that it could soon send its queue. If not, it had better skip."""
-        queue = self.sender.queue
-        return queue.age(now) < MAX_DELAY and queue.size < self.rate * _CATCH_UP_TIME
 
     def _skip_outdated(self, queued_before: float) -> None:
         """Skip for `latest` the messages that were queued before that time, if newer ones follow them."""
@@ -500,16 +367,16 @@ class MulticastFeed:
         self._check_yielding()
         sender, now, taken, sent = self.sender, self._loop.time(), self.sender.queue.taken, 0
         # Asking the kernel about the link is not worth a system call for each small message.
-        is_link_busy = self._is_loaded and self._is_link_busy
+        is_link_busy = self._is_loaded and self._sockets.is_busy
         self._resume_pace(now, is_link_busy=is_link_busy)
         self._idle_at = self._idle_at if is_link_busy else now
         self._is_queueing = now > self._idle_at + _QUEUEING_AFTER
         self._scarce_until = now + _SCARCE_FOR if self._is_queueing else self._scarce_until
-        if self._must_move and not self._socket.is_blocked:
+        if self._must_move and not self._sockets.current.is_blocked:
             # A switch would go on flooding the port of a former member for seconds, or for as long as it is stopped.
             self._move(int.from_bytes(os.urandom(4)))
         sender.is_current = sender.queue.age(now) < _CURRENT_FOR and not self._is_loop_slow
-        socket, has_room = self._socket, not self._yields and now >= self._moving_until
+        socket, has_room = self._sockets.current, not self._yields and now >= self._moving_until
         while not socket.is_blocked and (datagrams := sender.next_datagrams(has_room=has_room)):
             sent += len(datagrams)
             if not socket.send(datagrams, sender.size, singly=self._is_contended):
@@ -521,9 +388,9 @@ class MulticastFeed:
         self.conflator.set_paused(is_paused=self._yields or is_backed_up)
         if not sender.queue:
             self.pace.share.reset()
-        self._is_loaded = is_link_busy or sent > (sender.size if sender.queue else _CONGESTED_BYTES)
+        self._is_loaded = is_link_busy or sent > (sender.size if sender.queue else CONGESTED_BYTES)
         if self.pace.is_too_slow and sender.queue:
-            self._give_up()
+            self.give_up(self._cause_of_delay)
         self.pace.suspend(self._loop.time(), sent, is_waiting=bool(sender.queue))
         # The rates of the connections are only known if the end of their backlogs is noticed in time.
         is_watching = self._yields and bool(self.admitted)
@@ -549,7 +416,7 @@ class MulticastFeed:
             now,
             1 if is_neutral else len(self.slots),
             is_link_busy=is_link_busy or is_neutral,
-            idle_at=self._socket.idle_at,
+            idle_at=self._sockets.current.idle_at,
         )
 
     def _move(self, group: int) -> None:
@@ -558,12 +425,8 @@ class MulticastFeed:
         if not self.slots or not all(can_move(slot.pipe) for slot in self.slots.values()):
             return
         with suppress(ResourceError):
-            old, self._socket = self._socket, network.open_sender(self.link, group, self.send)
-            if old.is_busy and not old.is_blocked:
-                self._old_sockets.append(old)
-            else:
-                old.close()
-            self._group, self._moving_until = group, self._loop.time() + _JOIN_TIME
+            self._sockets.move(group)
+            self._moving_until = self._loop.time() + _JOIN_TIME
             self.sender.move(self.sender.members, group)
             self._loop.call_at(self._moving_until, self._end_move)
 
@@ -571,35 +434,37 @@ class MulticastFeed:
         self._moving_until = -inf
         self.send()
 
-    def _give_up(self) -> None:
-        failure = Failure.LINK_SHARED if self.pace.is_outpaced else Failure.FEED_SLOW
-        failure = Failure.LOOP_BLOCKED if self.pace.blames_event_loop else failure
-        if is_link_full := self.pace.share.is_minor:
-            self.conflator.release_all()  # These would otherwise wait for a second copy of what they replace.
+    @property
+    def _cause_of_delay(self) -> Failure:
+        if self.pace.blames_event_loop:
+            return Failure.LOOP_BLOCKED
+        return Failure.LINK_SHARED if self.pace.is_outpaced else Failure.FEED_SLOW
+
+    def give_up(self, failure: Failure) -> None:
+        """Move all admitted members back to their connections."""
         for slot in (slots := self.admitted):
             slot.member.fail(failure)
-            self.dismiss(slot, is_link_full=is_link_full)
+            self.dismiss(slot)
         for slot in slots:
             slot.pipe.flush()  # The program may block the event loop before its next iteration.
 
     def _tick(self, ticks: int) -> None:
         self._timer, now, sender = None, self._loop.time(), self.sender
         self._is_contended &= now < self._contended_at + _CONTENDED_FOR
-        is_link_busy = self._is_loaded and self._is_link_busy
+        is_link_busy = self._is_loaded and self._sockets.is_busy
         is_link_full = is_link_busy or now < self._blocked_at + _FULL_FOR
         for member in sender.lagging():
-            member.is_congested = is_link_full or _is_congested(self.slots[member].pipe)
+            member.is_congested = is_link_full or self.slots[member].is_congested
         # Connections that skip messages would not have fallen behind.
         is_ahead = self.pace.is_ahead and not any(slot.subscriber.latest for slot in self.slots.values())
         blame = _LEAVING_BLAME if self.is_leaving else _AHEAD_BLAME if is_ahead else 1.0
         if not any(member.has_joined for member in self.slots):
             self.pace.forgive()  # Subscribers that cannot answer an offer would not have read their connections either.
-        can_send = not (self._socket.is_blocked or self._yields)
+        can_send = not (self._sockets.current.is_blocked or self._yields)
         for member in sender.tick(ticks, blame=blame * can_send, is_link_busy=is_link_busy):
             if member in self.slots:
                 self.dismiss(self.slots[member])
-        self._acknowledge(is_held=sender.is_held and self._could_catch_up(now))
-        if now < self._scarce_until and sender.queue.age(now) > _QUEUEING_AFTER:
+        if sender.queue.age(now) > (_QUEUEING_AFTER if now < self._scarce_until else _CATCH_UP_TIME):
             self._skip_outdated(now - _QUEUEING_AFTER)
         self.send()
 
@@ -607,17 +472,8 @@ class MulticastFeed:
         """Move all members back to their connections, and close the socket."""
         self._is_closed = True
         self.conflator.release_all()
-        for socket in (*self._old_sockets, self._socket):
-            socket.close()
-        self._old_sockets.clear()
+        self._sockets.close()
         if self._timer is not None:
             self._timer.cancel()
         for slot in list(self.slots.values()):
             self.dismiss(slot)
-
-
-def _is_congested(pipe: Pipe) -> bool:
-    link = pipe.link
-    return pipe.unsent > 0 or (
-        isinstance(link, StreamLink) and (link.unacknowledged > _CONGESTED_BYTES or link.is_retransmitting)
-    )

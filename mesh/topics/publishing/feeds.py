@@ -23,8 +23,9 @@ from ..multicast.member import Failure
 from ..multicast.pace import Flow
 from ..properties import WAITED
 from .eligibility import Eligibility
-from .feed import FeedSlot, MulticastFeed, can_be_offered
-from .lag import delivered_by
+from .feed import MulticastFeed
+from .lag import FeedSpeed, delivered_by
+from .slot import FeedSlot, can_be_offered
 from .subscriber import TopicSubscriber
 from .table import TopicTable
 from .topic import Topic
@@ -46,14 +47,16 @@ they wait for the subscribers' answers instead."""
 _MAX_FIRST_COPIES = 4 << 20
 """The bytes that the copies of each topic's first message may add up to, before these wait as well. Waiting needs the
 event loop, and only the time after a message shows whether the program blocks it."""
+_MAX_DUPLICATE = 64 << 10
+"""The size up to which a message may reach a new subscriber's port twice: in the feed, and on its connection."""
 _MIN_REMAINING = 2
 """Minimum number of members for a feed to continue, or to resume after it gave up."""
 _MAX_FEEDS, _MAX_AUDIENCES = 16, 64
 _LEAVING_GRACE = 0.1
 """Seconds for which a leaving node waits for the last reports, before it sends the rest over the connections."""
-_POSTPONED = (
-    "its connection has a backlog, and this program blocks its event loop; move long calls to a thread"
-)
+_BLOCKED_AGAIN_WITHIN = 1.0
+"""A loop that blocks twice within this many seconds ends all feeds, because a repair takes several iterations."""
+_POSTPONED = "this program blocks its event loop; move long calls to a thread"
 
 _Audience = tuple[tuple[Pipe, ...], tuple[Pipe, ...]]
 """The connections that get a topic, and the subset that wants only its newest message."""
@@ -126,6 +129,8 @@ class Feeds:
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._is_leaving = self._wants_measurement = False
+        self._unblocked_at = -inf
+        """When the event loop last ran again after it was blocked."""
         self._explained: set[str] = set()
         """The busy topics for which the log has said why they bypass the feeds."""
         self._sent_all_at: dict[MulticastFeed, float] = {}
@@ -151,7 +156,9 @@ class Feeds:
             if is_conflated:
                 for member in members:
                     member.subscriber.conflator.skip(topic.encoded)
-                feed.conflator.offer(topic.encoded, topic.newest_in(frames[-1]), len(frames) * messages - 1)
+                feed.write_newest(
+                    topic.encoded, topic.newest_in(frames[-1]), len(frames) * messages - 1, at_once=at_once
+                )
             elif flags < WAITED and feed.is_full:
                 self._miss(topic, members, len(frames) * messages)
                 continue
@@ -217,14 +224,13 @@ class Feeds:
                 copies.setdefault(topic.name, size * len(topic.pipes))
                 if load > _HEAVY_WRITE:
                     self._admit_early(is_burst=is_repeated, is_large=sum(copies.values()) > _MAX_FIRST_COPIES)
-            for feed in self._feeds:
-                if feed.is_postponed:
-                    feed.note_backlogs()
-            if self._wants_measurement:
-                self._wants_measurement = False
-                self._loop.call_soon(self._eligibility.measure)
-                due = self._loop.time() + _LOOP_CHECK_AFTER
-                self._loop.call_at(due, self._check_loop_after_write, due)
+            if size > _MAX_DUPLICATE:
+                self._admit_newcomers()
+        if self._wants_measurement and self._busy:
+            self._wants_measurement = False
+            self._loop.call_soon(self._eligibility.measure)
+            due = self._loop.time() + _LOOP_CHECK_AFTER
+            self._loop.call_at(due, self._check_loop_after_write, due)
         if self._timer is None:
             self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review)
 
@@ -241,6 +247,13 @@ class Feeds:
                     if must_wait or slot.member.has_joined:
                         feed.admit(slot)
 
+    def _admit_newcomers(self) -> None:
+        """Let a large message wait for those that are just joining a feed, instead of crossing their ports twice."""
+        for feed in self._feeds:
+            for slot in feed.newcomers:
+                if not self._eligibility.has_failed(slot.subscriber):
+                    feed.admit(slot)
+
     def _check_loop_after_write(self, due: float) -> None:
         self._check_loop(due)
         for feed in self._feeds.copy():
@@ -248,6 +261,10 @@ class Feeds:
 
     def _check_loop(self, due: float) -> None:
         if (now := self._loop.time()) > due + _MAX_TIMER_DELAY:
+            if self._unblocked_at <= due < self._unblocked_at + _BLOCKED_AGAIN_WITHIN:
+                for feed in self._feeds.copy():
+                    feed.give_up(Failure.LOOP_BLOCKED)
+            self._unblocked_at = now
             self._eligibility.note_blocked_loop(now, now - due)
 
     def _review(self) -> None:
@@ -326,14 +343,15 @@ class Feeds:
         )
 
     def _groups(self) -> list[tuple[Interface, frozenset[TopicSubscriber]]]:
-        loads, feed_lags, feed_rates = self._heaviest(), dict[Interface, float](), dict[Interface, float]()
+        loads, speeds = self._heaviest(), dict[Interface, FeedSpeed]()
         for feed in self._feeds:
-            feed_lags[feed.link] = min(feed_lags.get(feed.link, inf), feed.lag)
-            if feed.rate < inf:
-                feed_rates[feed.link] = max(feed_rates.get(feed.link, 0.0), feed.rate)
+            lag, rate = speeds.get(feed.link, FeedSpeed())
+            speeds[feed.link] = FeedSpeed(
+                min(lag, feed.lag), max(rate, feed.rate) if feed.rate < inf else rate
+            )
         subscribers = self._table.subscribers
         interested = {subscribers[pipe] for load in loads for pipe in load.topic.pipes if pipe in subscribers}
-        links = self._eligibility.links(interested, feed_lags, feed_rates, self._loop.time())
+        links = self._eligibility.links(interested, speeds, self._loop.time())
         audiences: defaultdict[Interface, list[tuple[set[TopicSubscriber], int]]] = defaultdict(list)
         for topic, size, _ in loads:
             parts: defaultdict[tuple[Interface, bool], set[TopicSubscriber]] = defaultdict(set)

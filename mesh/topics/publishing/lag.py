@@ -5,16 +5,19 @@ from __future__ import annotations
 from collections import deque
 from math import inf
 from time import monotonic_ns
+from typing import NamedTuple
 
 from covey.messaging.pipe import Pipe
 from covey.transports.link import message_size
 from covey.transports.stream import StreamLink
 
-from .conflation import Conflator
+from .conflation import BaseConflator
 from .subscriber import TopicSubscriber
 
 SMALL_BACKLOG = 256 << 10
 """Undelivered bytes that say nothing about a connection's speed."""
+_DOUBTFUL_BACKLOG = 80 << 10
+"""With more undelivered bytes, a connection counts as behind until it has been measured."""
 _TOLERANCE = 0.1
 """Seconds by which a subscriber may be further behind than the best one."""
 _BEHIND, _UNFAIRNESS, _UNFAIRNESS_IF_SLOW = 0.25, 3, 1.5
@@ -25,6 +28,13 @@ _SAMPLES = 3
 _MIN_RATE_SHARE, _MIN_RATE_PERIOD = 0.5, 0.4
 """A connection that skips messages must deliver this part of a feed's rate, measured over this many seconds. One
 that was too slow for a feed must deliver all of it."""
+
+
+class FeedSpeed(NamedTuple):
+    """What a connection must match to be offered a feed: a lag in seconds, and a rate in bytes per second."""
+
+    lag: float = inf
+    rate: float = 0.0
 
 
 def keeps_up(lag: float, best: float, *, was_slow: bool = False) -> bool:
@@ -48,20 +58,27 @@ def backlog_of(pipe: Pipe | None) -> int:
 class LagMeter:
     """The recent lags of a connection or a feed. One that skips messages for `latest` counts as behind."""
 
-    def __init__(self, conflator: Conflator) -> None:
+    def __init__(self, conflator: BaseConflator) -> None:
         self._conflator, self._replaced = conflator, conflator.replaced
         self._samples: deque[float] = deque(maxlen=_SAMPLES)
+        self._skips: deque[bool] = deque(maxlen=_SAMPLES)
 
     def __len__(self) -> int:
         return len(self._samples)
 
     def record(self, lag: float) -> None:
         """Add a sample, in seconds."""
+        self._skips.append(self._conflator.replaced > self._replaced)
         self._samples.append(max(lag, self._skipping_lag()))
         self._replaced = self._conflator.replaced
 
     def _skipping_lag(self) -> float:
         return _BEHIND if self._conflator.replaced > self._replaced else 0.0
+
+    @property
+    def is_skipping(self) -> bool:
+        """Whether it has recently skipped messages for `latest`."""
+        return any(self._skips) or self._conflator.replaced > self._replaced
 
     @property
     def seconds(self) -> float:
@@ -85,17 +102,22 @@ class ConnectionLag:
         """A time, with the bytes delivered and the messages skipped until then."""
         self._max_rate = inf
 
-    def could_take(self, rate: float, now: float, *, was_slow: bool) -> bool:
-        """Return whether its port may be fast enough for a feed that sends `rate` bytes per second.
+    @property
+    def is_skipping(self) -> bool:
+        """Whether the connection has recently skipped messages for `latest`."""
+        return self._meter.is_skipping
 
-        A connection that skips messages for `latest` has a short lag on any port, so only its rate tells.
-        """
+    def could_take(self, rate: float, *, was_slow: bool) -> bool:
+        """Return whether its port may be fast enough for a feed that sends `rate` bytes per second."""
+        return self._max_rate >= (rate if was_slow else _MIN_RATE_SHARE * rate)
+
+    def sample_rate(self, now: float) -> None:
+        """Measure the connection's rate. One that skips messages has a short lag on any port, so only this tells."""
         subscriber, (sampled_at, delivered, skipped) = self._subscriber, self._sample
         if now >= sampled_at + _MIN_RATE_PERIOD and subscriber.pipe is not None:
             self._sample = now, delivered_by(subscriber.pipe), subscriber.conflator.replaced
             is_limited = sampled_at > -inf and subscriber.conflator.replaced > skipped
             self._max_rate = (self._sample[1] - delivered) / (now - sampled_at) if is_limited else inf
-        return self._max_rate >= (rate if was_slow else _MIN_RATE_SHARE * rate)
 
     def measure(self) -> None:
         """Send a SYNC frame if there is a reason to doubt the connection, unless one is still unanswered."""
@@ -118,5 +140,5 @@ class ConnectionLag:
         if not self._meter and waited < _BEHIND:
             if self._is_suspect:
                 return inf
-            waited = _BEHIND if backlog_of(self._subscriber.pipe) > SMALL_BACKLOG else waited
+            waited = _BEHIND if backlog_of(self._subscriber.pipe) > _DOUBTFUL_BACKLOG else waited
         return max(self._meter.seconds, waited)

@@ -116,7 +116,7 @@ class Simulation:
         self._write_output()
 
     def dismiss(self, subscriber):
-        self.sender.dismiss(subscriber.member)
+        self.sender.dismiss(subscriber.member, self.sender.unacknowledged(subscriber.member))
         self._write_output()
         subscriber.member = None
 

@@ -60,7 +60,7 @@ def test_a_dismissed_member_cannot_read_what_is_sent_afterwards():
     revoked = feed.subscribers.pop()
     revoked.run(feed.now + 1)
     before, sent = len(revoked.delivered), len(feed.sent)
-    feed.sender.dismiss(revoked.member, is_connected=False)
+    feed.sender.dismiss(revoked.member, rest=None)
     feed.finish()
     revoked.socket += feed.sent[sent:]
     revoked.run(feed.now)

@@ -136,7 +136,7 @@ async def test_drops_from_a_full_feed_are_counted_at_both_ends(link, monkeypatch
 
 async def test_repairs_that_a_member_does_not_read_end_its_membership(link, monkeypatch, caplog):
     caplog.set_level("INFO", "covey.mesh.topics.multicast")
-    monkeypatch.setattr("covey.mesh.topics.publishing.feed._MAX_URGENT_BYTES", 100_000)
+    monkeypatch.setattr("covey.mesh.topics.publishing.slot._MAX_URGENT_BYTES", 100_000)
     _, subscription = await link.subscribe("t")
     await link.publish_until("t", 1)
     (subscriber,) = link.publisher.table.subscribers.values()
