@@ -4,7 +4,7 @@ import os
 import py_compile
 import sys
 from importlib.machinery import PathFinder
-from importlib.util import cache_from_source, module_from_spec
+from importlib.util import cache_from_source, module_from_spec, spec_from_file_location
 from pathlib import Path
 
 import pytest
@@ -75,6 +75,8 @@ def test_other_packages_are_left_to_importlib(source, tmp_path):
 @pytest.mark.parametrize(("prefix", "finders"), [(None, [CachedFinder]), ("elsewhere", [])])
 def test_it_is_installed_only_if_bytecode_is_in_its_usual_place(prefix, finders):
     with pytest.MonkeyPatch.context() as patch:
+        # pytest has loaded covey with a loader of its own, because covey contains a plugin.
+        patch.setattr(bytecode, "__spec__", spec_from_file_location(NAME, bytecode.__file__))
         patch.setattr(sys, "meta_path", installed := [])
         patch.setattr(sys, "pycache_prefix", prefix)
         bytecode.install()

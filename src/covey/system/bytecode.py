@@ -60,7 +60,8 @@ def _find_cached(name: str, folder: str, stem: str) -> ModuleSpec | None:
         return None
     loader = _CachedLoader(name, source)
     loader.code = marshal.loads(memoryview(data)[_HEADER.size :])
-    _imp._fix_co_filename(loader.code, source)  # The installation may have moved since it was compiled.
+    # The installation may have moved since it was compiled, and tracebacks need the current path.
+    _imp._fix_co_filename(loader.code, source)  # type: ignore[attr-defined]
     spec = ModuleSpec(name, loader, origin=source)
     spec.has_location, spec.cached = True, cached
     return spec
