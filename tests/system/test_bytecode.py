@@ -46,6 +46,14 @@ def test_a_module_equals_the_one_that_importlib_loads(source, tmp_path):
     assert describe(CachedFinder.find_spec(NAME, path)) == describe(PathFinder.find_spec(NAME, path))
 
 
+def test_a_package_hides_a_module_that_an_upgrade_left_behind(tmp_path):
+    (tmp_path / "sample").mkdir()
+    for path in (tmp_path / "sample.py", package := tmp_path / "sample/__init__.py"):
+        path.write_text("")
+        compile_source(path, py_compile.PycInvalidationMode.TIMESTAMP)
+    assert CachedFinder.find_spec(NAME, [str(tmp_path)]).origin == str(package)
+
+
 def change_size(source):
     status = source.stat()
     source.write_text("def answer():\n    return 22\n")
@@ -58,6 +66,7 @@ CHANGES = {
     "no source": Path.unlink,
     "no bytecode": lambda source: Path(cache_from_source(source)).unlink(),
     "empty bytecode": lambda source: Path(cache_from_source(source)).write_bytes(b""),
+    "truncated bytecode": lambda source: os.truncate(cache_from_source(source), 40),
     "hash-based bytecode": lambda source: compile_source(source, py_compile.PycInvalidationMode.CHECKED_HASH),
 }
 

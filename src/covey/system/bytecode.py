@@ -42,8 +42,10 @@ class CachedFinder:
         if not path or not name.startswith("covey."):
             return None
         leaf = name.rpartition(".")[2]
-        spec = _find_cached(name, path[0], leaf)
-        if spec is None and (spec := _find_cached(name, folder := path[0] + os.sep + leaf, "__init__")):
+        folder = path[0] + os.sep + leaf
+        if not os.access(folder, os.F_OK):  # A package hides a module of the same name.
+            return _find_cached(name, path[0], leaf)
+        if spec := _find_cached(name, folder, "__init__"):
             spec.submodule_search_locations = [folder]
         return spec
 
@@ -59,15 +61,19 @@ def _find_cached(name: str, folder: str, stem: str) -> ModuleSpec | None:
     if not data.startswith(_HEADER.pack(MAGIC_NUMBER, 0, int(status.st_mtime) & 0xFFFFFFFF, status.st_size)):
         return None
     loader = _CachedLoader(name, source)
-    loader.code = marshal.loads(memoryview(data)[_HEADER.size :])
-    # The installation may have moved since it was compiled, and tracebacks need the current path.
-    _imp._fix_co_filename(loader.code, source)  # type: ignore[attr-defined]
+    try:
+        loader.code = marshal.loads(memoryview(data)[_HEADER.size :])
+        # The installation may have moved since it was compiled, and tracebacks need the current path.
+        _imp._fix_co_filename(loader.code, source)  # type: ignore[attr-defined]
+    except (EOFError, TypeError, ValueError):
+        return None
     spec = ModuleSpec(name, loader, origin=source)
     spec.has_location, spec.cached = True, cached
     return spec
 
 
 def install() -> None:
-    """Use the finder from now on, unless this interpreter loads or caches modules in an unusual way."""
-    if type(__spec__.loader) is SourceFileLoader and not sys.flags.optimize and sys.pycache_prefix is None:
+    """Use the finder from now on, unless this interpreter traces imports, or keeps bytecode elsewhere."""
+    is_unusual = sys.flags.optimize or sys.flags.verbose or sys.pycache_prefix is not None
+    if type(__spec__.loader) is SourceFileLoader and not is_unusual:
         sys.meta_path.insert(0, CachedFinder)
