@@ -127,16 +127,20 @@ class Ledger:
         return is_new
 
     def admit_will(self, message: TopicMessage[Any]) -> bool:
-        """Return whether to deliver last words: not if another node has replaced their author's value."""
+        """Return whether to deliver the last words of a peer that died, and record them if so."""
+        if self.supersedes_will(message):
+            return False
+        self._note_substitute(message, self._states.get(hash(message.topic)))
+        return True
+
+    def supersedes_will(self, message: TopicMessage[Any]) -> bool:
+        """Return whether another live node keeps a value that is newer than last words, or replaced their author's."""
         state = self._states.get(hash(message.topic))
-        if (
+        return (
             state is not None
             and self._is_taken_over(state, message)
-            and message.publisher.uuid in state.predecessors
-        ):
-            return False
-        self._note_substitute(message, state)
-        return True
+            and (message.publisher.uuid in state.predecessors or message.sent < state.sent)
+        )
 
     def substitute_times(self, publisher: UUID, position: int) -> list[int]:
         """Return the timestamps of a publisher's current values that came from keepers and are after a position."""

@@ -14,6 +14,7 @@ Kinds from 48 on belong to multicast (`multicast/wire.py`).
     KEPT       3  subscription(4) MESSAGE                       a kept value
     RECENT    10  subscription(4) MESSAGE or BLOCK              from the replay buffer
     WILL       7  MESSAGE                                       to be delivered if the publisher is lost
+    LEAVING   42  time(8)                                       the messages after this time are last words
     CURRENT    4  subscription(4) more(1)                       ends the catch-up; `more` if COMPLETE will follow
     STORED     9  subscription(4) uuid(16) length(1) name       a value from a keeper
                   sent(8) MESSAGE
@@ -144,6 +145,7 @@ class Kind(enum.IntEnum):
     ASK_TOTALS = 39
     BUNDLE = 40
     TOTALS = 41
+    LEAVING = 42
     EXACT = 46
     SYNCHRONIZED = 47
     OFFER = 48

@@ -1,0 +1,78 @@
+"""The last words of a program that leaves do not replace the value of its successor, however late they arrive."""
+
+import asyncio
+
+import pytest
+
+from tests.simulation import TCP, simulated
+
+pytestmark = pytest.mark.integration
+
+
+async def start_robot(host, value):
+    robot = await host.start_node()
+    await robot.run(robot.node.last_words("status", "offline", always=True))
+    await robot.run(robot.node.last_words("alarms", f"{value} has ended", always=True))
+    await robot.run(robot.node.publish("status", value, keep=True))
+    return robot
+
+
+async def watch(host, **options):
+    """Return a process, and the values that it receives on each topic."""
+    watcher, values = await host.start_node(), {"status": [], "alarms": []}
+
+    async def read():
+        async for message in watcher.node.subscribe("", **options):
+            values[message.topic].append(message.value)
+
+    watcher.run(read())
+    await asyncio.sleep(3)
+    return watcher, values
+
+
+@pytest.mark.parametrize("latest", [False, True])
+@simulated
+async def test_last_words_that_an_outage_delays_do_not_replace_a_successors_value(world, latest):
+    lan = world.link()
+    first = await start_robot(world.host("first", lan), "first")
+    watcher, values = await watch(world.host("watcher", lan), latest=latest)
+    with world.cut(first.host, watcher.host, protocol=TCP):
+        await first.exit()
+        await start_robot(world.host("second", lan), "second")
+        await asyncio.sleep(1)
+        assert values == {"status": ["first", "second"], "alarms": []}
+    await asyncio.sleep(20)
+    assert values == {"status": ["first", "second"], "alarms": ["first has ended"]}
+
+
+@pytest.mark.parametrize("is_replayed", [False, True])
+@pytest.mark.parametrize("has_successor", [False, True])
+@simulated
+async def test_a_program_may_leave_after_its_successor_has_started(world, has_successor, is_replayed):
+    lan = world.link()
+    first = await start_robot(world.host("first", lan), "first")
+    _, values = await watch(world.host("watcher", lan))
+    if has_successor:
+        await start_robot(world.host("second", lan), "second")
+        await asyncio.sleep(3)
+    if is_replayed:  # After `wait=True`, a node that leaves waits for subscribers that are reconnecting.
+        await first.run(first.node.publish("alarms", "test", wait=True))
+        first.host.reset_connections()
+    await first.exit()
+    await asyncio.sleep(5)
+    assert values["status"] == ["first", "second" if has_successor else "offline"]
+    assert values["alarms"][-1] == "first has ended"
+
+
+@simulated
+async def test_only_last_words_are_discarded_and_only_for_a_kept_value(world):
+    lan = world.link()
+    first, second = [await start_robot(world.host(name, lan), name) for name in ("first", "second")]
+    watcher, values = await watch(world.host("watcher", lan))
+    with world.cut(first.host, watcher.host, protocol=TCP):
+        await first.run(first.node.publish("status", "offline"))
+        await first.exit()
+        await second.run(second.node.publish("alarms", "newer"))
+    await asyncio.sleep(20)
+    assert values["status"].count("offline") == 1
+    assert values["alarms"] == ["newer", "first has ended"]
