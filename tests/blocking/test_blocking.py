@@ -341,6 +341,30 @@ def test_ctrl_c_ends_the_waits_of_all_threads() -> None:
 
 
 @pytest.mark.integration
+def test_after_ctrl_c_a_node_finishes_leaving_although_its_threads_end_first(tmp_path: Path) -> None:
+    covey.Secret.generate().save(path := tmp_path / "secret")
+    with covey.Node("b", secret=covey.Secret.load(path), interface="lo") as node, node.events() as events:
+        run(
+            f"""
+            import threading, time
+            from covey.mesh import preload
+            import covey.blocking as covey
+            for name in preload.CONNECTING + preload.PROTECTED + preload.MDNS:  # as in the test above
+                __import__(name)
+            node = covey.Node("a", secret=covey.Secret.load({str(path)!r}), interface="lo").open()
+            node.wait_for_peers(1)
+            threading.Thread(target=list, args=(node.subscribe().open(),)).start()
+            print("ready", flush=True)
+            while True:
+                time.sleep(0.1)
+            """,
+            interrupt=True,
+            expected=-signal.SIGINT,
+        )
+        assert next(event for event in events if isinstance(event, covey.Exited)).reason == "goodbye"
+
+
+@pytest.mark.integration
 def test_a_program_ends_quietly_while_a_daemon_thread_waits() -> None:
     run(
         """

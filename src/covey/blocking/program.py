@@ -11,6 +11,7 @@ import sys
 import threading
 import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator
+from contextlib import suppress
 from functools import partial
 from time import monotonic
 from typing import Any, Final, TypeVar, TypeVarTuple
@@ -56,6 +57,7 @@ class Program(Loop):
         """Open objects that are no longer referenced, by label."""
         self._tasks: set[asyncio.Task[Any]] = set()
         self._has_posts = False
+        self._ending = threading.Lock()
         self.bursts = BurstPredictor()
         self.hand_to_helper()  # other event loops may use it before any thread does
         threading.Thread(target=self._watch_main_thread, name="covey exit watcher", daemon=True).start()
@@ -76,12 +78,11 @@ class Program(Loop):
 
     def end_program(self) -> None:
         """Close all open objects, and end the waits of all threads. Called when the program ends."""
-        if self.is_usable:
-            self.is_usable = False  # set first, so that waiting threads end without an error
-            try:
+        # After Ctrl-C, the exit watcher gets here first. Python must not shut down before that daemon has finished.
+        with suppress(KeyboardInterrupt, asyncio.CancelledError), self._ending:
+            if self.is_usable:
+                self.is_usable = False  # set first, so that waiting threads end without an error
                 self.run(self._close_all)
-            except (KeyboardInterrupt, asyncio.CancelledError):
-                return
 
     def run_in_executor(
         self,
