@@ -88,7 +88,6 @@ def pytest_configure(config: pytest.Config) -> None:
     # Without cached bytecode, every program that a test starts would compile covey again.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     sys.dont_write_bytecode = False
-    config.option.rerun_show_tracebacks = True  # A retry must not hide why the first attempt failed.
     config.stash[_stderr] = os.dup(2)  # pytest captures descriptor 2 while tests run.
     # Shells make background jobs ignore Ctrl-C.
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -161,7 +160,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Iterator[None]:
-    """Assign tiers before `-m` selects tests, and retry only tests that start third-party programs."""
+    """Assign tiers before `-m` selects tests."""
     selected, deselected = [], []
     unit_only = _runs_unit_tier(config)
     for item in items:
@@ -173,8 +172,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         )
         if is_integration:
             item.add_marker(pytest.mark.integration)
-        if "interop" in markers and config.pluginmanager.hasplugin("rerunfailures"):
-            item.add_marker(pytest.mark.flaky(reruns=1))
         (deselected if is_integration and unit_only else selected).append(item)
     config.hook.pytest_deselected(items=deselected)
     if hasattr(config, "workerinput"):
