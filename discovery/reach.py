@@ -84,7 +84,8 @@ def is_reachable(endpoint: object) -> bool:
         address = parse_tcp(endpoint, for_bind=False)
     except EndpointError:
         return False
-    if address.is_numeric:
+    # Most addresses are plain IPv4 unicast ones, and parsing them again is slow.
+    if address.is_numeric and (":" in address.host or not 0 < int(address.host.partition(".")[0]) < 224):
         ip = ip_address(address.host)
         if ip.is_multicast or ip.is_unspecified or ip == _LIMITED_BROADCAST:
             return False

@@ -12,6 +12,8 @@ from covey.discovery.medium import Announcement, DiscoverySource, SightingSink
 from covey.values import Value
 
 if TYPE_CHECKING:
+    import asyncio
+
     from covey.discovery.announce.wire import AnnouncementSealing as AnnouncementSeal
     from covey.discovery.beacon.codec import BeaconCodec
     from covey.discovery.beacon.udp import Datagram
@@ -28,10 +30,8 @@ if TYPE_CHECKING:
 class MediaCodecs(Protocol):
     """A codec factory. Each backend has its own codecs, whose sequence numbers start at Unix time in microseconds."""
 
-    @property
-    def key_version(self) -> bytes:
-        """Changes when the mesh starts to seal with another secret. Stored records must then be renewed."""
-        return b""
+    rekeyed: asyncio.Event
+    """Set when the mesh starts to seal with another secret. The node clears it, and renews its stored records."""
 
     def beacons(self) -> BeaconCodec:
         """Return a codec for datagrams, mDNS, gossip and introductions."""

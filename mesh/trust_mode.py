@@ -6,6 +6,7 @@ key is accepted. Only modes know the mechanism that protects connections.
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeAlias
@@ -46,6 +47,7 @@ class Trust(MediaCodecs, ABC):
     """Whether members send each other a list: the revocations, or the next secret."""
 
     def __init__(self) -> None:
+        self.rekeyed = asyncio.Event()
         self.generation = 0
         """Changes whenever permissions may have changed."""
         self.may_claim: Callable[[UUID, bytes], bool] = lambda _uuid, _key: True

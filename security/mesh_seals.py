@@ -131,7 +131,9 @@ class AnnouncementSealer(_Sealer):
 
     def open(self, data: bytes, location: bytes = b"") -> bytes | None:
         """Return the body, or None if the datagram is from another mesh."""
-        padded = super().open(data, location) if is_sealed_announcement(data) else None
+        if not is_sealed_announcement(data):
+            return None
+        padded = self._key.open(data[_CONTENT_OFFSET:], self._magic + location, data[4:_CONTENT_OFFSET])
         if padded is None:
             return None
         end = _LENGTH_SIZE + int.from_bytes(padded[:_LENGTH_SIZE], "big")

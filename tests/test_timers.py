@@ -1,4 +1,4 @@
-"""A timer that is never postponed."""
+"""A timer that is postponed only on request."""
 
 from __future__ import annotations
 
@@ -30,3 +30,16 @@ async def test_lateness_is_remembered(tolerance: float, *, is_late: bool) -> Non
         await called.wait()
     assert timer.was_late(within=3600.0) == is_late
     assert not timer.was_late(within=0.0)
+
+
+async def test_a_timer_can_be_moved_both_ways_until_it_is_due() -> None:
+    timer, now = EarliestTimer(lambda: None), asyncio.get_running_loop().time()
+    for due in (now + 3600, now + 7200, now + 1800):
+        timer.move(due)
+        assert timer.handle is not None
+        assert timer.handle.when() == due
+    timer.move(-inf)
+    handle = timer.handle
+    timer.move(now + 3600)
+    assert timer.handle is handle
+    timer.cancel()

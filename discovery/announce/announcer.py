@@ -63,6 +63,7 @@ class Announcer:
     Attributes:
         is_open: whether the mesh has no secret, and plain beacons are sent too.
         census: which members a new node has yet to find.
+        reports: the reports that have yet to be broadcast.
         discarded: the number of datagrams that were damaged, foreign, old or unexpected.
         replayed: an optional callback that receives the source of each replayed datagram.
         on_heal: called with the time when several lost nodes are back, which suggests that a partition has healed.
@@ -93,7 +94,7 @@ class Announcer:
         self._returned, self._dropped_by = Quorum(), Quorum()
         self._rejoin_limit = TokenBucket(*_REJOIN_LIMIT)
         self._off_ring: set[UUID] = set()
-        self._reports: list[tuple[UUID, Suspicion]] = []
+        self.reports: list[tuple[UUID, Suspicion]] = []
         self._uuid = uuid
         self._raw = uuid.bytes
         self._sealing = sealing
@@ -111,7 +112,7 @@ class Announcer:
         self._departed = DepartedNodes(_MAX_KNOWN)
         self._outgoing: list[tuple[Place, bytes]] = []
         self._content = b""
-        self._flags = 0
+        self._flags = self._census_room = 0
         self._room = wire.MAX_BODY
         self._transmit: Callable[[], None] | None = None
         self._repeat: Callable[[], None] | None = None
@@ -122,7 +123,7 @@ class Announcer:
 
     def transmit(self) -> None:
         """Send the datagrams that other methods have queued."""
-        if (self._outgoing or self._reports) and self._transmit is not None:
+        if (self._outgoing or self.reports) and self._transmit is not None:
             self._transmit()
 
     def repeat(self) -> None:
@@ -202,12 +203,14 @@ class Announcer:
         if advertisement == self.advertisement:
             return
         self.advertisement = advertisement
+        self.listener.advertising(advertisement)
         content = wire.encode_advertisement(advertisement, self._room)
         self._flags = 0 if content is not None else wire.PARTIAL
         if content is None:
             essentials = replace(advertisement, headers={}, groups=(), services=())
             content = wire.encode_advertisement(essentials, self._room)
         self._content = content or b""
+        self._census_room = wire.census_room(self._content, self._room)
 
     def announcement(self, now: float) -> bytes:
         """Return the next datagram to broadcast."""
@@ -267,11 +270,11 @@ class Announcer:
                 recipient, wire.KIND_REPORT, wire.encode_reference(uuid.bytes, suspicion.value), now
             )
         if broadcast:
-            self._reports.append((uuid, suspicion))
+            self.reports.append((uuid, suspicion))
 
     def reports_to_broadcast(self, copies: int, now: float) -> list[list[bytes]]:
         """Return `copies` datagrams for each queued report, and clear the queue. None looks like a replay."""
-        reports, self._reports = self._reports, []
+        reports, self.reports = self.reports, []
         return [[self.sealed_report(*report, now) for _ in range(copies)] for report in reports]
 
     def sealed_report(self, uuid: UUID, suspicion: Suspicion, now: float) -> bytes:
@@ -349,21 +352,25 @@ class Announcer:
             return
         try:
             notice = wire.decode_notice(body)
-            if notice.uuid != self._uuid:
+            if notice.uuid.int != self._uuid.int:
                 self._handle_notice(notice, place, now)
         except ProtocolError:
             self.discarded += 1
 
     def _is_repetition(self, body: bytes, place: Place, now: float) -> bool:
-        """Fast path for a known node's unchanged announcement; return False for anything else."""
+        """Fast path for a known node's unchanged announcement or ping; return False for anything else."""
         known = self._raw_known.get(body[wire.UUID_AT])
-        sequence = wire.repetition(body, known.content) if known is not None else 0
-        if known is None or sequence <= known.highest or place.host != known.place.host:
+        if known is None or (sequence := wire.repetition(body, known.content)) <= known.highest:
+            return False
+        if place.relay is not None or place.host != known.place.host or place.port != known.place.port:
             return False
         known.accept(sequence, now)
-        known.seen_at = now
-        known.is_off_link = False
+        is_ping = body[1] == WANTS_REPLY
+        known.seen_at, known.is_off_link = now, known.is_off_link and is_ping
         self.listener.heard(known.uuid, None, partial=False)
+        if is_ping and self._reply_limit.take(now):
+            self.census.drop_request(known.uuid)
+            self._send_advertisement(known.uuid, known.place, 0, body[wire.TOKEN_AT], now)
         return True
 
     def _handle_notice(self, notice: Notice, place: Place, now: float) -> None:
@@ -584,11 +591,10 @@ class Announcer:
         return known is not None
 
     def _send_advertisement(self, uuid: UUID, place: Place, flags: int, echo: bytes, now: float) -> None:
-        flags, content, token = flags | self._flags, self._content, self._tokens.current(now)
-        if flags & WANTS_REPLY and self._timed.get(uuid.int, (NO_TOKEN,))[0] != token:
+        flags, content = flags | self._flags, self._content
+        if flags & WANTS_REPLY and (token := self._tokens.current(now)) not in self._timed.get(uuid.int, ()):
             self._timed[uuid.int] = token, now
-        room = wire.census_room(content, self._room)
-        if echo != NO_TOKEN and (census := self.census.census_for(uuid, place, room, now)):
+        if echo != NO_TOKEN and (census := self.census.census_for(uuid, place, self._census_room, now)):
             flags, content = flags | wire.HAS_CENSUS, content + wire.encode_census(census)
         self._post(uuid, place, self._body(wire.KIND_ADVERTISEMENT, flags, echo, content, now))
 

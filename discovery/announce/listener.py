@@ -18,6 +18,9 @@ class AnnouncementListener:
         """
         return True
 
+    def advertising(self, own: Advertisement) -> None:
+        """Handle a change of this node's advertisement."""
+
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Handle the new address of a known node."""
 

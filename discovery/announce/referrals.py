@@ -20,13 +20,15 @@ from .announcer import Announcer
 _STAGGER_ABOVE, _STAGGER = 100, 0.005
 """A node with at most this many peers queries immediately. With each further one, it waits up to this many seconds
 longer, so that a newcomer is not flooded; usually the newcomer queries first."""
+_OWNER_DELAY = 0.3
+"""Extra seconds before a new node's open port is asked for its owner. The node is often just busy meeting everyone."""
 _MIN_SCAN_INTERVAL = 0.05
 
 
 class _Referral(Struct):
     sighting: Sighting
     place: Place
-    accepts_connections: bool = False
+    open_at: str | None = None
 
 
 class Referrals:
@@ -37,11 +39,9 @@ class Referrals:
     """
 
     def __init__(self, announcer: Announcer, phase: float) -> None:
-        self._announcer = announcer
-        self._phase = phase
-        self._waiting = announcer.retries.referral
-        self._unchecked = announcer.retries.referral_port
-        self._queried = announcer.retries.referral_reply
+        self._announcer, self._phase, kinds = announcer, phase, announcer.retries
+        self._waiting, self._queried = kinds.referral, kinds.referral_reply
+        self._unchecked = kinds.referral_port
 
     def take(self, sighting: Sighting, now: float) -> bool:
         """Handle the report of an unknown node; return False if we must connect to it."""
@@ -65,15 +65,25 @@ class Referrals:
         referral: _Referral | None = self._queried.subject(uuid) or self._waiting.subject(uuid)
         return referral.sighting.via if referral is not None else None
 
-    def to_check(self, now: float) -> list[tuple[Sighting, Place]]:
-        """Return the nodes that have not answered promptly, each once, so that their TCP ports are checked."""
+    def to_check(self, now: float) -> list[Sighting]:
+        """Return the nodes that have not answered promptly, so that their TCP ports are checked."""
         due: list[_Referral] = self._unchecked.finish_due(now)
-        return [(one.sighting, one.place) for one in due if not self._announcer.knows(one.sighting.uuid, now)]
+        return [one.sighting for one in due if not self._announcer.knows(one.sighting.uuid, now)]
 
-    def accepts_connections(self, sighting: Sighting) -> None:
+    def port_open(self, sighting: Sighting, now: float) -> None:
         """Record that the TCP port of a node which is being queried is open."""
         if (referral := self._queried.subject(sighting.uuid)) is not None:
-            referral.sighting, referral.accepts_connections = sighting, True
+            if not self.doubts_owner(sighting):
+                self._plan_check(referral, now + _OWNER_DELAY)
+            referral.sighting, referral.open_at = sighting, sighting.endpoint
+
+    def is_open(self, sighting: Sighting) -> bool:
+        """Whether the TCP port at this endpoint has been found open since the node was queried."""
+        return (one := self._queried.subject(sighting.uuid)) is not None and one.open_at == sighting.endpoint
+
+    def doubts_owner(self, sighting: Sighting) -> bool:
+        """Whether a check also asks who owns the port. For a new node, that is left to a second check."""
+        return self.is_open(sighting) or self._announcer.has_met(sighting.uuid)
 
     def handle_timeout(self, now: float) -> list[Sighting]:
         """Query the nodes that are due; return the sightings of those that we must connect to."""
@@ -82,7 +92,7 @@ class Referrals:
             referral, is_known = self._queried.subject(uuid), self._announcer.knows(uuid, now)
             # After a network failure, every node that replied before is silent. Only an open TCP port shows
             # that this one is alive. If it misses a second round, too, it is not just busy: UDP is blocked.
-            may_live = referral.accepts_connections or not self._announcer.has_met(uuid)
+            may_live = referral.open_at is not None or not self._announcer.has_met(uuid)
             may_answer = may_live and (rounds == 1 or not self._announcer.has_met(uuid))
             if is_known or not may_answer or not self._query(referral, now):
                 self._queried.cancel(uuid)

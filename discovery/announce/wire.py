@@ -66,7 +66,8 @@ HAS_CENSUS = 32
 BEHIND = 1 << 8
 """Not on the wire: the sender is a member without the newest revocation list, so it cannot read our datagrams."""
 
-UUID_AT, SEQUENCE_AT, ECHO_AT, CONTENT_AT = slice(2, 18), slice(18, 26), slice(34, 42), 42
+UUID_AT, SEQUENCE_AT, TOKEN_AT, ECHO_AT = slice(2, 18), slice(18, 26), slice(26, 34), slice(34, 42)
+CONTENT_AT = 42
 """Offsets in the body (see the top of this file)."""
 
 QUERY_LIMIT = (500.0, 600.0)
@@ -84,7 +85,7 @@ _ID_AND_NUMBER, _MAX_NUMBER = Struct("!16sI"), 0xFFFFFFFF
 _SHORT = Struct("!H")
 _CENSUS_END = Struct("!HB")
 _CENSUS_FLAGS = WANTS_CENSUS | USES_SEVERAL_LINKS
-_UNSOLICITED = tuple(bytes((KIND_ADVERTISEMENT, flags)) for flags in (0, WANTS_CENSUS, _CENSUS_FLAGS))
+_ROUTINE = tuple(bytes((KIND_ADVERTISEMENT, one)) for one in (0, WANTS_REPLY, WANTS_CENSUS, _CENSUS_FLAGS))
 _NO_KEY = bytes(32)
 _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 _BEACON, _GOODBYE = 22, bytes(2)
@@ -244,8 +245,8 @@ def _encode_flags(advertisement: Advertisement) -> bytes:
 
 
 def repetition(body: bytes, content: bytes) -> int:
-    """Return the sequence of a complete advertisement with this content that neither asks nor answers, else -1."""
-    if not body.startswith(_UNSOLICITED) or body[CONTENT_AT:] != content or body[ECHO_AT] != NO_TOKEN:
+    """Return the sequence of a complete announcement or ping with this content, else -1."""
+    if body[ECHO_AT] != NO_TOKEN or not body.startswith(_ROUTINE) or body[CONTENT_AT:] != content:
         return -1
     return int.from_bytes(body[SEQUENCE_AT], "big")
 

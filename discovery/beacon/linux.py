@@ -69,6 +69,7 @@ class LinuxSocket(UdpSocket):
         super().__init__(family, port, own, [(socket.SOL_SOCKET, _SO_RXQ_OVFL), reports_interface])
         if family == 4:
             self._socket.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)
+        self._read_ancillary([])
 
     def block_sources(self, sources: Sequence[str]) -> None:
         """Drop most datagrams from these addresses in the kernel; an empty sequence removes the filter."""
@@ -113,14 +114,19 @@ class LinuxSocket(UdpSocket):
             data, ancillary, _, address = self._socket.recvmsg(MAX_DATAGRAM_SIZE, _ANCILLARY)
         except BlockingIOError:
             return None
-        index, mode = 0, Mode.MULTICAST_V6 if self._is_ipv6 else Mode.BROADCAST
+        if ancillary != self._ancillary:  # Most datagrams arrive in the same way as the previous one.
+            self._read_ancillary(ancillary)
+        return Datagram(data, address[0].partition("%")[0], address[1], self._index, self._mode)
+
+    def _read_ancillary(self, ancillary: list[tuple[int, int, bytes]]) -> None:
+        self._ancillary, self._index = ancillary, 0
+        self._mode = Mode.MULTICAST_V6 if self._is_ipv6 else Mode.BROADCAST
         for _, kind, content in ancillary:  # option types are unique across levels
             if kind == _SO_RXQ_OVFL and len(content) >= _OVERRUN.size:
                 (self.overrun,) = _OVERRUN.unpack_from(content)
             elif kind == _IP_PKTINFO and len(content) >= _PKTINFO.size:
-                index, _, destination = _PKTINFO.unpack_from(content)
+                self._index, _, destination = _PKTINFO.unpack_from(content)
                 if _FIRST_GROUP <= destination[0] <= _LAST_GROUP:
-                    mode = Mode.MULTICAST_V4
+                    self._mode = Mode.MULTICAST_V4
             elif kind == _IPV6_PKTINFO and len(content) >= _PKTINFO6.size:
-                index = _PKTINFO6.unpack_from(content)[1]
-        return Datagram(data, address[0].partition("%")[0], address[1], index, mode)
+                self._index = _PKTINFO6.unpack_from(content)[1]

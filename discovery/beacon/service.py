@@ -116,8 +116,7 @@ class BeaconService:
         self._core = BeaconCore(announcement, codec or OpenBeacons(), settings)
         self._sink = sink
         self._phase = phase_of(announcement.uuid)
-        self._pins = tuple(interfaces)
-        self._modes = modes
+        self._pins, self._modes = tuple(interfaces), modes
         self._routes: tuple[Route, ...] = ()
         self._listen_routes: tuple[Route, ...] = ()
         """Routes on which this node only listens and answers, for IPv6-only nodes and nodes in containers."""
@@ -137,7 +136,7 @@ class BeaconService:
         self._watch: InterfaceWatch | None = None
         self._watch_later = EarliestTimer(self._watch_host)
         self._bridge_timer = EarliestTimer(self._query_bridges)
-        self._timer = EarliestTimer(self._on_timer)
+        self._timer, self._check_at = EarliestTimer(self._on_timer), inf
         self._sleep: SleepDetector | None = None
         self._has_no_network = False
 
@@ -323,16 +322,18 @@ class BeaconService:
     def _read_delay(self) -> float:
         """Return how many seconds reads may be delayed: less during churn, and 0 in small meshes."""
         core, now = self._core, self._clock()
-        if core.node_count != self._node_count:
-            self._node_count, self._changed_at = core.node_count, now
+        if (count := core.node_count) != self._node_count:
+            self._node_count, self._changed_at = count, now
         if core.is_stretched and now >= self._changed_at + self._calm_after:
-            if core.node_count < _MIN_BATCHED_RATE * core.interval and core.is_all_on_ring:
+            if count < _MIN_BATCHED_RATE * core.interval and core.is_all_on_ring:
                 return 0.0
             return min(_MAX_READ_DELAY_FRACTION * core.interval, _MAX_READ_DELAY)
-        return _LARGE_MESH_READ_DELAY if core.node_count >= _LARGE_MESH else 0.0
+        return _LARGE_MESH_READ_DELAY if count >= _LARGE_MESH else 0.0
 
     def _on_timer(self) -> None:
         now = self._clock()
+        # The failure detector wakes the process at this phase of each second anyway.
+        self._check_at = floor(now - self._phase + _SUSPEND_CHECK_INTERVAL) + self._phase
         with contained("the beacon timer"):
             if self._sleep is not None and self._sleep.slept():
                 self._use_routes(self._plan_or_wait())
@@ -342,21 +343,17 @@ class BeaconService:
                     self._announcer.handle_timeout(now)
                 self._transmit()
         if self._timer.handle is None:
-            self._wake_at(now + _ERROR_RETRY_DELAY, now)
+            self._timer.set(now + _ERROR_RETRY_DELAY)
 
     def _transmit(self) -> None:
-        self._core.broadcast_reports(now := self._clock())
-        for route, datagram in self._core.datagrams_to_send():
+        core, announcer, retry_at = self._core, self._announcer, inf
+        if announcer is not None and announcer.reports:
+            core.broadcast_reports(self._clock())
+        for route, datagram in core.datagrams_to_send():
             if not self._sockets.send(datagram, route):
-                self._core.send_failed()
-        deadline = self._core.next_timeout()
-        if self._announcer is not None:
-            for place, datagram in self._announcer.datagrams_to_send():
+                core.send_failed()
+        if announcer is not None:
+            for place, datagram in announcer.datagrams_to_send():
                 self._sockets.answer(datagram, place)
-            deadline = min(deadline, self._announcer.next_timeout())
-        self._wake_at(deadline, now)
-
-    def _wake_at(self, deadline: float, now: float) -> None:
-        # The failure detector wakes the process at this phase of each second anyway.
-        check_at = floor(now - self._phase + _SUSPEND_CHECK_INTERVAL) + self._phase
-        self._timer.set(min(deadline, check_at))
+            retry_at = announcer.next_timeout()
+        self._timer.set(min(core.next_timeout(), retry_at, self._check_at))

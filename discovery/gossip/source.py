@@ -178,6 +178,10 @@ class GossipSource:
     def _publish(self, node: Announcement, host: str) -> None:
         self._core.publish(*self._codec.encode(node, host), self._now(), _TTL)
 
+    def has_own_tuple(self, uuid: UUID) -> bool:
+        """Whether a node is known to have published its latest tuple itself."""
+        return (key := self.reporter.key_of(uuid)) is not None and self._codec.is_self_published(key)
+
     def keep_published(
         self, uuid: UUID, endpoint: str, public_key: bytes | None, *, may_register: bool
     ) -> None:
@@ -188,7 +192,7 @@ class GossipSource:
                 another node's work, so it is watched, and taken over when its refreshes stop.
         """
         key, now = self.reporter.key_of(uuid), self._now()
-        if key is not None and self._codec.is_self_published(key):
+        if self.has_own_tuple(uuid):
             self._stop_sharing(uuid)
             return
         if key is not None and uuid not in self._shared:
@@ -254,7 +258,7 @@ class GossipSource:
 
     def _advertise_upstream(self) -> None:
         """Name our current hubs in the handshake with future clients."""
-        if self._router is not None:
+        if self._router is not None and self._router.metadata[hubs.UPSTREAM] != self._hubs.upstream:
             self._router.metadata = self._router.metadata | {hubs.UPSTREAM: self._hubs.upstream}
 
     async def _follow_interfaces(self) -> None:

@@ -212,8 +212,7 @@ class PeerDriver(MembershipHost, ABC):
             self.process_actions()
         else:  # Most datagrams only postpone the timer.
             self.announcer.transmit()
-            self.timer.postpone(due := self._next_timeout())
-            self.timer.set(max(due, self.clock()))
+            self.timer.move(self._next_timeout())
 
     def set_timer(self) -> None:
         self.timer.set(max(self._next_timeout(), self.clock()))

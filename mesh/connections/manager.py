@@ -248,7 +248,7 @@ class Connections(PeerDriver):
     def lacks_relay(self) -> bool:
         """Whether a connection to a peer was relayed by a hub that has exited."""
         relays = (relay.uuid for record in self.table.peers.values() for relay in record.path.relays.values())
-        return any(hub != self._config.uuid and hub not in self.table for hub in relays if hub)
+        return self.is_open and any(hub != self.table.own and hub not in self.table for hub in relays if hub)
 
     def as_events(self) -> list[Event]:
         """Return the current peers as synthetic events, for late readers."""

@@ -74,14 +74,14 @@ class PeerExchange:
     def __init__(
         self, context: DiscoveryContext, announcement: Announcement, sighted: SightingSink, *, asks_hubs: bool
     ) -> None:
-        self._context = context
+        self._context, self._sighted, self._asks_hubs = context, sighted, asks_hubs
         self._announcement = replace(announcement, announcer=None)
-        self._sighted = sighted
-        self._asks_hubs = asks_hubs
         self._sources: dict[GossipSource, bool] = {}
         """Each source, and whether its hub is on the link. Such a hub finds its neighbours itself."""
         self._peers: dict[UUID, tuple[Peer, float]] = {}
         """Each peer as it entered, and the loop time until which it may register itself."""
+        self._registered: set[UUID] = set()
+        """The peers that keep their own tuples alive, and so need no further checks."""
         self._timer = EarliestTimer(self._reconcile)
         self._on_link_hubs: dict[UUID, str] = {}
         """Hubs on the same link; if there are any, others are asked only once they relay for this node."""
@@ -94,6 +94,7 @@ class PeerExchange:
     def use(self, source: GossipSource, *, is_on_link: bool = False) -> None:
         """Publish peers through a source from now on, and let it report the other nodes again."""
         self._sources[source] = is_on_link
+        self._registered.clear()
         source.reporter.is_missing = lambda uuid: uuid not in self._peers
         self._timer.set(asyncio.get_running_loop().time() + _REGISTRATION_GRACE)
 
@@ -120,6 +121,7 @@ class PeerExchange:
     def exited(self, uuid: UUID, *, said_goodbye: bool = False) -> None:
         """Stop publishing a peer and passing on its tuple, and ask another hub in its place."""
         self._peers.pop(uuid, None)
+        self._registered.discard(uuid)
         for source in self._sources:
             source.unshare(uuid)
             if said_goodbye:
@@ -149,15 +151,15 @@ class PeerExchange:
         """Publish each peer that has no live tuple, at its current address."""
         now = asyncio.get_running_loop().time()
         sources = [source for source, is_on_link in self._sources.items() if not is_on_link]
-        if not sources:
+        if not sources or len(self._registered) == len(self._peers):
             return
         next_at = now + _RECONCILE_INTERVAL
         for uuid, (entered, due) in self._peers.items():
             if now < due:
                 next_at = min(next_at, max(due, now + _REGISTRATION_GRACE / 4))
-                continue
-            with contained("publishing a peer"):
-                self._keep_published(self._context.peer(uuid) or entered, sources)
+            elif uuid not in self._registered:
+                with contained("publishing a peer"):
+                    self._keep_published(self._context.peer(uuid) or entered, sources)
         self._timer.set(next_at)
 
     def _keep_published(self, peer: Peer, sources: Sequence[GossipSource]) -> None:
@@ -167,6 +169,8 @@ class PeerExchange:
                 source.keep_published(peer.uuid, peer.endpoint, peer.public_key, may_register=may_register)
             except EndpointError as error:
                 _log.debug("%s is not published: %s", peer.name, error)
+        if may_register and all(source.has_own_tuple(peer.uuid) for source in sources):
+            self._registered.add(peer.uuid)
 
     def _query_hubs(self) -> None:
         for uuid, address in (self._on_link_hubs or self._off_link_hubs).items():

@@ -19,7 +19,7 @@ from covey.unexpected import contained, stop_task
 
 from .. import preload
 from ..headers import HEADER_HUB
-from ..medium import DiscoveryContext, ListeningMedium, MediaCodecs, Medium
+from ..medium import DiscoveryContext, ListeningMedium, Medium
 
 if TYPE_CHECKING:
     from covey.discovery.mdns import MdnsSource
@@ -30,8 +30,6 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _PROTOCOLS = "/proc/net/protocols"
-_SECRET_CHECK_INTERVAL, _SLOW_SECRET_CHECK_INTERVAL = 1.0, 10.0
-"""Seconds between checks of whether the mesh seals with another secret: with servers, and with only mDNS to renew."""
 _MDNS_DELAY = 5.0
 """Seconds after startup before mDNS is imported and started; the other backends go first."""
 _MDNS_ROUND = 1.4
@@ -46,9 +44,7 @@ class Sources:
     """The running discovery backends of one node."""
 
     def __init__(self, config: NodeConfig, context: DiscoveryContext, sighted: SightingSink) -> None:
-        self._config = config
-        self._context = context
-        self._sighted = sighted
+        self._config, self._context, self._sighted = config, context, sighted
         self._wants_hubs = config.media is None and config.discover.queries_local_hubs
         self._added_seeds: set[str] = set()
         self._announcement: Announcement | None = None
@@ -80,20 +76,17 @@ class Sources:
                 raise failure
             _log.warning("%s; using only the other discovery backends", failure)
         if (sealing := self._context.sealing) is not None:
-            following = self._renew_on_change(sealing, sealing.key_version, media, renewed)
+            following = self._renew_on_change(sealing.rekeyed, media, renewed)
             stack.push_async_callback(stop_task, asyncio.create_task(following, name="sealed records"))
 
     async def _renew_on_change(
-        self, sealing: MediaCodecs, version: bytes, media: Sequence[Medium], stack: AsyncExitStack
+        self, rekeyed: asyncio.Event, media: Sequence[Medium], stack: AsyncExitStack
     ) -> None:
         """Renew the node's records whenever the mesh's secret changes, so that newcomers can read them."""
-        while True:
-            is_registered = any(hasattr(source, "synced") for source in self._running) or self._exchange
-            await asyncio.sleep(_SECRET_CHECK_INTERVAL if is_registered else _SLOW_SECRET_CHECK_INTERVAL)
-            if sealing.key_version != version:
-                version = sealing.key_version
-                with contained("renewing the node's records"):
-                    await self._renew(media, stack)
+        while await rekeyed.wait():
+            rekeyed.clear()
+            with contained("renewing the node's records"):
+                await self._renew(media, stack)
 
     async def _renew(self, media: Sequence[Medium], stack: AsyncExitStack) -> None:
         if self._exchange is not None:
@@ -243,9 +236,7 @@ class DelayedMdns:
     """
 
     def __init__(self, announcement: Announcement, sink: SightingSink, context: DiscoveryContext) -> None:
-        self._announcement = announcement
-        self._sink = sink
-        self._context = context
+        self._announcement, self._sink, self._context = announcement, sink, context
         self.urgent = asyncio.Event()
         self.has_started = False
         self.round_end = inf

@@ -9,6 +9,7 @@ from uuid import UUID
 
 from covey.discovery.directory import Change, ChangeKind, Directory, NodeRecord
 from covey.discovery.sighting import Sighting
+from covey.timers import EarliestTimer
 from covey.unexpected import contained
 from covey.values import Value
 
@@ -73,7 +74,7 @@ class PeerDirectory:
         self._readers: list[ChangeStream] = []
         self._namesakes: dict[UUID, asyncio.TimerHandle] = {}
         self._loop = asyncio.get_running_loop()
-        self._sweep: asyncio.TimerHandle | None = None
+        self._sweep = EarliestTimer(self._sweep_silent)
 
     def changes(self) -> ChangeStream:
         """Return the changes from now on."""
@@ -90,7 +91,7 @@ class PeerDirectory:
         # For a connected peer, the failure detector decides when it is gone, not the backends.
         gone = ChangeKind.DEPARTED
         self._report([one for one in changes if one.kind is not gone or not one.record.is_connected])
-        if self._sweep is None:
+        if self._sweep.handle is None:
             self._schedule_sweep(now)
 
     def handle_event(self, event: Event, now: float) -> None:
@@ -111,13 +112,11 @@ class PeerDirectory:
             reader.end()
         for handle in self._namesakes.values():
             handle.cancel()
-        if self._sweep is not None:
-            self._sweep.cancel()
+        self._sweep.cancel()
 
     def _schedule_sweep(self, now: float) -> None:
-        self._sweep = None
         if (due := self.directory.next_timeout()) is not None:
-            self._sweep = self._loop.call_at(max(due, now + _MIN_SWEEP), self._sweep_silent)
+            self._sweep.set(max(due, now + _MIN_SWEEP))
 
     def _sweep_silent(self) -> None:
         now = self._loop.time()

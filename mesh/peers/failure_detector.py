@@ -103,7 +103,6 @@ class FailureDetector:
 
     Args:
         own: this node's UUID, which is its position on the ring.
-        intervals: returns this node's current intervals.
         rtt: estimates the round-trip time; when replies are slow, all peers get longer.
 
     Attributes:
@@ -113,12 +112,7 @@ class FailureDetector:
     """
 
     def __init__(
-        self,
-        peers: Peers,
-        own: UUID,
-        timings: Timings,
-        intervals: Callable[[], OwnIntervals],
-        rtt: RttEstimator,
+        self, peers: Peers, own: UUID, timings: Timings, intervals: OwnIntervals, rtt: RttEstimator
     ) -> None:
         self.wake_at = inf
         self.has_calls: Callable[[UUID], bool] = lambda _uuid: False
@@ -202,11 +196,12 @@ class FailureDetector:
     def heard(self, record: PeerRecord, now: float) -> None:
         """Handle a packet that provably came from a peer just now."""
         health = record.health
-        health.steadiness = 0 if record.is_connected else self.schedule.steadiness(record, now)
+        is_pinging = record.is_off_link and not record.is_connected
+        health.steadiness = self.schedule.steadiness(record, now) if is_pinging else 0
         self._reporter.heard_any_at = health.heard_at = health.silent_since = now
         # The packet may be older than the break of its connection, so another one has to follow.
         health.is_pinged, health.awaited_since = False, now if record.connection.state is _LOST else inf
-        if record.is_routine and not health.needs_ping and record.state is not PeerState.EVASIVE:
+        if record.is_routine and not health.needs_ping and not record.is_evasive:
             return
         self._peers.departures.answered(record)
         if record.silence.pings and not record.is_evasive and not record.is_connected:
@@ -222,10 +217,12 @@ class FailureDetector:
         """Move the timer of a peer that was just heard, which saves a needless wake-up."""
         if self._lost_neighbours:
             self._update_neighbours(now)
-        intervals_left = (self._timers.due.get(record, now) - now) / (record.health.interval or inf)
-        if _JUST_HEARD[0] < intervals_left < _JUST_HEARD[1] and not record.is_off_link:
-            return  # Its next announcement will move the timer in time.
-        if record.is_routine and not (record.health.needs_ping or record.is_evasive) and self.wake_at > now:
+        health, left = record.health, self._timers.due.get(record, now) - now
+        interval = health.interval or inf
+        step = interval if health.is_neighbour else min(interval, health.probe_interval or inf)
+        if _JUST_HEARD[0] * step < left < _JUST_HEARD[1] * interval and not record.is_off_link:
+            return  # Its next announcement will move the timer in time, or the timer shares the wake-up of a tick.
+        if record.is_routine and not (health.needs_ping or record.is_evasive) and self.wake_at > now:
             self._timers.set(record, max(now, self._first_ping_at(record)))
             self.wake_at = self._next_timeout()
 

@@ -157,29 +157,33 @@ class Finder:
             owner = path.uuid if asks_owner else None
             self._host.check_port(place, _PORT_TIMEOUT + 2 * path.rtt, owner, report)
 
-    def _check_unproven(self, uuid: UUID, place: Place | None, sighting: Sighting) -> None:
-        if place is not None and uuid not in self._checking:
-            self._checking.add(uuid)
-            self._check_port(self._table.path_to(uuid), place, partial(self._unproven_checked, sighting))
+    def _check_unproven(self, sighting: Sighting, place: Place | None, *, asks_owner: bool = True) -> None:
+        if place is not None and sighting.uuid not in self._checking:
+            self._checking.add(sighting.uuid)
+            then = partial(self._unproven_checked, sighting, has_asked=asks_owner)
+            self._check_port(self._table.path_to(sighting.uuid), place, then, asks_owner=asks_owner)
 
-    def _unproven_checked(self, sighting: Sighting, failure: OSError | None) -> None:
+    def _unproven_checked(self, sighting: Sighting, failure: OSError | None, *, has_asked: bool) -> None:
         """Handle the port check of a silent node. If it failed, the node needs a hub even if datagrams pass."""
-        uuid = sighting.uuid
+        uuid, now = sighting.uuid, self._clock()
         self._checking.discard(uuid)
         if (record := self._table.records.get(uuid)) is not None:
-            if record.path.hub is not None:
+            if record.path.hub is not None and (has_asked or failure is not None):
                 self._new_node_checked(uuid, failure)
+            elif record.path.hub is not None:
+                self._check_unproven(sighting, _place_of(sighting.endpoint))
             return
         if (path := self._table.paths.get(uuid)) is None:
             return  # It has said goodbye meanwhile.
         path.set_failure(failure)
         if failure is None:
             if self._referrals is not None:
-                self._referrals.accepts_connections(sighting)
+                self._referrals.port_open(sighting, now)
+                self._referrals_due = min(self._referrals_due, self._referrals.next_timeout(now))
         elif not self._host.has_relays():
             if isinstance(failure, ConnectionRefusedError):
                 self._host.stop_expecting(uuid)
-        elif not self.meet(uuid, self._clock()):
+        elif not self.meet(uuid, now):
             self._fall_back(uuid)
 
     def admit(self, record: PeerRecord, where: Sighting, place: Place) -> None:
@@ -188,10 +192,12 @@ class Finder:
         self._host.expect(record.uuid)
         if record.is_off_link and path.is_indirect and self.forwarding is not None:
             self._use_hub(record)
-        elif path.hub is None:
-            self._check_port(path, place, partial(self._new_node_checked, record.uuid), asks_owner=False)
+        elif path.hub is not None:
+            self._check_unproven(where, place)
+        elif self._referrals is not None and self._referrals.is_open(where):
+            self._new_node_checked(record.uuid, None)
         else:
-            self._check_unproven(record.uuid, place, where)
+            self._check_port(path, place, partial(self._new_node_checked, record.uuid), asks_owner=False)
 
     def _new_node_checked(self, uuid: UUID, failure: OSError | None) -> None:
         record = self._table.records.get(uuid)
@@ -447,8 +453,9 @@ class Finder:
         silent: list[Sighting] = []
         with contained("referred nodes"):
             silent = self._referrals.handle_timeout(now)
-            for sighting, place in self._referrals.to_check(now):
-                self._check_unproven(sighting.uuid, place, sighting)
+            for sighting in self._referrals.to_check(now):
+                asks_owner = self._referrals.doubts_owner(sighting)
+                self._check_unproven(sighting, _place_of(sighting.endpoint), asks_owner=asks_owner)
         self._referrals_due = self._referrals.next_timeout(now)
         for sighting in silent:
             with contained("a referred node"):

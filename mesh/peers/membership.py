@@ -59,9 +59,8 @@ class Membership(AnnouncementListener):
     ) -> None:
         self.announcer = announcer = new_announcer(self)
         rtt, retries = announcer.rtt, announcer.retries
-        self.table = PeerTable(
-            mesh, timings, self._intervals, host.wall_offset, rtt, own=own, retries=retries
-        )
+        self._intervals = intervals = OwnIntervals()
+        self.table = PeerTable(mesh, timings, intervals, host.wall_offset, rtt, own=own, retries=retries)
         self.own_groups = OwnGroups()
         self.finder = Finder(self.table, announcer, host)
         self.dialing = Dialing(self.table, host)
@@ -69,10 +68,6 @@ class Membership(AnnouncementListener):
         self._timings, self._host, self._clock = timings, host, host.clock
         self._detector = self.table.detector
         self._timing_limit, self._overloaded_at = TokenBucket(*_TIMING_LIMIT), -inf
-
-    def _intervals(self) -> OwnIntervals:
-        own = self.announcer.advertisement
-        return OwnIntervals() if own is None else OwnIntervals(own.interval, own.probe_interval)
 
     def use_hubs(self) -> Forwarding:
         """Start using hubs. A node without any never imports their code."""
@@ -187,6 +182,10 @@ class Membership(AnnouncementListener):
         self._host.flush()
 
     # -- from the announcer
+
+    def advertising(self, own: Advertisement) -> None:
+        """Adopt the intervals that this node announces."""
+        self._intervals.announcement, self._intervals.probe = own.interval, own.probe_interval
 
     def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:
         """Handle a node that proved its presence; return False if it is refused."""

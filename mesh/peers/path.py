@@ -81,7 +81,6 @@ class Relay(NamedTuple):
 class Path:
     """What this node knows about reaching another one. All times are monotonic seconds."""
 
-    datagrams = Datagrams.NONE
     hub: UUID | None = None
     """The hub that forwards its datagrams."""
     prefers_udp = False
@@ -106,13 +105,13 @@ class Path:
     """When it was last a peer, and when a backend or member last suggested that it is alive."""
 
     round_trips: tuple[float, ...] = ()
-    fastest = rtt = 0.0
-    """Its fastest recent round trip. `rtt` needs two, because the first query is often lost or meets an overload."""
     timed_at = -inf
     """When a round trip was last measured, or asked for."""
 
     def __init__(self, uuid: UUID) -> None:
-        self.uuid = uuid
+        self.uuid, self.datagrams = uuid, Datagrams.NONE
+        self.fastest = self.rtt = 0.0
+        """Its fastest recent round trip. `rtt` needs two, since the first query is often lost or meets an overload."""
 
     @property
     def is_direct(self) -> bool:

@@ -16,9 +16,10 @@ from collections.abc import Callable
 from math import ceil, floor, inf
 from uuid import UUID
 
+from msgspec import Struct
+
 from covey.discovery.beacon.pace import phase_of
 from covey.rtt import RttEstimator
-from covey.values import Value
 
 from ..peer import Timings
 from .record import ConnectionState, PeerRecord, PeerState
@@ -45,8 +46,8 @@ _MAX_SAMPLE = 1.6        # averages     at which a sample is capped, so that one
 # fmt: on
 
 
-class OwnIntervals(Value, gc=False):
-    """This node's current intervals, in seconds."""
+class OwnIntervals(Struct):
+    """This node's intervals in seconds, which their owner keeps up to date."""
 
     announcement: float = 1.0
     probe: float = 1.0
@@ -60,19 +61,11 @@ class PingSchedule:
     """
 
     def __init__(
-        self,
-        own: UUID,
-        ring: Ring,
-        timings: Timings,
-        intervals: Callable[[], OwnIntervals],
-        rtt: RttEstimator,
+        self, own: UUID, ring: Ring, timings: Timings, intervals: OwnIntervals, rtt: RttEstimator
     ) -> None:
         self.delay = 0.0
         self._phase = phase_of(own)
-        self._ring = ring
-        self._timings = timings
-        self._own = intervals
-        self._rtt = rtt
+        self._ring, self._timings, self._own, self._rtt = ring, timings, intervals, rtt
         self._scale = min(1.0, timings.evasive / SUSPECT_AFTER)
         """A short `evasive` scales all intervals down."""
 
@@ -83,16 +76,14 @@ class PingSchedule:
     def interval(self, record: PeerRecord) -> float:
         """Return the interval in which the steps from silence to a verdict are measured for a peer."""
         if record.health.is_on_ring or record.silence.report is not None:
-            interval = self._scale * max(record.health.probe_interval, self._own().probe)
+            interval = self._scale * max(record.health.probe_interval, self._own.probe)
         else:
             interval = self._announcement_interval(record)
         return max(interval, record.path.rtt / SLOW_RTT) if record.path.rtt > SLOW_RTT else interval
 
     def steadiness(self, record: PeerRecord, now: float) -> int:
-        """Return how regularly an unconnected peer is heard in every interval, now that it has been heard again."""
+        """Return how regularly an unconnected off-link peer is heard, now that it has been heard again."""
         steadiness = record.health.steadiness
-        if not record.is_off_link:
-            return 0
         if record.health.is_neighbour:
             return max(steadiness, _STEADY)  # This node's own pings hide the peer's.
         if (gap := (now - record.health.heard_at) / self.interval(record)) > _STEADY_GAP:
@@ -103,11 +94,15 @@ class PingSchedule:
         """Return a peer's interval, at least our own, because nodes on a link slow down at different times."""
         if record.health.interval is None:
             return record.health.estimated_interval
-        return self._scale * max(record.health.interval, self._own().announcement)
+        return self._scale * max(record.health.interval, self._own.announcement)
 
     def first_ping_at(self, record: PeerRecord) -> float:
         """Return when to ping a peer if it stays silent."""
         interval, since, is_off_link = self.interval(record), record.health.silent_since, record.is_off_link
+        if record.health.is_neighbour and (is_off_link or self._announcement_interval(record) > interval):
+            if self._ring.is_ahead(record):
+                return self._tick(since + _LATEST_TICK * interval, interval, floor)
+            return since + PING_AFTER * interval + self.delay
         if record.health.is_on_ring and is_off_link:
             rounds = 1 if record.path.hub is None else _RELAYED_ROUND
             period = rounds * interval * (len(self._ring.members) + len(self._ring.relayed))
@@ -115,10 +110,6 @@ class PingSchedule:
                 period = min(period, _NAT_KEEPALIVE)
         else:
             period = self._announcement_interval(record)
-        if record.health.is_neighbour and (is_off_link or period > interval):
-            if self._ring.is_ahead(record):
-                return self._tick(since + _LATEST_TICK * interval, interval, floor)
-            return since + PING_AFTER * interval + self.delay
         if record.health.is_on_ring and record.health.steadiness >= _STEADY:
             return since + _STEADY_GAP * interval + self.delay  # No other member may be monitoring it.
         if is_off_link and (record.health.is_on_ring or not record.is_connected):

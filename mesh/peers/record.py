@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Mapping, Sequence
-from functools import cached_property
 from math import inf
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 from uuid import UUID
+
+from msgspec import Struct, field
 
 from covey.discovery.announce.wire import Suspicion
 from covey.rate_limits import TokenBucket
@@ -69,49 +70,56 @@ class Connection:
     """Whether it was silent everywhere since its last reply to PING. TCP has then backed off for as long again."""
 
 
-class Health:
-    """How a node is monitored."""
+class Health(Struct, eq=False):
+    """How a node is monitored. Every datagram reads it, and slots are faster than defaults in a class."""
 
-    heard_at = silent_since = -inf
-    """Its silence starts later than it was last heard if this node was not listening for it."""
+    heard_at: float = -inf
+    silent_since: float = -inf
+    """Later than `heard_at` if this node was not listening for it."""
     interval: float | None = None
     """Seconds between its announcements; None if it does not announce itself."""
-    estimated_interval = sighted_at = 0.0
+    estimated_interval: float = 0.0
+    sighted_at: float = 0.0
     """The mean interval and the time of the last sighting, for a peer that does not announce itself."""
-    probe_interval = 0.0
+    probe_interval: float = 0.0
     """Seconds between the pings that it exchanges with its ring neighbours; 0 if it is not on the ring."""
-    is_on_ring = is_neighbour = False
-    steadiness = 0
+    is_on_ring: bool = False
+    is_neighbour: bool = False
+    steadiness: int = 0
     """How regularly it has pinged this node, as it does if it takes this node for a neighbour."""
-    awaited_since = inf
+    awaited_since: float = inf
     """Since when its connection has been waiting for a reply."""
-    needs_ping = is_pinged = False
+    needs_ping: bool = False
+    is_pinged: bool = False
     """Whether to ping it even if it is not silent, and whether its connection has had a PING since it was heard."""
-    pinged_at = suspected_at = reported_at = -inf
+    pinged_at: float = -inf
+    suspected_at: float = -inf
+    reported_at: float = -inf
+    report_limit: TokenBucket = field(default_factory=lambda: TokenBucket(*_REPORT_LIMIT))
+    """Limits the checks that its reports start, because each makes every node ping a peer."""
 
-    @cached_property
-    def report_limit(self) -> TokenBucket:
-        """Limits the checks that its reports start, because each makes every node ping a peer."""
-        return TokenBucket(*_REPORT_LIMIT)
 
-
-class Silence:
+class Silence(Struct, eq=False):
     """What has been tried and learned since a peer was last heard."""
 
-    pings = failed_probes = greetings = 0
+    pings: int = 0
+    failed_probes: int = 0
+    greetings: int = 0
     """Unanswered pings, consecutive unanswered probes, and probes that it has answered."""
     evidence: Evidence | None = None
     """The result of the last probe."""
     report: Suspicion | None = None
     """What other members have reported about it."""
     reporters: tuple[UUID | str, ...] = ()
-    was_reported_by_us = False
-    has_hung_up = False
+    was_reported_by_us: bool = False
+    has_hung_up: bool = False
     """Whether its connections to the hubs have ended."""
-    is_check_brief = False
+    is_check_brief: bool = False
     """Whether its port probe is postponed, because a second report would make it unnecessary."""
-    deadline = probe_at = report_stall_at = inf
-    indirect_ack_at = -inf
+    deadline: float = inf
+    probe_at: float = inf
+    report_stall_at: float = inf
+    indirect_ack_at: float = -inf
 
     @property
     def is_open(self) -> bool:
@@ -159,7 +167,6 @@ class Endpoints:
 class PeerRecord:
     """What a node has said about itself, and the parts of its state. All times are monotonic seconds."""
 
-    state = PeerState.SIGHTED
     is_shown_evasive = False
     """Whether applications have been told that it is evasive, which `evasive=` may delay."""
     name = details = ""
@@ -182,7 +189,7 @@ class PeerRecord:
     def __init__(
         self, uuid: UUID, endpoint: str, now: float, via: str = "hello", key: bytes | None = None
     ) -> None:
-        self.uuid, self.public_key, self.via, self.met_at = uuid, key, via, now
+        self.uuid, self.public_key, self.via, self.met_at, self.state = uuid, key, via, now, PeerState.SIGHTED
         self.groups: set[str] = set()
         self.early: list[Event] = []
         """Messages received since its HELLO, buffered until this node can reach it."""

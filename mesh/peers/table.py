@@ -59,7 +59,6 @@ class PeerTable:
     """The records of peers. Changes add to `events` and `actions`, which the caller handles after each call.
 
     Args:
-        intervals: returns this node's current intervals.
         wall_offset: returns Unix time minus the clock of `now` in seconds, for converting times for users.
         own: this node's UUID, which is its position on the ring.
 
@@ -75,7 +74,7 @@ class PeerTable:
         self,
         mesh: str,
         timings: Timings,
-        intervals: Callable[[], OwnIntervals] = OwnIntervals,
+        intervals: OwnIntervals | None = None,
         wall_offset: Callable[[], float] = float,
         rtt: RttEstimator | None = None,
         *,
@@ -91,7 +90,9 @@ class PeerTable:
         self.paths: BoundedTable[UUID, Path] = BoundedTable(_MAX_PATHS)
         self.peers: dict[UUID, PeerRecord] = {}
         self.on_details: Callable[[UUID], None] = lambda _uuid: None
-        self.detector = FailureDetector(self, own, timings, intervals, rtt or RttEstimator())
+        self.detector = FailureDetector(
+            self, own, timings, intervals or OwnIntervals(), rtt or RttEstimator()
+        )
         self.departures = Departures(self.records, self.actions, timings, self.detector, self._exit)
         self.own, self._mesh = own, mesh
         self._wall_offset = wall_offset

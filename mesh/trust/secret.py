@@ -45,9 +45,10 @@ class SecretTrust(MeshTrust, Trust):
         MeshTrust.__init__(self, secret, mesh)
         Trust.__init__(self)
         secret.turn(time.time())
+        self._used = secret.in_use
         self._signer = Signer.of_member(self.keys)
         """Proves to hubs that this node's uuid is its own."""
-        self._file_secrets = [Secret.read(secret.text(), "the secret")]
+        self._file_secrets = [Secret.read(one.text(), "the secret") for one in (secret, *self._used)]
         """The secrets that this node has used; its file has another only if that was replaced by hand."""
         self._is_replaced = False
         self._modified = 0
@@ -79,10 +80,6 @@ class SecretTrust(MeshTrust, Trust):
     ) -> Announcer:
         """Return the announcer; it never calls `refused`, as all holders of the secret are accepted."""
         return Announcer(uuid, self.announcements(), listener, sequence, os.urandom, is_open=False)
-
-    @property
-    def key_version(self) -> bytes:
-        return self._secret.in_use[0].derive("etcd tag", self._mesh)[:_TAG_SIZE]
 
     def beacons(self) -> BeaconCodec:
         return SealedBeacons(BeaconSealer(self._secret, self._mesh), time.time_ns() // 1000)
@@ -135,10 +132,13 @@ class SecretTrust(MeshTrust, Trust):
 
     def _turn(self, now: float) -> None:
         self._secret.turn(now)
+        former, self._used = self._used, self._secret.in_use
+        if self._used is former:
+            return
+        if self._used[0] != former[0]:
+            self.rekeyed.set()
         self._file_secrets += [
-            Secret.read(used.text(), "the secret")
-            for used in self._secret.in_use
-            if used not in self._file_secrets
+            Secret.read(used.text(), "the secret") for used in self._used if used not in self._file_secrets
         ]
 
     async def follow(self, connect: Callable[[], object], timings: Timings) -> None:
@@ -150,9 +150,12 @@ class SecretTrust(MeshTrust, Trust):
                     must_announce = False
                     connect()
                     self.list_changed()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(timings.secret_check):
-                        await self._has_news.wait()
+                # This is cheaper than a timeout, which raises two exceptions each time.
+                timer = asyncio.get_running_loop().call_later(timings.secret_check, self._has_news.set)
+                try:
+                    await self._has_news.wait()
+                finally:
+                    timer.cancel()
                 must_announce |= self.apply_list(self._last_received)
                 self._has_news.clear()
                 must_announce |= await self._sync_file()

@@ -29,20 +29,18 @@ class RttEstimator:
     recent query, because an earlier query or its reply may have been lost.
     """
 
-    __slots__ = ("_fast_samples", "_round_trips", "_slow_at", "_times")
+    __slots__ = ("_fast_samples", "_samples", "_slow_at")
 
     def __init__(self) -> None:
-        self._round_trips: deque[float] = deque(maxlen=_SAMPLES)
-        self._times: deque[float] = deque([-inf] * _SAMPLES, maxlen=_SAMPLES)
-        """When each sample was taken."""
+        self._samples = deque([(0.0, -inf)] * _SAMPLES, maxlen=_SAMPLES)
+        """Each round trip and when it ended, oldest first. The initial ones have expired."""
         self._slow_at = -inf
         self._fast_samples = 0
         """The number of samples since the last slow one."""
 
     def answered(self, sent_at: float, now: float) -> None:
         """Record a reply from a node that was last queried at `sent_at`."""
-        self._round_trips.append(now - sent_at)
-        self._times.append(now)
+        self._samples.append((now - sent_at, now))
         if now - sent_at >= _MIN_RTT:
             self._slow_at, self._fast_samples = now, 0
         else:
@@ -51,7 +49,7 @@ class RttEstimator:
     def delay(self, now: float) -> float:
         """Return how many seconds to add to the usual retry timeout."""
         memory = _RECOVERY_TIME if self._fast_samples >= _RECOVERY_SAMPLES else _SAMPLE_TTL
-        if now >= self._slow_at + memory or now - self._times[0] >= _SAMPLE_TTL:
+        if now >= self._slow_at + memory or now - self._samples[0][1] >= _SAMPLE_TTL:
             return 0.0
-        round_trip = sorted(self._round_trips)[_PERCENTILE_INDEX]
+        round_trip, _ = sorted(self._samples)[_PERCENTILE_INDEX]
         return 0.0 if round_trip < _MIN_RTT else min(_MARGIN * round_trip, _MAX_DELAY)

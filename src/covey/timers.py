@@ -37,13 +37,16 @@ class EarliestTimer:
         if self.handle is None and due < inf:
             self.handle, self._due = self._loop.call_at(due, self._expire), due
 
-    def postpone(self, due: float) -> None:
-        """Move the callback to a later loop time, unless it is already due or was cancelled."""
+    def move(self, due: float) -> None:
+        """Like `set`, but also postpone the callback, unless it is already due or was cancelled."""
         handle = self.handle
-        if handle is not None and due > self._due > self._loop.time() and not handle.cancelled():
+        if handle is not None and due == self._due:
+            return
+        now = self._loop.time()
+        if handle is not None and due > self._due > now and not handle.cancelled():
             handle.cancel()
             self.handle = None
-            self.set(due)
+        self.set(max(due, now))
 
     def cancel(self) -> None:
         """Cancel the pending callback."""

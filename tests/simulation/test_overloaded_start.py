@@ -9,6 +9,7 @@ from covey.discovery.announce.precautions import Challenge
 from covey.security.trust import signed_seal
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.simulation import simulated
+from tests.simulation.meshes import Mesh
 from tests.simulation.world.loop import PROCESS
 from tests.waiting import until
 
@@ -48,3 +49,25 @@ async def test_a_pair_needs_few_datagrams_under_overload(world, tmp_path, monkey
     await until(lambda: all(len(member.node.peers()) == NODES - 1 for member in members), timeout=60)
     pairs = NODES * (NODES - 1) / 2
     assert counts["_send_challenge"] + counts["retry"] < 4.2 * pairs  # Two suffice.
+
+
+@simulated
+async def test_members_do_not_connect_to_a_newcomer_that_is_only_busy(world, monkeypatch):
+    mesh, asked = await Mesh(world, "routed").start(), []
+
+    async def has_other_owner(endpoint, *_):
+        asked.append(endpoint)
+        return False
+
+    def meet_slowly(announcer, *arguments, **options):
+        if PROCESS.get() not in (*mesh.seeds, *members) and pauses:
+            time.sleep(pauses.pop())
+        challenge(announcer, *arguments, **options)
+
+    members, pauses, challenge = list(mesh.members), [0.25], Announcer._send_challenge
+    monkeypatch.setattr("covey.mesh.connections.port_owner.has_other_owner", has_other_owner)
+    monkeypatch.setattr(Announcer, "_send_challenge", meet_slowly)
+    await mesh.add()
+    await mesh.heals(within=1.0)
+    await asyncio.sleep(3)
+    assert not asked

@@ -39,9 +39,7 @@ class Monitor:
         on_report: Callable[[SendReport], None],
         on_exit: Callable[[Host], None],
     ) -> None:
-        self.table = PeerTable(
-            ADVERTISEMENT.mesh, TIMINGS, lambda: OwnIntervals(_NEVER, interval), own=host.uuid
-        )
+        self.table = PeerTable(ADVERTISEMENT.mesh, TIMINGS, OwnIntervals(_NEVER, interval), own=host.uuid)
         self._advertisement = replace(ADVERTISEMENT, interval=_NEVER, probe_interval=interval)
         self._network = network
         self._clock = network.schedule

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from uuid import UUID
 
 from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.announce.open_announcer import OpenAnnouncer
 from covey.discovery.announce.wire import (
     Advertisement,
@@ -20,8 +21,8 @@ from covey.discovery.sighting import Place, new_uuid
 __all__ = ["Air", "Speaker"]
 
 
-class Speaker:
-    """One announcer and what it heard. Implements `AnnouncementListener`."""
+class Speaker(AnnouncementListener):
+    """One announcer and what it heard."""
 
     def __init__(
         self,

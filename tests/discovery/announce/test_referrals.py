@@ -39,7 +39,7 @@ class Told:
             self.air.pass_time(0.05)
             silent = self.referrals.handle_timeout(self.air.now)
             self.connects += [(self.air.now, sighting.uuid) for sighting in silent]
-            self.checks += [sighting.uuid for sighting, _ in self.referrals.to_check(self.air.now)]
+            self.checks += [sighting.uuid for sighting in self.referrals.to_check(self.air.now)]
             self.air.settle()
 
 
@@ -192,6 +192,6 @@ def test_a_node_that_answered_before_is_connected_to_if_only_tcp_passes_now() ->
     assert a.take(b.record)
     a.pass_time(0.3)
     assert a.checks == [b.speaker.uuid]
-    a.referrals.accepts_connections(b.record)
+    a.referrals.port_open(b.record, air.now)
     a.pass_time(3.0)
     assert [uuid for _, uuid in a.connects] == [b.speaker.uuid]

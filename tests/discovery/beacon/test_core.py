@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.announce.wire import Advertisement, MemberStatus, OpenSealing
 from covey.discovery.beacon.codec import Beacon, BeaconCodec, OpenBeacons, encode
 from covey.discovery.beacon.core import BeaconCore
@@ -324,7 +325,7 @@ def test_a_crowded_segment_keeps_its_rate() -> None:
     assert 20 * 25 / 1.1 <= segment.sent - before <= 20 * 25
 
 
-class Deaf:
+class Deaf(AnnouncementListener):
     """An `AnnouncementListener` that ignores everything."""
 
     def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:

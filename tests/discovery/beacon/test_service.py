@@ -202,13 +202,13 @@ async def test_reads_are_delayed_in_a_stable_mesh_but_not_for_newcomers(
 async def test_a_busy_node_does_not_postpone_due_timers(loopback: str) -> None:
     loop = asyncio.get_running_loop()
     async with beacon(SightingLog(), loopback) as service:
-        overdue = loop.time() - 1.0
-        service._wake_at(overdue, loop.time())
+        service._check_at = loop.time() - 1.0
+        service._transmit()
         timer = service._timer.handle
         assert timer is not None
         while loop.time() <= timer.when():
             """The event loop never gets to run."""
-        service._wake_at(overdue, loop.time())
+        service._transmit()
         assert service._timer.handle is timer
         assert not timer.cancelled()
 

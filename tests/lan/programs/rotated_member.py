@@ -6,19 +6,17 @@ import sys
 import time
 
 import covey
-from covey.mesh.media import manager
 from covey.security.secret import Successor
 
 
 async def main():
-    manager._SLOW_SECRET_CHECK_INTERVAL = 1.0
     secret = covey.Secret(bytes(32))
     async with covey.Node("member", secret=secret, **json.loads(sys.argv[1])) as node:
         await node._running.discovery.wait_complete()
         await asyncio.sleep(1)
         now, secret = int(time.time()), node._config.trust.secret
         secret.succeed(Successor(b"\1" * 32, now, now), now)
-        secret.turn(now)
+        node._config.trust._turn(now)
         async with node.serve("echo", lambda call: call.value):
             await asyncio.sleep(3)
             print(json.dumps({"event": "rotated"}), flush=True)

@@ -31,7 +31,7 @@ class Watch:
 
     def __init__(self, *, evasive: float = 5.0, interval: float = 1.0) -> None:
         self.now = 100.0
-        self.table = PeerTable("lab", Timings(evasive=evasive), lambda: OwnIntervals(interval))
+        self.table = PeerTable("lab", Timings(evasive=evasive), OwnIntervals(interval))
         self.detector = self.table.detector
         self.asked = 0
         self.machine: tuple[Evidence, float] | None = None
