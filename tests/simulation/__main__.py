@@ -70,7 +70,10 @@ def _interrupt(*_):
 
 def seed_list(text):
     ranges = (part.partition("-") for part in text.split(","))
-    return [seed for first, _, last in ranges for seed in range(int(first), int(last or first) + 1)]
+    seeds = [range(int(first), int(last or first) + 1) for first, _, last in ranges]
+    if not all(seeds):  # Running nothing would look like success.
+        raise argparse.ArgumentTypeError("a range must not end before it begins")
+    return [seed for part in seeds for seed in part]
 
 
 def parse_arguments():
