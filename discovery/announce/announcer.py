@@ -366,7 +366,8 @@ class Announcer:
             return False
         known.accept(sequence, now)
         is_ping = body[1] == WANTS_REPLY
-        known.seen_at, known.is_off_link = now, known.is_off_link and is_ping
+        known.seen_at = now
+        known.is_off_link = known.is_off_link and is_ping
         self.listener.heard(known.uuid, None, partial=False)
         if is_ping and self._reply_limit.take(now):
             self.census.drop_request(known.uuid)

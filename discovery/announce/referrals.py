@@ -39,9 +39,11 @@ class Referrals:
     """
 
     def __init__(self, announcer: Announcer, phase: float) -> None:
-        self._announcer, self._phase, kinds = announcer, phase, announcer.retries
-        self._waiting, self._queried = kinds.referral, kinds.referral_reply
-        self._unchecked = kinds.referral_port
+        self._announcer = announcer
+        self._phase = phase
+        self._waiting = announcer.retries.referral
+        self._unchecked = announcer.retries.referral_port
+        self._queried = announcer.retries.referral_reply
 
     def take(self, sighting: Sighting, now: float) -> bool:
         """Handle the report of an unknown node; return False if we must connect to it."""

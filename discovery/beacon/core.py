@@ -65,8 +65,10 @@ class BeaconCore:
     def __init__(
         self, announcement: Announcement, codec: BeaconCodec, settings: BeaconSettings = DEFAULTS
     ) -> None:
-        self._announcement, self._announcer = announcement, announcement.announcer
-        self._codec, self._settings = codec, settings
+        self._announcement = announcement
+        self._announcer = announcement.announcer
+        self._codec = codec
+        self._settings = settings
         self._pace = Pace(settings, phase_of(announcement.uuid))
         if self._announcer is not None:
             self._announcer.on_heal, self._announcer.on_off_ring = self._healed, self._speed_up

@@ -116,7 +116,8 @@ class BeaconService:
         self._core = BeaconCore(announcement, codec or OpenBeacons(), settings)
         self._sink = sink
         self._phase = phase_of(announcement.uuid)
-        self._pins, self._modes = tuple(interfaces), modes
+        self._pins = tuple(interfaces)
+        self._modes = modes
         self._routes: tuple[Route, ...] = ()
         self._listen_routes: tuple[Route, ...] = ()
         """Routes on which this node only listens and answers, for IPv6-only nodes and nodes in containers."""
@@ -136,7 +137,8 @@ class BeaconService:
         self._watch: InterfaceWatch | None = None
         self._watch_later = EarliestTimer(self._watch_host)
         self._bridge_timer = EarliestTimer(self._query_bridges)
-        self._timer, self._check_at = EarliestTimer(self._on_timer), inf
+        self._timer = EarliestTimer(self._on_timer)
+        self._check_at = inf
         self._sleep: SleepDetector | None = None
         self._has_no_network = False
 

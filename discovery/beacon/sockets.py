@@ -66,8 +66,11 @@ class BeaconSockets:
         full_wakeups: tuple[float, float] = _FULL_WAKEUPS,
         flood_pause: float = 0.002,
     ) -> None:
-        self._port, self._own_port, self.anywhere = port, own_port, anywhere
-        self._on_datagram, self._after_batch = on_datagram, after_batch
+        self._port = port
+        self._own_port = own_port
+        self.anywhere = anywhere
+        self._on_datagram = on_datagram
+        self._after_batch = after_batch
         self._read_delay, self._read_at = read_delay, -inf
         self._shared: dict[int, UdpSocket] = {}
         self._own: dict[int, UdpSocket] = {}
@@ -76,7 +79,8 @@ class BeaconSockets:
         """Timers of the sockets that the event loop is currently not watching."""
         self._flood_filters: dict[UdpSocket, FloodFilter] = {}
         self._unblock_timer = EarliestTimer(self._block_flooders)
-        self._full_wakeups, self._flood_pause = TokenBucket(*full_wakeups), flood_pause
+        self._full_wakeups = TokenBucket(*full_wakeups)
+        self._flood_pause = flood_pause
         self._unanswered: BoundedTable[str, int] = BoundedTable(_MAX_HOSTS)
         """The number of datagrams sent to each host since one arrived from it."""
         self._send_indexes: BoundedTable[tuple[str, int], int] = BoundedTable(_MAX_HOSTS)

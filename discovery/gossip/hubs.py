@@ -177,8 +177,12 @@ class HubConnections:
         self._synced = synced
         self._untried: set[HubChoice] = set()
         """The names for which no attempt has failed yet."""
-        self._core, self._process, self._relays, self._timings = core, process, relays, timings
-        self._hub_connected, self._flush = hub_connected, flush
+        self._core = core
+        self._process = process
+        self._relays = relays
+        self._timings = timings
+        self._hub_connected = hub_connected
+        self._flush = flush
         self._contained = contained("gossip with a hub")
         self._tasks: asyncio.TaskGroup
         self._clients: dict[int, _Client] = {}

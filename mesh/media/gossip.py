@@ -74,7 +74,9 @@ class PeerExchange:
     def __init__(
         self, context: DiscoveryContext, announcement: Announcement, sighted: SightingSink, *, asks_hubs: bool
     ) -> None:
-        self._context, self._sighted, self._asks_hubs = context, sighted, asks_hubs
+        self._context = context
+        self._sighted = sighted
+        self._asks_hubs = asks_hubs
         self._announcement = replace(announcement, announcer=None)
         self._sources: dict[GossipSource, bool] = {}
         """Each source, and whether its hub is on the link. Such a hub finds its neighbours itself."""

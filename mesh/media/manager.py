@@ -44,7 +44,9 @@ class Sources:
     """The running discovery backends of one node."""
 
     def __init__(self, config: NodeConfig, context: DiscoveryContext, sighted: SightingSink) -> None:
-        self._config, self._context, self._sighted = config, context, sighted
+        self._config = config
+        self._context = context
+        self._sighted = sighted
         self._wants_hubs = config.media is None and config.discover.queries_local_hubs
         self._added_seeds: set[str] = set()
         self._announcement: Announcement | None = None
@@ -236,7 +238,9 @@ class DelayedMdns:
     """
 
     def __init__(self, announcement: Announcement, sink: SightingSink, context: DiscoveryContext) -> None:
-        self._announcement, self._sink, self._context = announcement, sink, context
+        self._announcement = announcement
+        self._sink = sink
+        self._context = context
         self.urgent = asyncio.Event()
         self.has_started = False
         self.round_end = inf

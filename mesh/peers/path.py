@@ -109,7 +109,8 @@ class Path:
     """When a round trip was last measured, or asked for."""
 
     def __init__(self, uuid: UUID) -> None:
-        self.uuid, self.datagrams = uuid, Datagrams.NONE
+        self.uuid = uuid
+        self.datagrams = Datagrams.NONE
         self.fastest = self.rtt = 0.0
         """Its fastest recent round trip. `rtt` needs two, since the first query is often lost or meets an overload."""
 

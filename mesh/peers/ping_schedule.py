@@ -65,7 +65,10 @@ class PingSchedule:
     ) -> None:
         self.delay = 0.0
         self._phase = phase_of(own)
-        self._ring, self._timings, self._own, self._rtt = ring, timings, intervals, rtt
+        self._ring = ring
+        self._timings = timings
+        self._own = intervals
+        self._rtt = rtt
         self._scale = min(1.0, timings.evasive / SUSPECT_AFTER)
         """A short `evasive` scales all intervals down."""
 

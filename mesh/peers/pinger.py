@@ -31,7 +31,10 @@ class Pinger:
     def __init__(
         self, ring: Ring, schedule: PingSchedule, records: Mapping[UUID, PeerRecord], actions: deque[Action]
     ) -> None:
-        self._ring, self._schedule, self._records, self._actions = ring, schedule, records, actions
+        self._ring = ring
+        self._schedule = schedule
+        self._records = records
+        self._actions = actions
         self._turn = 0
 
     def ping(self, record: PeerRecord, now: float, due: float) -> float:

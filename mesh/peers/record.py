@@ -189,7 +189,8 @@ class PeerRecord:
     def __init__(
         self, uuid: UUID, endpoint: str, now: float, via: str = "hello", key: bytes | None = None
     ) -> None:
-        self.uuid, self.public_key, self.via, self.met_at, self.state = uuid, key, via, now, PeerState.SIGHTED
+        self.uuid, self.public_key, self.via, self.met_at = uuid, key, via, now
+        self.state = PeerState.SIGHTED
         self.groups: set[str] = set()
         self.early: list[Event] = []
         """Messages received since its HELLO, buffered until this node can reach it."""

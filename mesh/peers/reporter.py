@@ -38,7 +38,10 @@ class FailureReporter:
         self, ring: Ring, schedule: PingSchedule, records: Mapping[UUID, PeerRecord], actions: deque[Action]
     ) -> None:
         self.heard_any_at = -inf
-        self._ring, self._schedule, self._records, self._actions = ring, schedule, records, actions
+        self._ring = ring
+        self._schedule = schedule
+        self._records = records
+        self._actions = actions
         self._repeats: deque[tuple[float, UUID]] = deque()
 
     def unreachable(self, record: PeerRecord, now: float) -> bool:
