@@ -64,7 +64,6 @@ class Announcer:
         is_open: whether the mesh has no secret, and plain beacons are sent too.
         census: which members a new node has yet to find.
         reports: the reports that have yet to be broadcast.
-        discarded: the number of datagrams that were damaged, foreign, old or unexpected.
         replayed: an optional callback that receives the source of each replayed datagram.
         on_heal: called with the time when several lost nodes are back, which suggests that a partition has healed.
         on_off_ring: called with the time when a node is met that is not on the ring.
@@ -83,7 +82,6 @@ class Announcer:
     ) -> None:
         self.is_open = is_open
         self.advertisement: Advertisement | None = None
-        self.discarded = 0
         self.census = CensusExchange()
         self.rtt = RttEstimator()
         self.retries = RetrySchedule()
@@ -345,17 +343,14 @@ class Announcer:
     def receive(self, datagram: bytes, place: Place, now: float) -> None:
         """Handle a datagram that begins with `MAGIC`. Never raises."""
         body = self._sealing.open(datagram)
-        if body is None:
-            self.discarded += 1
-            return
-        if self._is_repetition(body, place, now):
+        if body is None or self._is_repetition(body, place, now):
             return
         try:
             notice = wire.decode_notice(body)
             if notice.uuid.int != self._uuid.int:
                 self._handle_notice(notice, place, now)
         except ProtocolError:
-            self.discarded += 1
+            return
 
     def _is_repetition(self, body: bytes, place: Place, now: float) -> bool:
         """Fast path for a known node's unchanged announcement or ping; return False for anything else."""
@@ -398,12 +393,8 @@ class Announcer:
             if is_proven and notice.flags & WANTS_REPLY and now > known.met_at + _HANDSHAKE_TIME:
                 self._challenged_again(uuid, now)
             self._handle_known(known, notice, now)
-        elif self._departed.is_ignored(uuid, now) or notice.kind != wire.KIND_ADVERTISEMENT:
-            self.discarded += 1
-        elif is_proven:
-            self._meet(notice, place, now)
-        else:
-            self._challenge(notice, place, now)
+        elif notice.kind == wire.KIND_ADVERTISEMENT and not self._departed.is_ignored(uuid, now):
+            (self._meet if is_proven else self._challenge)(notice, place, now)
 
     def _time_reply(self, notice: Notice, now: float) -> None:
         """Time the first echo of a token. A query that has one may be the answer to a broadcast instead."""
@@ -415,7 +406,6 @@ class Announcer:
 
     def _handle_stale(self, known: ProvenNode | None, notice: Notice, place: Place, now: float) -> None:
         """Discard a replayed or reordered datagram, except a goodbye, or a recent query for the path through a hub."""
-        self.discarded += 1
         uuid = notice.uuid
         is_past = known.is_past(notice.sequence) if known else not self._departed.is_ignored(uuid, now)
         if is_past and place.relay is None and self.replayed is not None:
@@ -433,11 +423,9 @@ class Announcer:
 
     def _handle_broadcast_report(self, known: ProvenNode, notice: Notice) -> None:
         """Accept each report once. They are ordered separately, because the sender's pings often overtake them."""
-        if notice.sequence <= known.last_report:
-            self.discarded += 1
-            return
-        known.last_report = notice.sequence
-        self.listener.reported(notice.uuid, *wire.decode_report(notice.content))
+        if notice.sequence > known.last_report:
+            known.last_report = notice.sequence
+            self.listener.reported(notice.uuid, *wire.decode_report(notice.content))
 
     def _challenged_again(self, uuid: UUID, now: float) -> None:
         """Handle a challenge from a known node, which shows that it has dropped us."""
@@ -447,9 +435,7 @@ class Announcer:
 
     def _challenge(self, notice: Notice, place: Place, now: float) -> None:
         challenge = self._challenges.get(notice.uuid)
-        if challenge is not None and challenge.was_just_sent(notice, now):
-            return
-        if self._is_foreign(notice, now):
+        if (challenge is not None and challenge.was_just_sent(notice, now)) or self._is_foreign(notice, now):
             return
         if notice.is_for_all:
             self._off_link.pop(notice.uuid, None)
@@ -465,7 +451,6 @@ class Announcer:
         if not self.is_open or ours is None or wire.decode_advertisement(notice.content).mesh == ours.mesh:
             return False
         self._departed.add(notice.uuid, -1, now + _FOREIGN)
-        self.discarded += 1
         return True
 
     def _meet(self, notice: Notice, place: Place, now: float) -> None:

@@ -148,7 +148,6 @@ class MemberAnnouncer(Announcer):
             return
         opened = self._members.open_from(datagram)
         if opened is None:
-            self.discarded += 1
             return
         body, sender, certificate = opened
         try:
@@ -158,7 +157,7 @@ class MemberAnnouncer(Announcer):
                     notice.flags |= wire.BEHIND
                 self._examine(notice, sender, certificate, place, now)
         except ProtocolError:
-            self.discarded += 1
+            return
 
     def _is_redundant(self, body: bytes, place: Place, now: float) -> bool:
         """Whether an unverified broadcast repeats what a neighbour has just said, so that it can be dropped."""
@@ -190,7 +189,6 @@ class MemberAnnouncer(Announcer):
             raise ProtocolError("a whole advertisement was broadcast")
         reason = self._members.refusal_of(key, certificate)
         if reason:
-            self.discarded += 1
             self._refused(place.host or "a seed", reason)
             return
         self._keys[notice.uuid] = key

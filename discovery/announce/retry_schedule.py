@@ -51,10 +51,10 @@ class RetrySchedule:
         self.next_endpoint = Retries(2.0, 8.0, backoff=2.0)
         """Try a node's next endpoint once all have failed, in units of `Timings.retry`. The path may be slow."""
 
-    def forget(self, uuid: UUID, *, but: tuple[Retries, ...] = ()) -> None:
+    def forget(self, uuid: UUID) -> None:
         """Cancel the attempts for a node. A challenge goes on, because the node may be about to answer it."""
         for retries in vars(self).values():
-            if retries not in (self.challenge, *but):
+            if retries is not self.challenge:
                 retries.cancel(uuid)
 
 

@@ -48,11 +48,7 @@ _HELLO, _PING, _PONG, _INVALID = map(encode, ControlMessage)
 
 
 class GossipCore:
-    """One node of a gossip network, with at most this many `tuples` and `clients`.
-
-    Attributes:
-        malformed: the number of frames that could not be decoded.
-    """
+    """One node of a gossip network, with at most this many `tuples` and `clients`."""
 
     def __init__(self, *, tuples: int = 20_000, clients: int = 4096) -> None:
         self.store = TupleStore(tuples)
@@ -69,7 +65,6 @@ class GossipCore:
         self._news: deque[tuple[str, str]] = deque()
         self._refreshed: deque[str] = deque(maxlen=tuples)
         self._sweep_at = inf
-        self.malformed = 0
 
     def publish(self, key: str, value: str, now: float, ttl: float = 0.0) -> None:
         """Publish a tuple of our own, and refresh it before it expires. Raises ValueError if it is too long.
@@ -265,7 +260,6 @@ class GossipCore:
         try:
             return wire.decode(frame)
         except ProtocolError:
-            self.malformed += 1
             return None
 
     def _enqueue(self, to: bytes | int, frames: Iterable[bytes]) -> None:

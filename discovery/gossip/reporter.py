@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-from collections import Counter
 from collections.abc import Callable, Container
 from uuid import UUID
 
@@ -11,7 +10,7 @@ from covey.bounded import BoundedTable
 from covey.unexpected import contained
 
 from ..medium import SightingSink
-from ..record import Discard, Record
+from ..record import Record
 from ..sighting import Sighting
 from .wire import GossipCodec
 
@@ -27,14 +26,12 @@ class SightingReporter:
 
     Attributes:
         is_missing: whether a node has not been reached, and so should be reported again.
-        counts: numbers of tuples that were found, foreign, malformed or replayed.
     """
 
     def __init__(
         self, own: UUID, codec: GossipCodec, sink: SightingSink, *, via: str, limit: int, watch_time: float
     ) -> None:
         self.is_missing: Callable[[UUID], bool] = lambda _uuid: False
-        self.counts: Counter[str] = Counter()
         self._own = own
         self._codec = codec
         self._sink = sink
@@ -68,13 +65,8 @@ class SightingReporter:
             return
         with self._contained:
             record = self._codec.decode(key, value)
-            if isinstance(record, Discard):
-                self.counts[record.value] += 1
-            elif record.uuid != self._own:
-                problem = self._refusal(key, value, record)
-                self.counts[problem or "found"] += 1
-                if not problem:
-                    self._report(key, value, record, now)
+            if isinstance(record, Record) and record.uuid != self._own and self._accept(key, value, record):
+                self._report(key, value, record, now)
 
     def handle_refresh(self, key: str, now: float) -> None:
         """Report a known tuple again if its node is missing."""
@@ -105,15 +97,15 @@ class SightingReporter:
         nodes = ((key, sighting.uuid) for key, (_, sighting) in self._reports.items())
         return [key for key, uuid in nodes if uuid in self._watched or uuid in also]
 
-    def _refusal(self, key: str, value: str, record: Record) -> str | None:
+    def _accept(self, key: str, value: str, record: Record) -> bool:
+        """Return whether a tuple is neither a duplicate nor a replay, and remember its seal."""
         if record.sequence is None:
             # An open tuple's key is the UUID, so a second key is another spelling of it.
-            return Discard.MALFORMED.value if self._keys.get(record.uuid, key) != key else None
+            return self._keys.get(record.uuid, key) == key
         seal = hash(base64.b64decode(value.partition("|")[0]))
-        if seal in self._seals:
-            return "replayed"
-        self._seals[seal] = None
-        return None
+        if is_new := seal not in self._seals:
+            self._seals[seal] = None
+        return is_new
 
     def _report(self, key: str, value: str, record: Record, now: float) -> None:
         is_sealed = record.sequence is not None

@@ -426,8 +426,10 @@ async def _bind_ipv6(router: Router, endpoint: str) -> None:
 
 def _attach_relay(router: Router, relays: RelayClient) -> RelayHub:
     """Create a relay on a hub's socket, and offer it in the handshake."""
+    from ..relay.hub import RelayHub
+
     silence, backlog = partial(unanswered_for, router), partial(queue_length, router)
-    relay = relays.new_hub(lambda *frames: router.send_multipart_nowait(list(frames)), silence, backlog)
+    relay = RelayHub(relays.own, lambda *frames: router.send_multipart_nowait(list(frames)), silence, backlog)
     node = relays.datagrams.listener
     forwarding = {hubs.FORWARDS: node.mesh_name} if node.accepts_datagrams else {}
     router.metadata = {**router.metadata, hubs.RELAY: relay.nonce, **forwarding}

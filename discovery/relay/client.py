@@ -16,9 +16,8 @@ from covey.transports.lookup import SocketAddress, lookup
 from ..announce.retry_schedule import RetrySchedule
 from . import wire
 from .answers import Answers
-from .datagrams import DatagramClient
-from .hub import Adopt, RelayHub
-from .sequences import ReplayWindow, SequenceNumbers
+from .hub import RelayHub, RelayMember
+from .sequences import ReplayWindow
 from .sockets import abandon, connect, first_connected, read_exactly, send_request
 from .switchboard import ANSWER_TIMEOUT
 from .wire import UNKNOWN_NONCE, CallAnswer, Notification, Seen, Target
@@ -60,36 +59,21 @@ class RelayClient:
     """Calls other members through hubs, and answers their calls.
 
     Args:
-        port: returns the port of this node's mailbox.
-        adopt: takes ownership of the connections to callers.
+        port: the port of this node's mailbox.
         answers: matches the connections of callees that dial back.
-        is_peer: returns whether a member is a peer of this node now.
-        datagrams: exchanges announcements with other members through the hubs; by default this node opts out.
 
     Attributes:
         hubs: an entry for each gossip connection to a hub, and for each hub that this node runs.
     """
 
     def __init__(
-        self,
-        uuid: UUID,
-        sealing: wire.HubSealing,
-        port: Callable[[], int],
-        adopt: Adopt,
-        answers: Answers,
-        is_peer: Callable[[UUID], bool] = lambda _uuid: False,
-        datagrams: DatagramClient | None = None,
-        retries: RetrySchedule | None = None,
+        self, own: RelayMember, port: int, answers: Answers, retries: RetrySchedule | None = None
     ) -> None:
-        self.datagrams = datagrams or DatagramClient()
-        self._is_peer = is_peer
+        self.own = own
+        self.datagrams = own.datagrams
         self.hubs: list[Hub] = []
-        self._uuid = uuid
-        self._sealing = sealing
         self._port = port
-        self._adopt = adopt
         self._answers = answers
-        self._sequence = SequenceNumbers()
         self._replay = ReplayWindow(_MAX_HUBS)
         self._own_hubs: list[RelayHub] = []
         self._direct_answers = (retries or RetrySchedule()).direct_answer
@@ -122,11 +106,11 @@ class RelayClient:
 
     def registration(self, hub: Hub) -> bytes:
         """Return the message that registers this node with a hub, so that it can be called there."""
-        return wire.encode(wire.Wait(self._uuid, self._sequence(), hub.nonce), self._sealing)
+        return wire.encode(wire.Wait(self.own.uuid, self.own.sequence(), hub.nonce), self.own.sealing)
 
     def handle_message(self, hub: Hub, data: bytes) -> None:
         """Handle a message from a hub. Raises ProtocolError if it is malformed, or no member sent it."""
-        message = wire.decode(data, self._sealing)
+        message = wire.decode(data, self.own.sealing)
         if isinstance(message, wire.Forward) and hub.uuid is not None:
             self.datagrams.handle_forward(hub.uuid, message)
         if not isinstance(message, Seen | Notification) or not self._replay.accept(
@@ -142,25 +126,6 @@ class RelayClient:
             task = asyncio.create_task(self._answer(hub, message), name="answer to a relayed call")
             self._answering[key] = task
             task.add_done_callback(lambda _: self._answering.pop(key))
-
-    def new_hub(
-        self,
-        send: Callable[[bytes, bytes], None],
-        silence: Callable[[bytes], float],
-        backlog: Callable[[bytes], int],
-    ) -> RelayHub:
-        """Return a relay for this node to run; the arguments are those of `RelayHub`."""
-        return RelayHub(
-            self._uuid,
-            self._sealing,
-            self._sequence,
-            send,
-            self._adopt,
-            is_peer=self._is_peer,
-            silence=silence,
-            backlog=backlog,
-            node=self.datagrams,
-        )
 
     def is_hub_of(self, member: UUID) -> bool:
         """Whether a member is registered at a hub that this node runs."""
@@ -179,7 +144,7 @@ class RelayClient:
         """Call the clients of a relay that this node runs through that relay."""
         self._own_hubs.append(relay)
         self.datagrams.switches.append(relay.datagrams)
-        self.hubs.append(Hub(address, relay.nonce, self._uuid))
+        self.hubs.append(Hub(address, relay.nonce, self.own.uuid))
 
     def close(self) -> None:
         """Stop answering calls."""
@@ -225,7 +190,7 @@ class RelayClient:
             await asyncio.get_running_loop().sock_sendall(sock, wire.encode(notification.ticket))
             if await read_exactly(sock, 1) != bytes((CallAnswer.JOINED,)):
                 raise ConnectionRefusedError("the call has ended")
-            self._adopt(sock, notification.target, notification.address)
+            self.own.adopt(sock, notification.target, notification.address)
         except BaseException:
             sock.close()
             raise
@@ -249,14 +214,15 @@ class RelayClient:
             ConnectionAbortedError: the callee is registered at a hub, but does not answer.
             ConnectionRefusedError: no hub knows it, or those that do are busy or cannot be reached.
         """
+        own = self.own
         unique = {hub.address: hub for hub in (*others, *self.hubs)}
         hubs = [hub for hub in (*self.hubs, *others) if unique[hub.address] is hub]
         if not self.is_hub_of(callee):
-            hubs = [hub for hub in hubs if hub.uuid != self._uuid]  # That answer needs no connection.
+            hubs = [hub for hub in hubs if hub.uuid != own.uuid]  # That answer needs no connection.
 
         def request(nonce: bytes) -> bytes:
-            call = wire.CallMember(self._uuid, self._sequence(), callee, target, ticket, self._port(), nonce)
-            return wire.encode(call, self._sealing)
+            call = wire.CallMember(own.uuid, own.sequence(), callee, target, ticket, self._port, nonce)
+            return wire.encode(call, own.sealing)
 
         with self._answers.expect(confirm=True) as (ticket, dialed_back):
             relayed = asyncio.create_task(_call_through(hubs, callee, request, notified))

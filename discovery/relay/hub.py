@@ -15,12 +15,16 @@ from functools import partial
 from math import inf
 from uuid import UUID
 
+from msgspec import field
+
 from covey.bounded import BoundedTable
 from covey.errors import CoveyError, ProtocolError
+from covey.values import Value
 
 from . import wire
 from .datagrams import DatagramClient, DatagramSwitch
 from .passing import Splice, WorkShare
+from .sequences import SequenceNumbers
 from .sockets import Reception
 from .switchboard import ANSWER_TIMEOUT, MAX_PAIRS, MAX_PENDING_CALLS, Invitations, Switchboard
 from .wire import HEAD_SIZE, CallAnswer, CallMember, HubSealing, Invite, Target, Wait, decode, encode
@@ -41,19 +45,26 @@ _Partner = asyncio.Future[socket.socket | None]
 """The second connection of a pair; None if the callee has left the hub."""
 
 
+class RelayMember(Value):
+    """This node, as its relay client and the hubs that it runs share it."""
+
+    uuid: UUID
+    sealing: HubSealing
+    adopt: Adopt
+    is_peer: Callable[[UUID], bool] = lambda _uuid: False
+    datagrams: DatagramClient = field(default_factory=DatagramClient)
+    """Exchanges announcements with other members through the hubs; by default this node opts out."""
+    sequence: Callable[[], int] = field(default_factory=SequenceNumbers)
+
+
 class RelayHub(Reception):
-    """Relays between members that cannot reach each other.
+    """Relays between members that cannot reach each other. Its `own` node can be called at the hub's port, too.
 
     Args:
-        own: the uuid of this node, which can be called at the hub's port, too.
-        sequence: returns the sequence of the next message.
         send: sends a message to a gossip client.
-        adopt: takes calls for this node.
-        answer_timeout: seconds for which a call waits for its callee.
-        is_peer: returns whether a member is a peer of this node now.
         silence: returns for how long a gossip client's host has been silent, if data to it is unacknowledged.
         backlog: returns the number of unsent messages for a gossip client.
-        node: the datagram client of this hub's own node.
+        answer_timeout: seconds for which a call waits for its callee.
 
     Attributes:
         datagrams: forwards announcements between members.
@@ -63,29 +74,20 @@ class RelayHub(Reception):
 
     def __init__(
         self,
-        own: UUID,
-        sealing: HubSealing,
-        sequence: Callable[[], int],
+        own: RelayMember,
         send: Callable[[bytes, bytes], None],
-        adopt: Adopt,
-        answer_timeout: float = ANSWER_TIMEOUT,
-        is_peer: Callable[[UUID], bool] = lambda _uuid: False,
         silence: Callable[[bytes], float] = lambda _client: 0.0,
         backlog: Callable[[bytes], int] = lambda _client: 0,
-        node: DatagramClient | None = None,
+        answer_timeout: float = ANSWER_TIMEOUT,
     ) -> None:
         super().__init__(self._handle_connection)
-        self.datagrams = DatagramSwitch(own, self._send_datagram, node or DatagramClient())
+        self.datagrams = DatagramSwitch(own.uuid, self._send_datagram, own.datagrams)
         self.nonce = os.urandom(wire.NONCE_SIZE)
         self._own = own
-        self._sealing = sealing
-        self._sequence = sequence
         self._send = send
-        self._adopt = adopt
-        self._answer_timeout = answer_timeout
-        self._is_peer = is_peer
         self._silence = silence
         self._backlog = backlog
+        self._answer_timeout = answer_timeout
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
         self._board = Switchboard(self.nonce)
@@ -125,7 +127,7 @@ class RelayHub(Reception):
         Raises:
             ProtocolError: it is malformed, or not from the member that it names.
         """
-        request = decode(message, self._sealing)
+        request = decode(message, self._own.sealing)
         if isinstance(request, wire.Forward):
             self.datagrams.handle_forward(place, request, self._loop.time())
         elif isinstance(request, Wait) and self._admits(request):
@@ -133,7 +135,8 @@ class RelayHub(Reception):
             if request.nonce is not None:  # Anyone can replay a request without one.
                 is_member = partial(self._may_forward, request.uuid, message[HEAD_SIZE:])
                 self.datagrams.register(request.uuid, client, place, is_member)
-            self._send(client, encode(wire.Seen(self._own, self._sequence(), place), self._sealing))
+            seen = wire.Seen(self._own.uuid, self._own.sequence(), place)
+            self._send(client, encode(seen, self._own.sealing))
             self._notify_again(request.uuid)
 
     def handle_disconnect(self, place: str) -> None:
@@ -144,7 +147,7 @@ class RelayHub(Reception):
 
     def _may_forward(self, member: UUID, proof: bytes) -> bool:
         """Whether a registered member has not been revoked since. A revoked one is no longer a peer."""
-        return self._is_peer(member) or self._is_member(member, proof)
+        return self._own.is_peer(member) or self._is_member(member, proof)
 
     def _send_datagram(self, client: bytes, message: bytes) -> None:
         if self._backlog(client) < _MAX_BACKLOG:
@@ -160,7 +163,7 @@ class RelayHub(Reception):
 
     def _admits(self, request: wire.Request) -> bool:
         started_at = time.time() - (self._loop.time() - self._started)
-        return self._board.admit(request, started_at, is_peer=self._is_peer(request.uuid))
+        return self._board.admit(request, started_at, is_peer=self._own.is_peer(request.uuid))
 
     def _notify_again(self, member: UUID) -> None:
         """Notify a member again after its connections have changed: the last NOTIFY may have gone to a dead one."""
@@ -172,20 +175,20 @@ class RelayHub(Reception):
         is_notified = False
         for client in self._board.clients_of(call.callee):
             notification = wire.Notification(
-                self._own, self._sequence(), call.ticket, call.target, call.uuid, call.port, address
+                self._own.uuid, self._own.sequence(), call.ticket, call.target, call.uuid, call.port, address
             )
-            is_notified |= self._try_send(client, encode(notification, self._sealing))
+            is_notified |= self._try_send(client, encode(notification, self._own.sealing))
         if not is_notified:
             partner.set_result(None)
 
     # -- connections to be joined
 
     async def _handle_connection(self, sock: socket.socket, data: bytes) -> None:
-        request = decode(data, self._sealing)
+        request = decode(data, self._own.sealing)
         if isinstance(request, CallMember | Invite) and request.nonce not in (None, self.nonce):
             await self._loop.sock_sendall(sock, bytes((CallAnswer.WRONG_NONCE,)) + self.nonce)
             data = await self.read(sock)
-            request = decode(data, self._sealing)
+            request = decode(data, self._own.sealing)
         if isinstance(request, CallMember | Invite):
             await self._handle_request(sock, request, data[HEAD_SIZE:])
         else:
@@ -203,9 +206,9 @@ class RelayHub(Reception):
         """Serve a member's request; `proof` is its sealed content, which verifies as long as it is a member."""
         if not self._admits(request):
             await _refuse(sock, CallAnswer.UNKNOWN)
-        elif isinstance(request, CallMember) and request.callee == self._own:
+        elif isinstance(request, CallMember) and request.callee == self._own.uuid:
             await self._loop.sock_sendall(sock, bytes((CallAnswer.JOINED,)))
-            self._adopt(sock, request.target, _address_of(sock))
+            self._own.adopt(sock, request.target, _address_of(sock))
         elif not self._board.reserve(request.uuid):
             await _refuse(sock, CallAnswer.BUSY)
         else:
@@ -256,7 +259,7 @@ class RelayHub(Reception):
             self._invitations.withdraw(invite.number, partner)
         assert other is not None, "only calls end without a partner"
         with other:
-            if self._sealing.open(proof) is None:
+            if self._own.sealing.open(proof) is None:
                 raise ProtocolError("the inviting member was revoked")
             async with asyncio.timeout(_JOINING_TIMEOUT):
                 await self._join((other, sock), invite.uuid, proof, _MAX_JOINING_BYTES)
@@ -281,7 +284,7 @@ class RelayHub(Reception):
         """Whether a request still verifies. Signatures are expensive, so one check covers all pairs of a member."""
         now = self._loop.time()
         if now >= self._verified_at.get(member, -inf) + _CHECK_INTERVAL:
-            if self._sealing.open(proof) is None:
+            if self._own.sealing.open(proof) is None:
                 return False
             self._verified_at[member] = now
         return True

@@ -184,15 +184,13 @@ class PeerDriver(MembershipHost, ABC):
         """Return the relay client, creating it on first use; None if relaying is disabled."""
         if self.relays is None and self._config.relay:
             from covey.discovery.relay.client import RelayClient
+            from covey.discovery.relay.hub import RelayMember
             from covey.discovery.relay.wire import Unsealed
 
-            uuid, trust = self._config.uuid, self._config.trust
+            sealing = Unsealed() if self._config.trust is None else self._config.trust.requests()
             datagrams = self.membership.use_hubs().datagrams
-            sealing, is_peer = Unsealed() if trust is None else trust.requests(), self.table.__contains__
-            port, retries = self._ports.port, self.announcer.retries
-            self.relays = RelayClient(
-                uuid, sealing, lambda: port, self.adopt, self.answers, is_peer, datagrams, retries
-            )
+            own = RelayMember(self._config.uuid, sealing, self.adopt, self.table.__contains__, datagrams)
+            self.relays = RelayClient(own, self._ports.port, self.answers, self.announcer.retries)
         return self.relays
 
     async def leave_hubs(self) -> None:

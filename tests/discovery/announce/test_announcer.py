@@ -178,7 +178,7 @@ def test_another_secret_is_not_heard() -> None:
     a = Speaker(air, 1, sealing=sealer(1), is_open=False)
     b = Speaker(air, 2, sealing=sealer(2), is_open=False)
     air.announce(a)
-    assert (air.settle(), b.announcer.discarded, a.peers, b.peers) == (0, 1, {}, {})
+    assert (air.settle(), b.announcer.links(), a.peers, b.peers) == (0, set(), {}, {})
 
 
 def test_another_open_mesh_is_ignored() -> None:

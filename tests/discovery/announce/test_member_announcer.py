@@ -275,7 +275,7 @@ def test_noise_is_counted_and_nothing_else(air: Air) -> None:
             a.hear(datagram, b.place)
     a.hear(b"CVA\x03", b.place)
     a.hear(b"CVA\x04" + bytes(400), b.place)
-    assert a.announcer.discarded == 8
+    assert not a.announcer.links()  # It has queried nobody.
     assert a.peers == {}
 
 

@@ -88,7 +88,6 @@ def test_pings_are_answered_and_unknown_clients_get_invalid() -> None:
         (ANN, ControlMessage.INVALID),
     ]
     assert len(core.clients) == 0
-    assert core.malformed == 1
 
 
 def test_a_connected_hub_hears_hello_and_everything() -> None:

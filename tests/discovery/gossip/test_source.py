@@ -85,7 +85,6 @@ async def test_a_node_has_one_key() -> None:
                 await client.send(encode(Publish(key, f"tcp://10.0.0.{number + 1}:5")))
             await log.until(lambda sighting: sighting.uuid != node)
         assert [sighting.endpoint for sighting in log.heard if sighting.uuid == node] == ["tcp://10.0.0.1:5"]
-        assert gossip.reporter.counts["malformed"] == 1
 
 
 @pytest.fixture
@@ -234,7 +233,6 @@ async def test_members_of_a_secret_mesh_read_each_other_alone() -> None:
             assert (await logs[one].about(uuids[other])).public_key == KEY
             assert {seen.uuid for seen in logs[one].heard} == {uuids[other]}
         assert hub_log.heard == []
-        assert hub.reporter.counts["foreign"] == 4
 
 
 async def test_one_contact_shares_the_nodes_that_it_has_verified() -> None:
@@ -279,7 +277,6 @@ async def test_a_new_address_is_accepted_after_sharing_but_a_replay_is_not() -> 
     receiver.reporter.handle_tuple("covey-other", recorded, 0.0)
     receiver.reporter.handle_tuple(first[0], recorded, 0.0)
     assert [sighting.endpoint for sighting in seen] == [f"tcp://10.0.0.{number}:4000" for number in (1, 1, 2)]
-    assert receiver.reporter.counts["replayed"] == 2
 
 
 @pytest.mark.parametrize("is_missing", [True, False])

@@ -13,7 +13,7 @@ import pytest
 from covey.discovery.relay import client, switchboard
 from covey.discovery.relay.answers import Answers
 from covey.discovery.relay.client import Hub, RelayClient
-from covey.discovery.relay.hub import RelayHub
+from covey.discovery.relay.hub import RelayHub, RelayMember
 from covey.discovery.relay.sockets import read_exactly
 from covey.discovery.relay.wire import Target, Unsealed
 
@@ -46,9 +46,8 @@ class Network:
 
     def __init__(self, answer_timeout):
         self.members, self.taken = {}, asyncio.Queue()
-        self.relay = RelayHub(
-            UUID(int=99), Unsealed(), count(1).__next__, self._send, lambda *call: None, answer_timeout
-        )
+        own = RelayMember(UUID(int=99), Unsealed(), lambda *call: None, sequence=count(1).__next__)
+        self.relay = RelayHub(own, self._send, answer_timeout=answer_timeout)
         self.port = Port(self.relay.accept)
         self.place = socket.AF_INET, ("127.0.0.1", self.port.number)
         self.ports = [self.port]
@@ -63,13 +62,8 @@ class Network:
         port = Port(answers.accept)
         self.ports += [port, answers]
         number_of_port = port.number if is_open else 1
-        member = RelayClient(
-            UUID(int=number),
-            Unsealed(),
-            lambda: number_of_port,
-            lambda *call: self.taken.put_nowait(call),
-            answers,
-        )
+        own = RelayMember(UUID(int=number), Unsealed(), lambda *call: self.taken.put_nowait(call))
+        member = RelayClient(own, number_of_port, answers)
         self.members[name := b"%d" % number] = member
         hub = member.add_hub(self.place, self.relay.nonce)
         self.relay.handle_message(name, member.registration(hub), f"127.0.0.1:{number}")

@@ -12,7 +12,7 @@ import pytest
 
 from covey.discovery.relay import hub as hub_module
 from covey.discovery.relay import passing
-from covey.discovery.relay.hub import RelayHub
+from covey.discovery.relay.hub import RelayHub, RelayMember
 from covey.discovery.relay.sockets import read_exactly
 from covey.discovery.relay.wire import (
     NOBODY,
@@ -49,11 +49,8 @@ class Hub:
         self.sealing = Revocable()
         self.sent, self.taken = asyncio.Queue(), []
         self.relay = RelayHub(
-            OWN,
-            self.sealing,
-            lambda: 7,
+            RelayMember(OWN, self.sealing, lambda *call: self.taken.append(call), sequence=lambda: 7),
             lambda client, data: self.sent.put_nowait((client, decode(data, Unsealed()))),
-            lambda *call: self.taken.append(call),
             silence=lambda _client: self.silence,
             backlog=lambda _client: self.backlog,
         )
