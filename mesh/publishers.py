@@ -7,7 +7,6 @@ because every node reports its counters.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -24,16 +23,10 @@ _log = logging.getLogger(__name__)
 
 
 class Publishers:
-    """The peers whose topics a node reads. It connects to none before `start`.
+    """The peers whose topics a node reads. It connects to none before `start`."""
 
-    Args:
-        table: the node's peers.
-        open_connections: creates the node's connections, and calls `start`.
-    """
-
-    def __init__(self, table: PeerTable, open_connections: Callable[[], object]) -> None:
+    def __init__(self, table: PeerTable) -> None:
         self._table = table
-        self._open_connections = open_connections
         self._topics: Topics | None = None
         self._watchers = 0
 
@@ -64,7 +57,6 @@ class Publishers:
         self._watchers += 1 if enabled else -1
         if enabled and self._watchers == 1:
             for record in [record for record in self._table.peers.values() if record.is_silent]:
-                self._open_connections()
                 self.connect(self._table.value(record))
 
 

@@ -19,7 +19,6 @@ from collections.abc import Callable, Collection, Sequence
 from functools import cached_property
 from itertools import product
 from math import floor, inf
-from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from msgspec.structs import replace
@@ -180,9 +179,7 @@ class BeaconService:
         interfaces = (route.interface for route in (*self._routes, *self._bridge_routes()))
         return {interface.name for interface in interfaces if interface.has(Flag.RUNNING | Flag.LOOPBACK)}
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         if self._watch is not None:
             self._watch.stop()
         if self._announcer is not None:

@@ -15,48 +15,25 @@ import asyncio
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from uuid import UUID
 
-from covey.discovery.relay.answers import Answers
 from covey.discovery.relay.sockets import connect
-from covey.discovery.relay.wire import Target, encode
+from covey.discovery.relay.wire import encode
 from covey.endpoint import parse_tcp
 from covey.transports.lookup import lookup
 from covey.unexpected import contained
 
-_TIMEOUT = 2.0
+DIAL_BACK_TIMEOUT = 2.0
 """Timeout in seconds, both for waiting for the connection and for making it."""
 _MAX_ANSWERS = 64
 """Maximum number of reverse connections being made at the same time."""
 
 
 class DialBacks:
-    """Requests reverse connections by datagram, and answers such requests.
+    """Answers the requests that `Dialer` sends. `adopt` takes ownership of the connections made to callers."""
 
-    Args:
-        send_request: sends the datagram; returns False if the peer cannot be reached by datagram.
-        adopt: takes ownership of the connections made to callers.
-        answers: matches the connections that callees make.
-    """
-
-    def __init__(
-        self,
-        send_request: Callable[[UUID, bytes, Target], bool],
-        adopt: Callable[[socket.socket, int, str], None],
-        answers: Answers,
-    ) -> None:
-        self._send_request = send_request
+    def __init__(self, adopt: Callable[[socket.socket, int, str], None]) -> None:
         self._adopt = adopt
-        self._answers = answers
         self._answering: set[asyncio.Task[None]] = set()
-
-    async def request(self, callee: UUID, target: Target, timeout: float | None = None) -> socket.socket:
-        """Return a connection that a peer makes to this node. Raises OSError if it does not."""
-        with self._answers.expect(confirm=False) as (ticket, answered):
-            if not self._send_request(callee, ticket, target):
-                raise ConnectionRefusedError("no datagram reaches the peer")
-            async with asyncio.timeout(timeout or _TIMEOUT):
-                return await answered
 
     def answer(self, caller: str, ticket: bytes, target: int) -> None:
         """Connect to the mailbox of a caller, given its endpoint."""
@@ -69,7 +46,7 @@ class DialBacks:
         address = parse_tcp(caller, for_bind=False)
         with contained("a reverse connection"), suppress(OSError):
             target_address = (await lookup(address.host, address.port))[0]
-            async with asyncio.timeout(_TIMEOUT):
+            async with asyncio.timeout(DIAL_BACK_TIMEOUT):
                 sock = await connect(target_address)
                 try:
                     await asyncio.get_running_loop().sock_sendall(sock, encode(ticket))

@@ -21,13 +21,13 @@ from covey.transports.transport import ListeningSocket, StreamOptions, StreamTra
 
 from ..peers.actions import Evidence
 from ..peers.path import Relay
+from .dial_back import DIAL_BACK_TIMEOUT
 from .port_owner import has_other_owner
 
 if TYPE_CHECKING:
     from covey.discovery.relay.client import Hub
 
     from ..peers.record import PeerRecord
-    from .dial_back import DialBacks
     from .driver import PeerDriver
 
 _POLL_INTERVAL = 0.3
@@ -35,18 +35,15 @@ _POLL_INTERVAL = 0.3
 
 
 class Dialer:
-    """Connects to nodes by any route.
-
-    Args:
-        dial_backs: requests connections by datagram; None if that is disabled.
+    """Connects to nodes by any route; only directly unless `may_relay` is set.
 
     Attributes:
         on_relayed: called with the member that relays a new connection.
     """
 
-    def __init__(self, driver: PeerDriver, dial_backs: DialBacks | None) -> None:
+    def __init__(self, driver: PeerDriver, *, may_relay: bool) -> None:
         self.on_relayed: Callable[[UUID], None] = lambda _hub: None
-        self.driver, self._dialing, self._dial_backs = driver, driver.membership.dialing, dial_backs
+        self.driver, self._dialing, self._may_relay = driver, driver.membership.dialing, may_relay
 
     def transport(self, uuid: UUID, target: Target, direct: StreamTransport) -> StreamTransport:
         """Return a transport that connects to a peer by `direct`, or by a dial-back."""
@@ -56,7 +53,7 @@ class Dialer:
         self,
         uuid: UUID,
         target: Target,
-        timeout: float | None = None,
+        timeout: float = DIAL_BACK_TIMEOUT,
         notified: Callable[[], None] = lambda: None,
         *,
         asks_peers: bool = True,
@@ -65,17 +62,23 @@ class Dialer:
 
         The other arguments, the result and the errors are those of `RelayClient.call`.
         """
-        dial_backs, client = self._dial_backs, self.driver.relays
-        if dial_backs is None:
+        if not self._may_relay:
             raise ConnectionRefusedError("relaying is forbidden")
+        if (client := self.driver.relays) is None:
+            return await self._ask_by_datagram(uuid, target, timeout)
+        calling = client.call(uuid, target, self._hubs_among_peers() if asks_peers else (), notified)
+        return await first_connected([calling, self._ask_by_datagram(uuid, target, timeout)])
 
-        async def by_datagram() -> tuple[socket.socket, Hub | None]:
-            return await dial_backs.request(uuid, target, timeout), None
-
-        if client is None:
-            return await by_datagram()
-        others = self._hubs_among_peers() if asks_peers else ()
-        return await first_connected([client.call(uuid, target, others, notified), by_datagram()])
+    async def _ask_by_datagram(
+        self, uuid: UUID, target: Target, timeout: float
+    ) -> tuple[socket.socket, Hub | None]:
+        with self.driver.answers.expect(confirm=False) as (ticket, answered):
+            is_known = self.driver.announcer.request_dial_back(uuid, ticket, target, self.driver.clock())
+            self.driver.announcer.transmit()
+            if not is_known:
+                raise ConnectionRefusedError("no datagram reaches the peer")
+            async with asyncio.timeout(timeout):
+                return await answered, None
 
     async def is_at_hub(self, uuid: UUID, *, asks_peers: bool) -> bool:
         """Whether a node is registered at a hub, even if it does not answer now."""

@@ -97,7 +97,7 @@ class Connections(PeerDriver):
         self._lookups: set[UUID] = set()
         self.shouts_dropped = 0
         self.wifi = WifiMembers(self.table)
-        self.publishers = Publishers(self.table, self.open)
+        self.publishers = Publishers(self.table)
         advertisement = Advertisement(
             config.name,
             ports.port,

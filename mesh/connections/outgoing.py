@@ -56,15 +56,15 @@ class _PeerDealer(Dealer):
     push = Dealer._push
     """Queues a message whose frames are known to be bytes; returns False if there is no room."""
 
-    def __init__(self, owner: OutgoingConnection, on_event: OnEvent | None, **options: Any) -> None:
+    def __init__(self, owner: OutgoingConnection, **options: Any) -> None:
         super().__init__(**options)
         self.pipe: Pipe | None = None
         self._owner = owner
-        if on_event is not None:
-            self.report_to(on_event)
+        if owner.on_event is not None:
+            self.report_to(owner.on_event)
 
     def transport_to(self, endpoint: str) -> StreamTransport:
-        return self._owner.choose_transport(super().transport_to(endpoint))
+        return self._owner.pool.transport_for(self._owner.uuid, super().transport_to(endpoint))
 
     def pipe_opened(self, pipe: Pipe) -> None:
         super().pipe_opened(pipe)
@@ -84,42 +84,16 @@ class OutgoingConnection:
     """Queues messages for one peer in order; `run` connects and sends them.
 
     Args:
-        routing_id: this node's 17-byte routing ID.
-        security: the connection's security settings.
-        endpoint: the first endpoint to try.
-        on_up: called each time the connection is established.
-        on_lost: called each time it breaks.
-        on_event: called with each event of the socket.
-        choose_transport: returns the transport for the connection, given the default one.
         warn_after: seconds without a connection after which a warning is logged if messages wait for it.
-        silent_for: returns the seconds since the peer's last sign of life.
-        owner: the UUID of the peer; a handshake with any other covey node fails.
     """
 
-    def __init__(
-        self,
-        routing_id: bytes,
-        security: Security | None,
-        endpoint: str,
-        on_up: Callable[[], None],
-        on_lost: Callable[[], None],
-        on_event: OnEvent | None = None,
-        choose_transport: Callable[[StreamTransport], StreamTransport] = lambda default: default,
-        *,
-        warn_after: float = 10.0,
-        silent_for: Callable[[], float] = lambda: 0.0,
-        owner: UUID | None = None,
-    ) -> None:
-        self._metadata = {} if owner is None else {LISTENER: owner.bytes}
-        self._silent_for = silent_for
+    def __init__(self, pool: OutgoingConnections, action: Connect, *, warn_after: float = 10.0) -> None:
+        self.pool = pool
+        self.uuid = action.uuid
+        self.endpoint = action.endpoint
+        self.on_event = pool.on_event
+        self._security = pool.security_for(action.public_key)
         self._warn_after = warn_after
-        self._routing_id = routing_id
-        self._security = security
-        self.endpoint = endpoint
-        self._on_up = on_up
-        self._on_lost = on_lost
-        self._on_event = on_event
-        self.choose_transport = choose_transport
         self._warning_timer: asyncio.TimerHandle | None = None
         self.messages = self.bytes_sent = 0
         """Sent whispers, shouts and calls, and the bytes of their content."""
@@ -214,14 +188,14 @@ class OutgoingConnection:
         if self._warning_timer is not None:
             self._warning_timer.cancel()
             self._warning_timer = None
-        self._on_up()
+        self.pool.report_change(self, is_up=True)
         self.flush()
 
     def disconnected(self) -> None:
         """Handle a broken connection, or a failed attempt."""
         if self._is_up:
             self._is_up = False
-            self._on_lost()
+            self.pool.report_change(self, is_up=False)
 
     def switch_to(self, endpoint: str) -> None:
         """Connect to another endpoint; queued messages are kept."""
@@ -290,10 +264,10 @@ class OutgoingConnection:
             self._must_reconnect.clear()
             dealer = _PeerDealer(
                 self,
-                self._on_event,
                 security=self._security,
-                routing_id=self._routing_id,
-                metadata=self._metadata,
+                routing_id=self.pool.routing_id,
+                # A handshake with any other covey node fails. `Node.connect` accepts a made-up UUID.
+                metadata={LISTENER: self.uuid.bytes} if announces(self.uuid) else {},
                 sndhwm=QUEUE_LIMIT,
                 sndhwm_bytes=_MAX_DEALER_BYTES,
                 linger=0,
@@ -326,7 +300,7 @@ class OutgoingConnection:
         # If this node's own event loop was blocked, it has had no chance to connect.
         timer, self._warning_timer = self._warning_timer, None
         was_blocked = timer is not None and asyncio.get_running_loop().time() > timer.when() + 1
-        if self.is_unreached and not was_blocked and self._silent_for() < _BUSY_AFTER:
+        if self.is_unreached and not was_blocked and self.pool.silent_for(self.uuid) < _BUSY_AFTER:
             _log.warning(
                 "%s accepts no connections, and %d messages wait for it; "
                 "unless it is busy, check whether a firewall blocks TCP there",
@@ -364,8 +338,8 @@ class OutgoingConnections:
         on_stuck: Callable[[UUID], None],
     ) -> None:
         self._tasks = tasks
-        self._routing_id = routing_id
-        self._security_for = security_for
+        self.routing_id = routing_id
+        self.security_for = security_for
         self._on_change = on_change
         self._on_stuck = on_stuck
         self.undelivered = 0
@@ -399,22 +373,10 @@ class OutgoingConnections:
             self._on_stuck(uuid)
 
     def _connect(self, action: Connect) -> None:
-        uuid = action.uuid
-        if (known := self._connections.get(uuid)) is not None:
+        if (known := self._connections.get(action.uuid)) is not None:
             known.switch_to(action.endpoint)
             return
-        connection = OutgoingConnection(
-            self._routing_id,
-            self._security_for(action.public_key),
-            action.endpoint,
-            lambda: self._report_change(uuid, connection, is_up=True),
-            lambda: self._report_change(uuid, connection, is_up=False),
-            self.on_event,
-            lambda default: self.transport_for(uuid, default),
-            silent_for=lambda: self.silent_for(uuid),
-            owner=uuid if announces(uuid) else None,  # `Node.connect` accepts a made-up one.
-        )
-        self._connections[uuid] = connection
+        self._connections[action.uuid] = connection = OutgoingConnection(self, action)
         running = keep_running("a connection to a peer", connection.run)
         task = self._tasks.create_task(running, name=f"connection to {action.endpoint}")
         self._running.add(task)
@@ -427,7 +389,7 @@ class OutgoingConnections:
         if connection.is_dead:
             connection.redial(endpoint)
         else:
-            asyncio.get_running_loop().call_soon(lambda: self._report_change(uuid, connection, is_up=True))
+            asyncio.get_running_loop().call_soon(lambda: self.report_change(connection, is_up=True))
 
     def replace_unconfirmed(self, uuid: UUID, endpoint: str, in_flight: int) -> bool:
         """Replace an established connection if that loses no message; return whether it was replaced.
@@ -445,10 +407,10 @@ class OutgoingConnections:
         if (connection := self._connections.get(uuid)) is not None:
             connection.redial(connection.endpoint)
 
-    def _report_change(self, uuid: UUID, connection: OutgoingConnection, *, is_up: bool) -> None:
-        # A replaced connection may still break; that says nothing about the new one.
-        if self._connections.get(uuid) is connection:
-            self._on_change(uuid, is_up)
+    def report_change(self, connection: OutgoingConnection, *, is_up: bool) -> None:
+        """Report whether a connection works. A replaced one may still break, which says nothing about the new one."""
+        if self._connections.get(connection.uuid) is connection:
+            self._on_change(connection.uuid, is_up)
             self._changed.set()
 
     def sent(self) -> dict[bytes, tuple[int, int]]:

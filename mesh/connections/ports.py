@@ -57,7 +57,7 @@ class Ports:
         try:
             self.mailbox = self.range.bind(partial(_listen_for_mailbox, addresses), parity=0)
             is_full = self.mailbox[0].getsockname()[1] not in self.range
-            self.topics = listen(addresses, ANY_PORT if is_full else self.range)
+            self.topics = (ANY_PORT if is_full else self.range).bind(partial(_listen_together, addresses))
         except OSError as error:
             self.close()
             raise _resource_error(addresses, error) from error
@@ -80,7 +80,7 @@ class Ports:
     def listen_for_socket(self) -> list[socket.socket]:
         """Return sockets that listen on a further port. Raises ResourceError if none is free or permitted."""
         try:
-            return listen(self.addresses, self.range)
+            return self.range.bind(partial(_listen_together, self.addresses))
         except OSError as error:
             raise _resource_error(self.addresses, error) from error
 
@@ -191,15 +191,6 @@ def initial_addresses(interfaces: Sequence[str]) -> list[str]:
         return addresses_of(interfaces)
     except InterfaceUnavailable:
         return ["127.0.0.1"]
-
-
-def listen(addresses: Sequence[str], ports: PortRange | None = None) -> list[socket.socket]:
-    """Return sockets that listen on one free port of these addresses, or of all if the list is empty.
-
-    Raises:
-        OSError: no permission, or no free port.
-    """
-    return read_ports(ports).bind(partial(_listen_together, addresses))
 
 
 def _listen_for_mailbox(addresses: Sequence[str], port: int, may_reuse: bool) -> list[socket.socket]:  # noqa: FBT001

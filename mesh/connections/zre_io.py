@@ -79,8 +79,8 @@ class ZreIo:
         )
         core.post = self._post
         core.outbound.set_subscribing(subscribes=False)
-        self.dial_backs = DialBacks(self._request_dial_back, driver.adopt, driver.answers)
-        self.dialer = Dialer(driver, self.dial_backs if config.relay else None)
+        self.dial_backs = DialBacks(driver.adopt)
+        self.dialer = Dialer(driver, may_relay=config.relay)
         outgoing.transport_for = lambda uuid, direct: self.dialer.transport(uuid, Target.MAILBOX, direct)
         outgoing.silent_for = self._silent_for
         listener.router.shares_port = MAGIC, self._accept_relay_message
@@ -166,12 +166,6 @@ class ZreIo:
             self.outgoing.perform(Redial(uuid, record.endpoint))
         elif Target.MAILBOX in path.relays:
             self.outgoing.reconnect_peer(uuid)
-
-    def _request_dial_back(self, uuid: UUID, ticket: bytes, target: int) -> bool:
-        """Ask a peer by datagram to connect to this node; return False if no datagram reaches it."""
-        is_known = self._driver.announcer.request_dial_back(uuid, ticket, target, self._driver.clock())
-        self._driver.announcer.transmit()
-        return is_known
 
     async def close(self, timeout: float) -> None:
         """Send the queued messages, for at most `timeout` seconds, and close all connections."""

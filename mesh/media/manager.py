@@ -24,7 +24,7 @@ from ..medium import DiscoveryContext, ListeningMedium, Medium
 if TYPE_CHECKING:
     from covey.discovery.mdns import MdnsSource
 
-    from ..config import Discover, NodeConfig
+    from ..config import Discover
     from ..peer import Peer
     from .gossip import PeerExchange
 
@@ -41,34 +41,27 @@ every node answers every other. `_MAX_JITTER` caps the delay."""
 
 
 class Sources:
-    """The running discovery backends of one node."""
+    """The running discovery backends of one node. It asks peers that are hubs for other nodes if it `wants_hubs`."""
 
-    def __init__(self, config: NodeConfig, context: DiscoveryContext, sighted: SightingSink) -> None:
-        self._config = config
+    def __init__(
+        self, context: DiscoveryContext, announcement: Announcement, sink: SightingSink, *, wants_hubs: bool
+    ) -> None:
         self._context = context
-        self._sighted = sighted
-        self._wants_hubs = config.media is None and config.discover.queries_local_hubs
+        self._announcement = announcement
+        self._sighted = sink
+        self._wants_hubs = wants_hubs
         self._added_seeds: set[str] = set()
-        self._announcement: Announcement | None = None
         self._exchange: PeerExchange | None = None
         self._running: list[Any] = []
 
-    async def choose(self) -> tuple[Medium, ...]:
-        """Return the backends to use."""
-        media = self._config.media
-        return media if media is not None else await configured_media(self._config.discover, self._context)
-
-    async def announce(
-        self, stack: AsyncExitStack, announcement: Announcement, media: Sequence[Medium]
-    ) -> None:
+    async def announce(self, stack: AsyncExitStack, media: Sequence[Medium]) -> None:
         """Start all backends, which stop when `stack` exits. Raises InterfaceError if none of them works."""
-        self._announcement = announcement
         failure: InterfaceError | None = None
         renewed = await stack.enter_async_context(AsyncExitStack())
         working = 0
         for medium in media:
             try:
-                source = await stack.enter_async_context(medium(announcement, self._sighted))
+                source = await stack.enter_async_context(medium(self._announcement, self._sighted))
                 self._use(source)
                 working += not isinstance(source, DelayedMdns)  # It may still fail later.
             except InterfaceError as error:
@@ -98,7 +91,6 @@ class Sources:
                 source.rekey()
         for medium in media:
             if isinstance(medium, ListeningMedium) and (further := medium.renewed()) is not None:
-                assert self._announcement is not None, "media are entered first"
                 if self._context.listen is not None:
                     await self._context.listen([further])
                 self._use(await stack.enter_async_context(further(self._announcement, self._sighted)))
@@ -106,12 +98,12 @@ class Sources:
             if isinstance(source, DelayedMdns) and source.source is not None:
                 await source.source.reseal()
 
-    async def ask(self, stack: AsyncExitStack, announcement: Announcement, address: str) -> None:
+    async def ask(self, stack: AsyncExitStack, address: str) -> None:
         """Start querying a hub or seed, unless that has started. Raises EndpointError if its address is invalid."""
         from .gossip import single_seed
 
         if address not in self._added_seeds:
-            source = single_seed(self._context, address)(announcement, self._sighted)
+            source = single_seed(self._context, address)(self._announcement, self._sighted)
             self._use(await stack.enter_async_context(source))
             self._added_seeds.add(address)
 
@@ -125,7 +117,6 @@ class Sources:
         if self._exchange is None:
             from .gossip import PeerExchange
 
-            assert self._announcement is not None, "media are entered first"
             given = (self._context, self._announcement, self._sighted)
             self._exchange = PeerExchange(*given, asks_hubs=self._wants_hubs)
         return self._exchange

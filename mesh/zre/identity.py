@@ -16,7 +16,7 @@ from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError
 from covey.values import Value
 
-from ..headers import HEADER_MESH, HEADER_TOPICS, MAX_STRING
+from ..headers import HEADER_MESH, HEADER_TOPICS
 from ..medium import ClusterEndpoints
 
 IDENTITY_PREFIX = b"\x01"
@@ -57,12 +57,6 @@ class OwnNode(Value):
     None accepts everything."""
     rank: Callable[[Sequence[str]], list[str]] = list
     """Sorts a peer's endpoints, most likely to be reachable first."""
-
-    def __post_init__(self) -> None:
-        """Check the limits of ZRE. Raises ValueError if the name or a header name has more than 255 bytes."""
-        for text in (self.name, *self.headers):
-            if len(text.encode()) > MAX_STRING:
-                raise ValueError(f"must have at most {MAX_STRING} bytes; got {text[:40]!r}...")
 
     @property
     def routing_id(self) -> bytes:

@@ -34,7 +34,7 @@ def two_peers() -> PeerTable:
 
 def test_a_silent_peer_is_connected_when_it_begins_to_publish() -> None:
     reader: Any = Reader()
-    publishers = Publishers(two_peers(), lambda: None)
+    publishers = Publishers(two_peers())
     publishers.start(reader)
     assert reader.connected == {TALKING}
     publishers.mark_publishing(SILENT)
@@ -43,6 +43,7 @@ def test_a_silent_peer_is_connected_when_it_begins_to_publish() -> None:
 
 def test_a_node_that_watches_the_mesh_connects_to_all() -> None:
     reader: Any = Reader()
-    publishers: Publishers = Publishers(two_peers(), lambda: publishers.start(reader))
+    publishers = Publishers(two_peers())
+    publishers.start(reader)
     publishers.watch_all(enabled=True)
     assert reader.connected == {TALKING, SILENT}

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Callable
+from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
@@ -11,8 +13,15 @@ import pytest
 from covey.discovery.relay.answers import Answers
 from covey.discovery.relay.wire import Target, encode
 from covey.mesh.connections.dial_back import DialBacks
+from covey.mesh.connections.dialer import Dialer
 
 CALLEE = UUID(int=2)
+
+
+def dialer(send_request: Callable[..., bool], answers: Answers) -> Dialer:
+    """Return the dialer of a node without hubs."""
+    announcer = Mock(request_dial_back=send_request)
+    return Dialer(Mock(announcer=announcer, answers=answers, relays=None), may_relay=True)
 
 
 async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
@@ -20,20 +29,18 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
     taken: asyncio.Queue[tuple[socket.socket, int]] = asyncio.Queue()
     with socket.create_server(("127.0.0.1", 0)) as mailbox:
         mailbox.setblocking(False)
-        callee = DialBacks(
-            lambda *_: False, lambda sock, target, _: taken.put_nowait((sock, target)), Answers()
-        )
+        callee = DialBacks(lambda sock, target, _: taken.put_nowait((sock, target)))
 
-        def ask(uuid: UUID, ticket: bytes, target: int) -> bool:
+        def ask(uuid: UUID, ticket: bytes, target: int, _now: float) -> bool:
             callee.answer(f"tcp://127.0.0.1:{mailbox.getsockname()[1]}", ticket, target)
             return uuid == CALLEE
 
-        caller = DialBacks(ask, lambda *_: None, answers := Answers())
-        calling = asyncio.create_task(caller.request(CALLEE, Target.TOPICS))
+        caller = dialer(ask, answers := Answers())
+        calling = asyncio.create_task(caller.dial_back(CALLEE, Target.TOPICS))
         came, _ = await loop.sock_accept(mailbox)
         other, target = await taken.get()
         answers.accept(came)
-        ours = await calling
+        ours, _ = await calling
         assert (ours, target) == (came, Target.TOPICS)
         with ours, other:
             await loop.sock_sendall(other, b"hello")
@@ -41,9 +48,9 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
 
 
 async def test_without_a_datagram_or_a_ticket_there_is_no_connection() -> None:
-    calls = DialBacks(lambda *_: False, lambda *_: None, answers := Answers())
+    calls = dialer(lambda *_: False, answers := Answers())
     with pytest.raises(ConnectionRefusedError):
-        await calls.request(CALLEE, Target.MAILBOX)
+        await calls.dial_back(CALLEE, Target.MAILBOX)
     one, other = socket.socketpair()
     with one, other:
         one.setblocking(False)

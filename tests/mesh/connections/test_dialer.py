@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from covey.discovery.relay.answers import Answers
 from covey.mesh.connections.dialer import Dialer
 from covey.mesh.headers import HEADER_MESH
 from covey.mesh.peers.actions import Evidence
@@ -18,8 +19,8 @@ def probe_with_peer(client):
     """Return a dialer that uses this relay client, its table, and the record of a peer."""
     host = Host()
     host.relays, host.table = client, host.membership.table
-    dial_backs = MagicMock(request=AsyncMock(side_effect=ConnectionRefusedError))
-    return Dialer(host, dial_backs), host.table, host.record
+    host.answers, host.announcer = Answers(), MagicMock(request_dial_back=lambda *_: False)
+    return Dialer(host, may_relay=True), host.table, host.record
 
 
 @pytest.mark.parametrize(

@@ -16,21 +16,18 @@ from tests.waiting import until
 PEER = UUID(int=1)
 
 
-class Link:
-    """Records when a connection is established or lost."""
+class Link(OutgoingConnections):
+    """The pool of a single connection, which records when that is established or lost."""
 
     def __init__(self) -> None:
+        super().__init__(asyncio.TaskGroup(), b"\x01me", lambda _key: None, lambda *_: None, lambda _: None)
         self.up = asyncio.Event()
         self.lost = asyncio.Event()
         self.changes: list[str] = []
 
-    def on_up(self) -> None:
-        self.changes.append("up")
-        self.up.set()
-
-    def on_lost(self) -> None:
-        self.changes.append("lost")
-        self.lost.set()
+    def report_change(self, _connection: OutgoingConnection, *, is_up: bool) -> None:
+        self.changes.append("up" if is_up else "lost")
+        (self.up if is_up else self.lost).set()
 
 
 @pytest.fixture
@@ -40,7 +37,7 @@ async def router() -> AsyncIterator[tuple[Router, str]]:
 
 
 def connection_to(endpoint: str, link: Link, **options: float) -> OutgoingConnection:
-    return OutgoingConnection(b"\x01me", None, endpoint, link.on_up, link.on_lost, **options)
+    return OutgoingConnection(link, Connect(PEER, endpoint, None), **options)
 
 
 async def test_nobody_waits_for_the_messages_of_a_cancelled_connection(router: tuple[Router, str]) -> None:
@@ -201,7 +198,8 @@ async def test_a_node_whose_loop_was_blocked_does_not_blame_its_peer(
 
 
 async def test_a_peer_whose_loop_is_blocked_is_not_mistaken_for_a_firewall(caplog) -> None:
-    connection = connection_to("tcp://127.0.0.1:1", Link(), silent_for=lambda: 60.0)
+    connection = connection_to("tcp://127.0.0.1:1", link := Link())
+    link.silent_for = lambda _uuid: 60.0
     connection.post([b"hello", b"content"])
     connection._warn()
     assert not caplog.records

@@ -28,11 +28,6 @@ def test_a_node_may_publish_nothing() -> None:
     assert "X-COVEY-TOPICS" not in own.headers_towards("tcp://10.0.0.9:1")
 
 
-def test_names_are_bounded() -> None:
-    with pytest.raises(ValueError, match="255"):
-        OwnNode(UUID(int=7), "n" * 256, "lab", 7000, lambda host: host)
-
-
 def test_only_cluster_peers_get_the_cluster_endpoints() -> None:
     cluster = ClusterEndpoints("tipc://{65, 1}@1.1.1", "tipc://{66, 1}@1.1.1")
     own = OwnNode(UUID(int=1), "n", "lab", 7000, lambda _host: "10.0.0.1", 7001, cluster=cluster)
