@@ -14,6 +14,8 @@ from covey.transports.lookup import SocketAddress, lookup
 from .interfaces import routable_addresses
 
 _LOOPBACK = "127.0.0.1"
+_UNICAST_FIRST_OCTETS = range(1, 224)
+"""The first octets of the IPv4 addresses between the wildcard and the multicast groups."""
 _LIMITED_BROADCAST = IPv4Address("255.255.255.255")
 _DEFAULT_ROUTE_TARGETS: tuple[SocketAddress, ...] = (
     (socket.AF_INET, ("192.0.2.1", 9)),
@@ -84,9 +86,13 @@ def is_reachable(endpoint: object) -> bool:
         address = parse_tcp(endpoint, for_bind=False)
     except EndpointError:
         return False
-    # Most addresses are plain IPv4 unicast ones, and parsing them again is slow.
-    if address.is_numeric and (":" in address.host or not 0 < int(address.host.partition(".")[0]) < 224):
+    if address.is_numeric and not _is_ipv4_unicast(address.host):
         ip = ip_address(address.host)
         if ip.is_multicast or ip.is_unspecified or ip == _LIMITED_BROADCAST:
             return False
     return address.source is None
+
+
+def _is_ipv4_unicast(host: str) -> bool:
+    """Recognize most numeric addresses without `ip_address`, which is slow."""
+    return ":" not in host and int(host.partition(".")[0]) in _UNICAST_FIRST_OCTETS

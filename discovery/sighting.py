@@ -7,6 +7,7 @@ from uuid import UUID
 
 from msgspec import field
 
+from covey.errors import EndpointError
 from covey.system.interfaces import zone_of
 from covey.values import Value
 
@@ -81,6 +82,20 @@ class Sighting(Value):
     def is_departure(self) -> bool:
         """Whether the node said goodbye."""
         return self.endpoint is None
+
+
+def udp_place(endpoint: str | None) -> Place | None:
+    """Return the UDP address for a mailbox endpoint; None unless the endpoint has a numeric address."""
+    from covey.endpoint import parse_tcp  # A node that finds its peers on the link never needs it.
+
+    if endpoint is None or not endpoint.startswith("tcp://"):
+        return None
+    try:
+        address = parse_tcp(endpoint, for_bind=False)
+    except EndpointError:
+        return None
+    is_routable = address.is_numeric and "%" not in address.host
+    return Place(address.host, address.port, "", 0) if is_routable else None
 
 
 def new_uuid(random: Callable[[int], bytes]) -> UUID:

@@ -11,10 +11,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from covey.endpoint import parse_tcp
-from covey.errors import EndpointError
-
-from ..sighting import Place, Sighting, announces
+from ..sighting import Place, Sighting, announces, udp_place
 from .announcer import Announcer
 
 _STAGGER_ABOVE, _STAGGER = 100, 0.005
@@ -121,15 +118,3 @@ class Referrals:
     def _plan_check(self, referral: _Referral, now: float) -> None:
         delay = self._unchecked.first + self._announcer.rtt.delay(now)
         self._unchecked.add(referral.sighting.uuid, now, delay, referral)
-
-
-def udp_place(endpoint: str | None) -> Place | None:
-    """Return the UDP address for a mailbox endpoint; None unless the endpoint has a numeric address."""
-    if endpoint is None or not endpoint.startswith("tcp://"):
-        return None
-    try:
-        address = parse_tcp(endpoint, for_bind=False)
-    except EndpointError:
-        return None
-    is_routable = address.is_numeric and "%" not in address.host
-    return Place(address.host, address.port, "", 0) if is_routable else None

@@ -73,10 +73,9 @@ class SignedBeacons(SealedBeacons):
             beacon = SealedBeacon.decode(opened.body)
         except ProtocolError:
             return Discard.MALFORMED
-        is_proven = opened.sender == beacon.public_key
         if not belongs_to(beacon.uuid, beacon.public_key):
             return Discard.MALFORMED
-        if is_proven:
+        if opened.sender == beacon.public_key:
             return Beacon(beacon.uuid, beacon.port, beacon.public_key, beacon.sequence)
         if beacon.is_departure:
             return Discard.FOREIGN

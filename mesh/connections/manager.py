@@ -25,11 +25,12 @@ from covey.unexpected import contained, keep_running
 
 from ..config import NodeConfig, announced_mesh_name
 from ..diagnosis import why_unreached
-from ..events import AnyEvent, Entered, Event, Joined, Offered
+from ..events import AnyEvent, Event
 from ..headers import HEADER_WIFI, MAX_GROUPS
 from ..peer import ExitReason, Peer
 from ..peers.actions import Action, Evidence, Introduce, Probe
 from ..peers.ping_schedule import OwnIntervals
+from ..peers.table import entry_events
 from ..publishers import Publishers
 from ..wifi import WifiMembers, wifi_headers
 from .driver import NewAnnouncer, PeerDriver
@@ -252,12 +253,7 @@ class Connections(PeerDriver):
 
     def as_events(self) -> list[Event]:
         """Return the current peers as synthetic events, for late readers."""
-        events: list[Event] = []
-        for peer in self.membership.peers():
-            events.append(Entered(peer))
-            events.extend(Joined(peer, group) for group in sorted(peer.groups))
-            events.extend(Offered(peer, service) for service in sorted(peer.services))
-        return events
+        return [event for peer in self.membership.peers() for event in entry_events(peer)]
 
     def is_connected(self, uuid: UUID) -> bool:
         """Whether there is a connection to a peer, or one is being made."""

@@ -391,21 +391,9 @@ class OutgoingConnections:
         else:
             asyncio.get_running_loop().call_soon(lambda: self.report_change(connection, is_up=True))
 
-    def replace_unconfirmed(self, uuid: UUID, endpoint: str, in_flight: int) -> bool:
-        """Replace an established connection if that loses no message; return whether it was replaced.
-
-        This is for relayed connections: the hub acknowledges their data, so they never look dead to the kernel.
-        """
-        connection = self._connections.get(uuid)
-        if connection is None or not connection.can_retransmit(in_flight):
-            return False
-        connection.redial(endpoint)
-        return True
-
-    def reconnect_peer(self, uuid: UUID) -> None:
-        """Reconnect to a peer over a better path, without losing messages."""
-        if (connection := self._connections.get(uuid)) is not None:
-            connection.redial(connection.endpoint)
+    def get(self, uuid: UUID) -> OutgoingConnection | None:
+        """Return the connection to a peer, if it has one."""
+        return self._connections.get(uuid)
 
     def report_change(self, connection: OutgoingConnection, *, is_up: bool) -> None:
         """Report whether a connection works. A replaced one may still break, which says nothing about the new one."""

@@ -126,14 +126,19 @@ class ZreIo:
         self.outgoing.perform(action)
 
     def _replace_stuck(self, action: Redial) -> bool:
-        """Replace unresponsive connections that the kernel would not call dead; return whether that was done."""
+        """Replace unresponsive connections if that loses no message; return whether that was done.
+
+        A hub acknowledges the data of relayed connections, so they never look dead to the kernel.
+        """
         uuid, record = action.uuid, self._table.records.get(action.uuid)
         if record is None or not record.is_connected:
             return False
         if not record.connection.had_outage and Target.MAILBOX not in record.path.relays:
             return False
-        if not self.outgoing.replace_unconfirmed(uuid, action.endpoint, record.session.in_flight):
+        connection = self.outgoing.get(uuid)
+        if connection is None or not connection.can_retransmit(record.session.in_flight):
             return False
+        connection.redial(action.endpoint)
         if Target.TOPICS in record.path.relays:
             self._topics.reconnect_peer(uuid)
         return True
@@ -164,8 +169,8 @@ class ZreIo:
             self._topics.reconnect_peer(uuid)
         if path.is_indirect:
             self.outgoing.perform(Redial(uuid, record.endpoint))
-        elif Target.MAILBOX in path.relays:
-            self.outgoing.reconnect_peer(uuid)
+        elif Target.MAILBOX in path.relays and (connection := self.outgoing.get(uuid)):
+            connection.redial(connection.endpoint)
 
     async def close(self, timeout: float) -> None:
         """Send the queued messages, for at most `timeout` seconds, and close all connections."""

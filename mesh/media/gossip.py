@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -19,6 +19,7 @@ from covey.errors import CoveyError, EndpointError
 from covey.timers import EarliestTimer
 from covey.unexpected import contained
 
+from ..config import Discover
 from ..headers import HEADER_HUB
 from ..medium import DiscoveryContext, Medium
 from ..peer import Peer
@@ -37,14 +38,13 @@ _MAX_PEER_HUBS = 2
 _MAX_RELAYS = 16
 
 
-def gossip(context: DiscoveryContext, bind: str, connect: Sequence[str]) -> Medium:
-    """Return the gossip backend, as in czmq and Zyre: a hub, a client of hubs, or both."""
-    return _medium(context, GossipNetwork(tuple(connect), bind), "gossip")
-
-
-def seeds(context: DiscoveryContext, hubs: Sequence[str]) -> Medium:
-    """Return the seed backend. The node becomes a seed itself if the port is free."""
-    return _medium(context, GossipNetwork(tuple(hubs), f"tcp://*:{SEED_PORT}", must_bind=False), "seed")
+def gossip_media(discover: Discover, context: DiscoveryContext) -> Iterator[Medium]:
+    """Yield the backends for gossip as in czmq, and for seeds. The node becomes a seed itself if the port is free."""
+    if discover.gossip_bind or discover.gossip_connect:
+        yield _medium(context, GossipNetwork(tuple(discover.gossip_connect), discover.gossip_bind), "gossip")
+    if discover.seeds:
+        network = GossipNetwork(tuple(discover.seeds), f"tcp://*:{SEED_PORT}", must_bind=False)
+        yield _medium(context, network, "seed")
 
 
 def single_seed(context: DiscoveryContext, address: str) -> Medium:

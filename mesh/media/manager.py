@@ -181,12 +181,9 @@ async def configured_media(discover: Discover, context: DiscoveryContext) -> tup
     if "tipc" in discover.media:
         media += await _tipc_media(discover, context)
     if discover.seeds or discover.gossip_bind or discover.gossip_connect:
-        from .gossip import gossip, seeds
+        from .gossip import gossip_media
 
-        if discover.gossip_bind or discover.gossip_connect:
-            media.append(gossip(context, discover.gossip_bind, discover.gossip_connect))
-        if discover.seeds:
-            media.append(seeds(context, discover.seeds))
+        media += gossip_media(discover, context)
     if discover.etcd is not None:
         from .etcd import etcd
 

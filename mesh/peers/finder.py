@@ -24,7 +24,7 @@ from uuid import UUID
 
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.beacon.pace import phase_of
-from covey.discovery.sighting import Place, Sighting, announces
+from covey.discovery.sighting import Place, Sighting, announces, udp_place
 from covey.rate_limits import TokenBucket
 from covey.unexpected import contained
 
@@ -141,7 +141,7 @@ class Finder:
     def reported_place(self, uuid: UUID) -> Place | None:
         """Return the newest address that is known for a node, because a forwarded datagram has none."""
         path = self._table.paths.get(uuid)
-        return next(filter(None, (_place_of(one.endpoint) for one in path.sightings)), None) if path else None
+        return next(filter(None, (udp_place(one.endpoint) for one in path.sightings)), None) if path else None
 
     # -- port checks
 
@@ -171,7 +171,7 @@ class Finder:
             if record.path.hub is not None and (has_asked or failure is not None):
                 self._new_node_checked(uuid, failure)
             elif record.path.hub is not None:
-                self._check_unproven(sighting, _place_of(sighting.endpoint))
+                self._check_unproven(sighting, udp_place(sighting.endpoint))
             return
         if (path := self._table.paths.get(uuid)) is None:
             return  # It has said goodbye meanwhile.
@@ -313,11 +313,11 @@ class Finder:
         self.retries.query_udp.add(uuid, now)
 
     def _recheck(self, record: PeerRecord) -> None:
-        path, place = record.path, _place_of(record.endpoint)
+        path, place = record.path, udp_place(record.endpoint)
         topics_port = record.headers.get(HEADER_TOPICS, "").rpartition(":")[2]
         is_for_topics = bool(path.relays) and not path.is_indirect and topics_port.isdecimal()
         if place is not None and is_for_topics:
-            place = _place_of(f"{record.endpoint.rpartition(':')[0]}:{topics_port}")
+            place = udp_place(f"{record.endpoint.rpartition(':')[0]}:{topics_port}")
             self._check_port(path, place, partial(self._topics_port_checked, record), asks_owner=False)
         else:
             self._check_port(path, place, partial(self._rechecked, record))
@@ -345,7 +345,7 @@ class Finder:
     def _query_udp(self, uuid: UUID, _number: int, now: float) -> None:
         """Try UDP if this node is the one to do so. With UDP, a hub detects this node's failure sooner."""
         record = self._table.records.get(uuid)
-        path, place = (record.path, _place_of(record.endpoint)) if record else (Path(uuid), None)
+        path, place = (record.path, udp_place(record.endpoint)) if record else (Path(uuid), None)
         is_hub = self.forwarding is not None and self.forwarding.datagrams.is_hub(uuid)
         is_responsible = is_hub or (path.prefers_udp and not path.is_indirect)
         if path.hub is not None and place is not None and is_responsible:
@@ -455,7 +455,7 @@ class Finder:
             silent = self._referrals.handle_timeout(now)
             for sighting in self._referrals.to_check(now):
                 asks_owner = self._referrals.doubts_owner(sighting)
-                self._check_unproven(sighting, _place_of(sighting.endpoint), asks_owner=asks_owner)
+                self._check_unproven(sighting, udp_place(sighting.endpoint), asks_owner=asks_owner)
         self._referrals_due = self._referrals.next_timeout(now)
         for sighting in silent:
             with contained("a referred node"):
@@ -466,9 +466,3 @@ class Finder:
             self._recheck(record)
         else:
             self.retries.check_port.cancel(uuid)
-
-
-def _place_of(endpoint: str | None) -> Place | None:
-    from covey.discovery.announce.referrals import udp_place
-
-    return udp_place(endpoint)

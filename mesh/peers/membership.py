@@ -82,18 +82,15 @@ class Membership(AnnouncementListener):
 
     def peers(self) -> tuple[Peer, ...]:
         """Return all peers, in the order in which they entered."""
-        peers = [self.table.value(record) for record in self.table.peers.values()]
-        if self.forwarding is None:
-            return tuple(peers)
+        records, forwarding = self.table.peers.values(), self.forwarding
+        if forwarding is None:
+            return tuple(map(self.table.value, records))
         return tuple(
-            replace(peer, relay=name) if (name := self._relay_name(peer.uuid)) else peer for peer in peers
+            replace(self.table.value(one), relay=self._relay_name(one, forwarding)) for one in records
         )
 
-    def _relay_name(self, uuid: UUID) -> str:
+    def _relay_name(self, record: PeerRecord, forwarding: Forwarding) -> str:
         """Return the name of the node that relays a peer's connections, or is expected to; empty for none."""
-        record, forwarding = self.table.records.get(uuid), self.forwarding
-        if record is None or forwarding is None:
-            return ""
         relay = next((relay for relay in record.path.relays.values() if relay.uuid != self.table.own), None)
         if relay is None and not record.is_connected and forwarding.needs_relay(record):
             relay = Relay(record.path.hub, "")

@@ -22,6 +22,7 @@ from ..events import (
     AnyEvent,
     Entered,
     Evasive,
+    Event,
     Exited,
     Joined,
     Left,
@@ -174,10 +175,7 @@ class PeerTable:
         self.changes.append((record, PeerState.ALIVE, None))
         self.detector.watch(record, now)
         self.departures.entered(record, now)
-        peer = self.value(record)
-        self.events.append(Entered(peer))
-        self.events.extend(Joined(peer, group) for group in sorted(record.groups))
-        self.events.extend(Offered(peer, service) for service in sorted(record.services))
+        self.events.extend(entry_events(self.value(record)))
         self.events.extend(record.early)
         record.early.clear()
 
@@ -382,3 +380,9 @@ class PeerTable:
         if advertisement.public_key is not None:
             headers[HEADER_KEY] = key_text(advertisement.public_key)
         return MappingProxyType(headers)
+
+
+def entry_events(peer: Peer) -> list[Event]:
+    """Return the events that introduce a peer to applications."""
+    joins = [Joined(peer, group) for group in sorted(peer.groups)]
+    return [Entered(peer), *joins, *(Offered(peer, service) for service in sorted(peer.services))]

@@ -48,8 +48,9 @@ class SecretTrust(MeshTrust, Trust):
         self._used = secret.in_use
         self._signer = Signer.of_member(self.keys)
         """Proves to hubs that this node's uuid is its own."""
-        self._file_secrets = [Secret.read(one.text(), "the secret") for one in (secret, *self._used)]
+        self._file_secrets: list[Secret] = []
         """The secrets that this node has used; its file has another only if that was replaced by hand."""
+        self._remember(secret, *self._used)
         self._is_replaced = False
         self._modified = 0
         """Modification time of the secret's file when it was last read."""
@@ -137,9 +138,12 @@ class SecretTrust(MeshTrust, Trust):
             return
         if self._used[0] != former[0]:
             self.rekeyed.set()
-        self._file_secrets += [
-            Secret.read(used.text(), "the secret") for used in self._used if used not in self._file_secrets
-        ]
+        self._remember(*self._used)
+
+    def _remember(self, *secrets: Secret) -> None:
+        for secret in secrets:
+            if secret not in self._file_secrets:  # It is copied, because a rotation changes it in place.
+                self._file_secrets.append(Secret.read(secret.text(), "the secret"))
 
     async def follow(self, connect: Callable[[], object], timings: Timings) -> None:
         """Switch to the next secret on time, and keep the secret's file and the peers in sync."""

@@ -21,12 +21,13 @@ async def check_port(host: str, port: int, timeout: float, index: int = 0) -> No
         OSError: the reason for a failure; TimeoutError if nothing has answered within `timeout` seconds.
     """
     is_ipv6, (host, _, zone) = ":" in host, host.partition("%")
+    if zone and not index:
+        index = zone_number(zone)
+    address = (host, port, 0, index) if is_ipv6 else (host, port)
     with open_socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, socket.SOCK_STREAM) as sock:
         connect_unnoticed(sock)
         with suppress(BlockingIOError):
-            sock.connect(
-                (host, port, 0, index or (zone_number(zone) if zone else 0)) if is_ipv6 else (host, port)
-            )
+            sock.connect(address)
         if CONNECTS_UNNOTICED:
             with suppress(OSError):
                 # Between containers, the handshake is over by now. A busy event loop would return here too late to

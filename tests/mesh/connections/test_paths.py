@@ -139,7 +139,8 @@ async def test_a_peer_that_dropped_a_node_unilaterally_relearns_its_services(pai
         await second.wait_for_service("echo", timeout=60)
         # The first node only loses its connection, and retransmits a session that the second one knows.
         second._running.connections.core.table.departures.abandon(first.uuid)
-        first._running.connections.outgoing.reconnect_peer(second.uuid)
+        connection = first._running.connections.outgoing.get(second.uuid)
+        connection.redial(connection.endpoint)
         second._running.connections.process_actions()
         assert "echo" not in second.services()
         await second.wait_for_service("echo", timeout=20)
