@@ -161,7 +161,7 @@ class BeaconCore:
     def datagrams_to_send(self) -> list[tuple[Route, bytes]]:
         """Return the queued datagrams with their routes, and clear the queue."""
         outgoing, self._outgoing = self._outgoing, []
-        if outgoing:
+        if outgoing:  # This runs after every read, and updating a `Counter` is slow.
             self._counts["sent"] += len(outgoing)
         return outgoing
 

@@ -114,7 +114,8 @@ class LinuxSocket(UdpSocket):
             data, ancillary, _, address = self._socket.recvmsg(MAX_DATAGRAM_SIZE, _ANCILLARY)
         except BlockingIOError:
             return None
-        if ancillary != self._ancillary:  # Most datagrams arrive in the same way as the previous one.
+        # Most datagrams arrive in the same way as the previous one, and comparing is faster than parsing.
+        if ancillary != self._ancillary:
             self._read_ancillary(ancillary)
         return Datagram(data, address[0].partition("%")[0], address[1], self._index, self._mode)
 
