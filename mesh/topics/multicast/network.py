@@ -95,9 +95,12 @@ class SendingSockets:
     @property
     def is_busy(self) -> bool:
         """Whether datagrams are waiting for the link."""
+        return self.current.is_busy or any(sock.is_busy for sock in self._former)
+
+    def close_drained(self) -> None:
+        """Close the sockets of former groups that have sent everything."""
         while self._former and not self._former[0].is_busy:
             self._former.pop(0).close()
-        return bool(self._former) or self.current.is_busy
 
     def move(self, group: int) -> None:
         """Send to another group from now on."""

@@ -105,14 +105,15 @@ class FeedSender:
         self._held: list[_Record] = []
         self._first_heard: list[tuple[int, int]] = []
         """The progress of the fastest member: its values of `heard`, each with the tick of its report."""
-        self._marks: list[int] = []
-        """The values of `_ack_mark` that some members have not acknowledged."""
+        self._marks = [1]
+        """The datagram numbers up to which reports were requested, from the last that all members have acknowledged.
+        They differ, and no member is more than `MAX_AHEAD` datagrams behind, which bounds their number."""
         self._full: set[Member] = set()
         """The members whose reports the next record is waiting for."""
         self._epoch = bytes(EPOCH_SIZE)
-        self._next = self._ack_mark = self._announced = self._sent_at_tick = self._burst_start = 1
-        """Datagram numbers: the next one to send, and its value at the last report request, the last heartbeat, the
-        last tick, and the start of the current burst."""
+        self._next = self._announced = self._sent_at_tick = self._burst_start = 1
+        """Datagram numbers: the next one to send, and its value at the last heartbeat, the last tick, and the start of
+        the current burst."""
         self._limit = self._window = self._announced_messages = self._ask_until = 0
         self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
         self._wants_heartbeat = self._wants_probe = self._has_new_reports = self.is_current = False
@@ -218,7 +219,7 @@ class FeedSender:
         received = min([member.received for member in started], default=self._next)
         del self._held[: bisect_right(self._held, received, key=_END_OF)]
         del self._first_heard[: bisect_right(self._first_heard, received, key=_HEARD_OF)]
-        del self._marks[: bisect_right(self._marks, received)]
+        del self._marks[: bisect_right(self._marks, received) - 1]
         self._limit = min([member.limit for member in started], default=self._next + MAX_WINDOW)
         self._window = min([member.window for member in started], default=MAX_WINDOW)
 
@@ -263,8 +264,12 @@ class FeedSender:
         if not self.queue and self._ack_mark < self._next:
             self._ask_by_heartbeat()
 
+    @property
+    def _ack_mark(self) -> int:
+        return self._marks[-1]
+
     def _ask_by_heartbeat(self) -> None:
-        self._ack_mark, self._wants_heartbeat = self._next, True
+        self._wants_heartbeat = True
         self._marks.append(self._next)
 
     @property
@@ -354,7 +359,7 @@ class FeedSender:
             or self._ticks >= self._ask_at
         ):
             flags |= ASK  # This needs no heartbeat, because a missing report reveals a loss at the end.
-            self._ack_mark = self._announced = self._next
+            self._announced = self._next
             self._marks.append(self._next)
             self._ask_at = self._ticks + _REPORT_REQUEST_INTERVAL
         datagrams = _split(self.feed, first, record, piece, flags)

@@ -76,13 +76,11 @@ class BaseConflator(ABC):
             if skipped:
                 self._output.send_control(SKIPPED_HEAD.pack(Kind.SKIPPED, 0, skipped) + topic)
             self._send(frame)
-        self._sync()
 
     def release_all(self) -> None:
         """Send all held messages, because a frame follows that must not overtake them."""
         while self._held:
             self._release_oldest()
-        self._sync()
 
     def _release_oldest(self) -> None:
         topic, (frame, skipped) = self._held.popitem(last=False)
@@ -96,10 +94,6 @@ class BaseConflator(ABC):
     @abstractmethod
     def _has_room(self) -> bool:
         """Return whether another message may be sent."""
-
-    @abstractmethod
-    def _sync(self) -> None:
-        """Make sure that room will be reported, after a message was sent or held back."""
 
 
 class FeedConflator(BaseConflator):
@@ -125,9 +119,6 @@ class FeedConflator(BaseConflator):
     def _has_room(self) -> bool:
         return not self._is_paused
 
-    def _sync(self) -> None:
-        pass
-
 
 class Conflator(BaseConflator):
     """The send window and the held messages for one subscriber.
@@ -145,6 +136,16 @@ class Conflator(BaseConflator):
         self._syncs: deque[tuple[int, int]] = deque()
         """The unanswered tokens, each with the bytes sent before it."""
         self._min_round_trip, self.round_trip = inf, 0.0
+
+    def offer(self, topic: bytes, frame: Message, skipped: int) -> None:
+        """See `BaseConflator.offer`."""
+        super().offer(topic, frame, skipped)
+        self._sync()
+
+    def release_all(self) -> None:
+        """See `BaseConflator.release_all`."""
+        super().release_all()
+        self._sync()
 
     def handle_ack(self, token: int) -> None:
         """Adapt the window to an acknowledgement, and send held messages while there is room."""

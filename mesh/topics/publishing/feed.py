@@ -67,6 +67,7 @@ class MulticastFeed:
     Attributes:
         sent: the bytes in its datagrams so far.
         rate: the bytes per second that it has sent recently; infinite until that is measured.
+        is_postponed: whether it admits nobody, because the program blocks its event loop.
         is_leaving: set by the owner when little time is left, so that the feed tolerates slow members for less time.
 
     Raises:
@@ -112,7 +113,7 @@ class MulticastFeed:
         self._yields_until, self._best_rate = inf, 0.0
         """When it stops yielding because one of those connections has finished, and that one's bytes per second."""
         self.conflator.set_paused(is_paused=True)
-        self._is_loop_slow = False
+        self.is_postponed = False
         self._is_scheduled = self._is_closed = self._is_waited_for = self._must_move = False
         self._is_full = self._is_contended = self._is_loaded = self._is_queueing = self.is_leaving = False
         self._blocked_at = self._contended_at = self._moving_until = self._scarce_until = -inf
@@ -139,6 +140,7 @@ class MulticastFeed:
         self._meter.record(self.sender.queue.age(now))
         if now > measured_at + _CATCH_UP_TIME:
             self.rate, self._measured = (self.sent - sent) / (now - measured_at), (now, self.sent)
+        self._sockets.close_drained()
         if self._sockets.is_busy and not self._is_loaded:
             self._is_loaded, self._idle_at = True, now
 
@@ -189,14 +191,9 @@ class MulticastFeed:
         if slot.member.is_reached or (slot.member.has_joined and now < slot.trusted_until):
             self.admit(slot)
 
-    @property
-    def is_postponed(self) -> bool:
-        """Whether it admits nobody, because the program blocks its event loop."""
-        return self._is_loop_slow
-
     def note_loop_delay(self, seconds: float) -> None:
         """Note for how long the program has blocked its event loop after a message."""
-        self._is_loop_slow = seconds > PAUSE
+        self.is_postponed = seconds > PAUSE
         for slot in list(self.slots.values()):
             if slot.member in self.slots:
                 self._admit_if_ready(slot, self._loop.time())
@@ -250,18 +247,17 @@ class MulticastFeed:
         self._must_move |= slot.is_connected
         if member.holding:
             self.pace.begin_recovery()
-        rest, held = list(self.sender.unacknowledged(member)), dict(self.conflator.held)
-        if slot.is_connected and subscriber.latest:
-            slot.conflate(rest, held, self.sender.queue.taken)
-        in_flight = sum(entry.size for entry in rest)
-        self.sender.dismiss(member, rest if slot.is_connected else None)
+        rest, held = slot.rest() if slot.is_connected else (None, {})
+        # The connection counts the messages that were taken out of the queue when it releases them.
+        subscriber.written -= len(held.keys() - self.conflator.held.keys())
+        self.sender.dismiss(member, rest)
         self.write_output()
         del self.slots[slot.member]
         slot.subscriber.feed_slot = None
         if slot.is_admitted:
             slot.subscriber.written += self.sender.queue.published - slot.published_before
-            if slot.is_connected and subscriber.latest:
-                subscriber.conflator.take_over(held, in_flight)
+            if rest is not None and subscriber.latest:
+                subscriber.conflator.take_over(held, sum(entry.size for entry in rest))
         if not (admitted := self.admitted):
             self.conflator.clear()
         if not any(other.is_drained for other in admitted):
@@ -375,7 +371,7 @@ class MulticastFeed:
         if self._must_move and not self._sockets.current.is_blocked:
             # A switch would go on flooding the port of a former member for seconds, or for as long as it is stopped.
             self._move(int.from_bytes(os.urandom(4)))
-        sender.is_current = sender.queue.age(now) < _CURRENT_FOR and not self._is_loop_slow
+        sender.is_current = sender.queue.age(now) < _CURRENT_FOR and not self.is_postponed
         socket, has_room = self._sockets.current, not self._yields and now >= self._moving_until
         while not socket.is_blocked and (datagrams := sender.next_datagrams(has_room=has_room)):
             sent += len(datagrams)

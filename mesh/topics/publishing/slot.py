@@ -17,7 +17,7 @@ from ..multicast.send_queue import Entry
 from ..multicast.sender import FeedSender
 from ..multicast.wire import Report, as_skipped
 from ..wire import MULTICAST_PROPERTY, Kind, published_in
-from .conflation import FeedConflator
+from .conflation import FeedConflator, HeldMessages
 from .lag import SMALL_BACKLOG, backlog_of, delivered_by
 from .subscriber import TopicSubscriber
 
@@ -136,27 +136,27 @@ class FeedSlot:
         else:
             subscriber.queue_control(frame)
 
-    def conflate(
-        self, entries: list[Entry], held: dict[bytes, tuple[Message, int]], first_unsent: int
-    ) -> None:
-        """Reduce the rest of a feed to what the subscriber's own connection would send for `latest`.
+    def rest(self) -> tuple[list[Entry], HeldMessages]:
+        """Return the frames that it has not acknowledged, and the messages that its connection must hold back.
 
-        Args:
-            entries: the frames that it has not acknowledged. Outdated messages are replaced with SKIPPED frames.
-            held: the messages that the feed is holding back. Unsent ones join them if the connection is busy.
-            first_unsent: the number of the first frame that it cannot have received.
+        For `latest`, these are what its own connection would send: outdated messages are replaced with SKIPPED frames,
+        and unsent ones are held back if the connection is busy.
         """
+        entries, held = list(self.feed.sender.unacknowledged(self.member)), dict(self.feed.conflator.held)
+        if not self.subscriber.latest:
+            return entries, {}
+        first_unsent = max(self.feed.sender.queue.taken, self.member.after)
         conflates, seen, is_busy = cache(self.subscriber.conflates), set(held), self.is_congested
         for index, entry in reversed([*enumerate(entries)]):
             if not (entry.messages and conflates(topic := published_in(entry.frame)[0])):
                 continue
             if topic in seen:
                 entries[index] = Entry(entry.number, as_skipped(entry.frame), 0, entry.queued_at)
-            elif is_busy and entry.messages == 1 and entry.number >= max(first_unsent, self.member.after):
+            elif is_busy and entry.messages == 1 and entry.number >= first_unsent:
                 entries[index] = Entry(entry.number, bytes((Kind.HELD,)) + topic, 0, entry.queued_at)
                 held[topic] = entry.frame, 0
-                self.subscriber.written -= 1  # The connection counts it when it is released.
             seen.add(topic)
+        return entries, held
 
     def _count_urgent(self, frame: Message) -> None:
         """End the membership if repairs pile up, because the limits of the connection's queue do not cover them."""
