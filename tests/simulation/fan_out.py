@@ -5,7 +5,8 @@ python -m tests.simulation.fan_out 137 -v      one seed, with its scenario and t
 
 On an overloaded link, chance decides which connection gets ahead and which messages `latest` skips, so that two runs
 with TCP can differ by more than the rule allows. A result therefore counts as worse only if it is worse than in each of
-eight controls, which differ in nothing but their random numbers. `--tcp` tests one more such run instead of multicast.
+eight controls, which differ in nothing but their random numbers, for each subscriber with the same traits. `--tcp`
+tests one more such run instead of multicast.
 """
 
 from __future__ import annotations
@@ -102,6 +103,8 @@ class Outcome:
     numbers: dict[str, list[int]] = field(default_factory=dict)
     times: dict[str, list[float]] = field(default_factory=dict)
     missed: int = 0
+    published: dict[str, list[float]] = field(default_factory=dict)
+    """For each topic, the time at which each message was published."""
 
     @property
     def received(self):
@@ -111,6 +114,27 @@ class Outcome:
         """Return when a message, or a newer one of its topic, arrived."""
         index, times = bisect_left(self.numbers.get(topic, []), number), self.times.get(topic, [])
         return times[index] if index < len(times) else inf
+
+    def latest_arrival(self, topic, number):
+        """Return `arrival` for the least favourable phase: if the message had been the first after a delivered one.
+
+        A subscriber that skips gets whichever message is the newest when its connection has room. A delivery that
+        comes slightly earlier can thus just miss a message, which then waits for the whole of the next one.
+        """
+        numbers, published = self.numbers.get(topic, []), self.published[topic]
+        first_skipped = numbers[index - 1] + 1 if (index := bisect_left(numbers, number)) else number
+        return self.arrival(topic, number) + published[number] - published[first_skipped]
+
+    def updates(self, streams):
+        """Return the sorted times of arrival. A burst counts once, because `latest` wants only its last message."""
+        bursts = {
+            (stream.topic, number // stream.burst): at
+            for stream in streams
+            for number, at in zip(
+                self.numbers.get(stream.topic, ()), self.times.get(stream.topic, ()), strict=True
+            )
+        }
+        return sorted(bursts.values())
 
 
 @dataclass
@@ -297,6 +321,8 @@ class _Play:
             else:
                 await self._sleep_until(stream.start + step * stream.interval)
             for number in range(step * stream.burst, (step + 1) * stream.burst):
+                for traits, outcome in zip(self.scenario.subscribers, self.result.outcomes, strict=True):
+                    outcome.published.setdefault(stream.topic, []).append(traits.running_time(self._now))
                 await node.publish(stream.topic, _NUMBER.pack(number).ljust(stream.size), wait=stream.wait)
                 self.result.payload_bytes += stream.size
 
@@ -312,12 +338,23 @@ def lateness(controls, tested):
     """Return the most seconds by which a message, or a newer one of its topic, arrived later than in all controls."""
     return max(
         (
-            tested.arrival(topic, number) - max(control.arrival(topic, number) for control in controls)
+            tested.arrival(topic, number) - max(control.latest_arrival(topic, number) for control in controls)
             for topic, numbers in controls[0].numbers.items()
-            for number in numbers
+            for number in range(numbers[0], numbers[-1] + 1)
         ),
         default=0.0,
     )
+
+
+def _fewest_updates(times, delay):
+    """Return how many of a control's updates `latest` must get. It skips those that one permitted delay holds up."""
+    delayed = max((bisect_left(times, at + delay) - index for index, at in enumerate(times)), default=0)
+    return min(_by_chance(len(times)), len(times) - delayed)
+
+
+def _by_chance(count):
+    """Return a lower bound: chance decides what `latest` skips, and where a late subscription begins."""
+    return 0.85 * count - 2
 
 
 def compare(scenario, *, multicast=True):
@@ -337,25 +374,34 @@ def _reseeded(scenario, index):
 
 def _faults(scenario, controls, tested):
     faults = []
-    for index, traits in enumerate(scenario.subscribers):
-        before, after = [control.outcomes[index] for control in controls], tested.outcomes[index]
-        missed, received = max(one.missed for one in before), min(one.received for one in before)
-        if any(numbers != sorted(set(numbers)) for numbers in after.numbers.values()):
-            faults.append(f"s{index} got messages twice or out of order")
-        if after.missed > missed:
-            faults.append(f"s{index} missed {after.missed} messages instead of {missed}")
-        has_gaps = any(numbers[-1] - numbers[0] >= len(numbers) for numbers in after.numbers.values())
-        if has_gaps and not (traits.latest or after.missed):
-            faults.append(f"s{index} lacks messages that it was not told about")
-        # Which messages `latest` skips, and where a late subscription begins, is partly chance.
-        is_exact = not traits.latest and traits.joins_at < 0
-        if after.received < (received if is_exact else 0.85 * received - 2):
-            faults.append(f"s{index} received {after.received} messages instead of {received}")
-        # A subscriber that computes looks for messages only now and then, and the two runs are not in phase.
-        allowed = (MAX_DELAY_AFTER_CUT if traits.cut else MAX_DELAY) + traits.work
-        if (late := lateness(before, after)) > allowed:
-            faults.append(f"s{index} got a message {late:.2f} s later")
+    for index, (traits, after) in enumerate(zip(scenario.subscribers, tested.outcomes, strict=True)):
+        twins = [other for other, its_traits in enumerate(scenario.subscribers) if its_traits == traits]
+        before = [control.outcomes[twin] for control in controls for twin in twins]
+        faults += [f"s{index} {fault}" for fault in _faults_of(traits, scenario.streams, before, after)]
     return faults
+
+
+def _faults_of(traits, streams, before, after):
+    missed, received = max(one.missed for one in before), min(one.received for one in before)
+    if any(numbers != sorted(set(numbers)) for numbers in after.numbers.values()):
+        yield "got messages twice or out of order"
+    if after.missed > missed:
+        yield f"missed {after.missed} messages instead of {missed}"
+    has_gaps = any(numbers[-1] - numbers[0] >= len(numbers) for numbers in after.numbers.values())
+    if has_gaps and not (traits.latest or after.missed):
+        yield "lacks messages that it was not told about"
+    delay = MAX_DELAY_AFTER_CUT if traits.cut else MAX_DELAY
+    if traits.latest:
+        has_enough = len(after.updates(streams)) >= min(
+            _fewest_updates(one.updates(streams), delay) for one in before
+        )
+    else:
+        has_enough = after.received >= (received if traits.joins_at < 0 else _by_chance(received))
+    if not has_enough:
+        yield f"received {after.received} messages instead of {received}"
+    # A subscriber that computes looks for messages only now and then, and the two runs are not in phase.
+    if (late := lateness(before, after)) > delay + traits.work:
+        yield f"got a message {late:.2f} s later"
 
 
 def _log_virtual_time():
