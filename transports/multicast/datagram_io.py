@@ -50,7 +50,12 @@ class DatagramSender:
         """Whether more than a datagram or two are waiting for the link, here or in the kernel."""
         if not COUNTS_UNACKNOWLEDGED or (self.is_blocked and self._output.is_queue_full):
             return self.is_blocked
-        return unacknowledged(self._sock) > _FEW_BYTES
+        return self.backlog > _FEW_BYTES
+
+    @property
+    def backlog(self) -> int:
+        """The bytes in the kernel that wait for the link, including its overhead; 0 if it does not tell."""
+        return unacknowledged(self._sock) if COUNTS_UNACKNOWLEDGED else 0
 
     @property
     def waiting(self) -> int:

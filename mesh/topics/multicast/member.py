@@ -216,9 +216,6 @@ class Member:
             self.fail(Failure.SLOW)
 
     def fail(self, failure: Failure) -> None:
-        """End the membership. A member that has answered the offer but heard no probe gets that as the reason."""
-        self.failure = (
-            Failure.UNREACHED
-            if self.has_joined and not self.is_reached and self._unheard_ticks > 1
-            else failure
-        )
+        """End the membership. That a member has heard no probe is the better reason, unless the link held that up."""
+        is_unreached = self.has_joined and not self.is_reached and self._unheard_ticks > 1
+        self.failure = Failure.UNREACHED if is_unreached and failure is not Failure.LINK_SHARED else failure

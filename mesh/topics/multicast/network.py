@@ -97,6 +97,11 @@ class SendingSockets:
         """Whether datagrams are waiting for the link."""
         return self.current.is_busy or any(sock.is_busy for sock in self._former)
 
+    @property
+    def backlog(self) -> int:
+        """About how many bytes are waiting for the link."""
+        return sum(sock.backlog for sock in (*self._former, self.current))
+
     def close_drained(self) -> None:
         """Close the sockets of former groups that have sent everything."""
         while self._former and not self._former[0].is_busy:

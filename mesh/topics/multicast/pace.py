@@ -54,7 +54,7 @@ class LinkShare:
         return self.fraction < _MINOR_SHARE
 
     def reset(self) -> None:
-        """Start again, because a feed without a queue takes less than it could get."""
+        """Start again, because a feed that had no queue, or was held up, took less than it could get."""
         self.fraction, self.rivals, self.sampled_at = 1.0, 0.0, 0.0
         self._flows: Mapping[object, Flow] = {}
         self._recent: dict[object, float] = {}
@@ -111,7 +111,8 @@ class Pace:
         self.delay, self._paused = min(self.delay, 0.0), 0.0
 
     def begin_recovery(self) -> None:
-        """Note that the cause of the delay is gone. This counts once until the feed has caught up."""
+        """Note that the cause of the delay is gone. The feed gets more time only once until it has caught up."""
+        self.share.reset()
         if not self._is_recovering:
             self.delay, self._is_recovering = min(self.delay, MAX_DELAY - _RECOVERY_TIME), True
 

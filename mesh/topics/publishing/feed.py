@@ -44,6 +44,9 @@ _SCARCE_FOR = 1.0
 """Seconds after that in which a feed skips for `latest` instead of queueing, because it could not catch up."""
 _CATCH_UP_TIME = 0.25
 """Otherwise, it skips once a message has waited for this many seconds. Its rate is measured over at least as long."""
+_MAX_SOCKET_DELAY = 0.05
+"""Seconds of traffic in the socket at which it holds back messages for `latest`. The connections on the link wait
+behind those bytes, and their conflators would answer a longer delay by leaving the link to the feed."""
 _DRAIN_GRACE = 0.1
 """Seconds for which a new feed waits for the other connections, after the first has delivered its backlog."""
 _TCP_BURST = 64 << 10
@@ -65,7 +68,6 @@ class MulticastFeed:
         traffic: returns the publisher's feeds and connections on the link.
 
     Attributes:
-        sent: the bytes in its datagrams so far.
         rate: the bytes per second that it has sent recently; infinite until that is measured.
         is_postponed: whether it admits nobody, because the program blocks its event loop.
         is_leaving: set by the owner when little time is left, so that the feed tolerates slow members for less time.
@@ -84,7 +86,9 @@ class MulticastFeed:
         traffic: Callable[[], Mapping[object, Flow]],
     ) -> None:
         self.link, self._on_change, self._on_room = link, on_change, on_room
-        self._traffic, self.sent = traffic, 0
+        self._traffic = traffic
+        self._sent = self._transmitted = 0
+        """The bytes in its datagrams so far, and those that have left this machine."""
         sealer = None
         if is_protected:
             from ..multicast.sealing import Sealer
@@ -104,7 +108,7 @@ class MulticastFeed:
         self.pace = Pace(self.opened_at)
         self._meter = LagMeter(self.conflator)
         self.rate, self._measured = inf, (self.opened_at, 0)
-        """The time and `sent` of the last measurement of `rate`."""
+        """The time and `_sent` of the last measurement of `rate`."""
         self._checked_at = self._idle_at = self.opened_at
         """When the connections' backlogs were last looked at, and when the link was last seen without a queue."""
         self._timer: asyncio.TimerHandle | None = None
@@ -139,10 +143,15 @@ class MulticastFeed:
         now, (measured_at, sent) = self._loop.time(), self._measured
         self._meter.record(self.sender.queue.age(now))
         if now > measured_at + _CATCH_UP_TIME:
-            self.rate, self._measured = (self.sent - sent) / (now - measured_at), (now, self.sent)
+            self.rate, self._measured = (self._sent - sent) / (now - measured_at), (now, self._sent)
         self._sockets.close_drained()
         if self._sockets.is_busy and not self._is_loaded:
             self._is_loaded, self._idle_at = True, now
+
+    def flow(self) -> Flow:
+        """Return its traffic so far. As for a connection, what waits for the link does not count yet."""
+        self._transmitted = max(self._transmitted, self._sent - self._sockets.backlog)
+        return Flow(self._transmitted, len(self.slots))
 
     # -- members
 
@@ -378,9 +387,9 @@ class MulticastFeed:
             if not socket.send(datagrams, sender.size, singly=self._is_contended):
                 self._blocked_at = self._loop.time()
         self.write_output()
-        self.sent += sent
+        self._sent += sent
         # Behind a full link, a message would only age in the queue. In the conflator, a newer one can replace it.
-        is_backed_up = now < self._scarce_until and (socket.is_blocked or bool(sender.queue))
+        is_backed_up = now < self._scarce_until and self._has_backlog
         self.conflator.set_paused(is_paused=self._yields or is_backed_up)
         if not sender.queue:
             self.pace.share.reset()
@@ -388,14 +397,21 @@ class MulticastFeed:
         if self.pace.is_too_slow and sender.queue:
             self.give_up(self._cause_of_delay)
         self.pace.suspend(self._loop.time(), sent, is_waiting=bool(sender.queue))
-        # The rates of the connections are only known if the end of their backlogs is noticed in time.
-        is_watching = self._yields and bool(self.admitted)
+        # No event marks the end of a backlog, which reveals the connections' rates, or releases held messages.
+        is_watching = bool(self.admitted if self._yields else self.conflator.held)
         if self._timer is None and (is_watching or sender.needs_ticks):
             ticks = 1 if is_watching else sender.ticks_to_sleep
             self._timer = self._loop.call_later(ticks * TICK, self._tick, ticks)
         if self._is_waited_for and sender.queue.taken > taken:
             self._is_waited_for = False
             self._on_room(self)
+
+    @property
+    def _has_backlog(self) -> bool:
+        """Whether a new message would have to wait for earlier ones."""
+        if self._sockets.current.is_blocked or self.sender.queue:
+            return True
+        return self._sockets.backlog > max(CONGESTED_BYTES, self.rate * _MAX_SOCKET_DELAY)
 
     def _resume_pace(self, now: float, *, is_link_busy: bool) -> None:
         if (

@@ -403,7 +403,7 @@ class Feeds:
         """Return the feeds on a link, and the connections that carry busy topics over it."""
         pipes = (subscriber.pipe for subscriber in self._eligibility.subscribers_on(link))
         flows: dict[object, Flow] = {pipe: Flow(delivered_by(pipe), 1) for pipe in pipes if pipe is not None}
-        return flows | {feed: Flow(feed.sent, len(feed.slots)) for feed in self._feeds if feed.link == link}
+        return flows | {feed: feed.flow() for feed in self._feeds if feed.link == link}
 
     def _close(self, feed: MulticastFeed) -> None:
         feed.close()
