@@ -121,6 +121,7 @@ class HostRelay:
         self._guest = TestKernel(
             [sys.executable, "-m", "pytest", *options, *sorted({str(item.path) for item in items})],
             timeout=SUITE_SECONDS,
+            environment={REQUIRE_VARIABLE: os.environ.get(REQUIRE_VARIABLE, "")},
             files={SELECTION: json.dumps([item.nodeid for item in items])},
         )
 
