@@ -25,8 +25,16 @@ from tests.mesh.key_helpers import CertificateAuthority, Pins
 HOME, LAB, FILE = (covey.Secret(bytes([number]) * 32) for number in (1, 2, 3))
 
 
+@pytest.fixture(scope="module")
+def farm(tmp_path_factory):
+    """The folders of an authority and its member. Tests copy them, because a new authority takes 65,536 hashes."""
+    folder = tmp_path_factory.mktemp("farm")
+    CertificateAuthority(folder, "farm").member("tractor")
+    return folder
+
+
 @pytest.fixture(autouse=True)
-def machine(tmp_path, monkeypatch):
+def machine(tmp_path, monkeypatch, farm):
     """A member of `home` and `lab` with secrets, and of `farm` with an authority."""
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     monkeypatch.chdir(tmp_path)
@@ -34,7 +42,8 @@ def machine(tmp_path, monkeypatch):
     join("lab", LAB)
     save_seeds("lab", ["127.0.0.1:7001"])
     FILE.save("file")
-    shutil.copytree(CertificateAuthority(tmp_path, "farm").member("tractor").directory, member_folder("farm"))
+    shutil.copytree(farm, tmp_path, dirs_exist_ok=True)
+    shutil.copytree(farm / "tractor", member_folder("farm"))
     Pins(tmp_path).member("me")
 
 

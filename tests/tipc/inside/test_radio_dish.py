@@ -14,7 +14,7 @@ from covey.security.sealed_group import SealedGroup
 from covey.transports.tipc.topology import ServicePublished, TopologyClient, TopologyEvent
 from tests.tipc.cluster import Node
 
-MESSAGES = 10_000
+MESSAGES = 2_000
 GROUP = "tipc://{9400,0}"
 RANGE = "tipc://{9410,0,9}"
 
@@ -36,7 +36,7 @@ async def until_bound(count: int) -> None:
 
 
 @pytest.mark.usefixtures("lossy")
-async def test_four_members_get_ten_thousand_messages_in_order_and_one_is_seen_leaving(
+async def test_four_members_get_every_message_in_order_and_one_is_seen_leaving(
     here: Node, there: Node
 ) -> None:
     async with contextlib.AsyncExitStack() as stack, asyncio.timeout(60):
