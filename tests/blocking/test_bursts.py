@@ -54,3 +54,13 @@ def test_a_forked_child_writes_what_it_holds_before_it_exits():
         child.join(60)
         assert child.exitcode == 0
         assert shared[:] == b"held"
+
+
+def test_a_closed_loop_has_nothing_to_write_at_exit(monkeypatch):
+    finalizers = []
+    monkeypatch.setattr(
+        "multiprocessing.util.Finalize", lambda _, function, **__: finalizers.append(function)
+    )
+    Program().close()
+    [finalize] = finalizers
+    finalize()

@@ -67,7 +67,7 @@ class Program(Loop):
 
     def _send_held(self) -> None:
         """Run the loop for a moment, so that it writes the end of a burst."""
-        if self.is_usable:
+        if self.is_usable and not self.is_closed():
             self.run(partial(asyncio.sleep, _FLUSH_TIME))
 
     def _watch_main_thread(self) -> None:
