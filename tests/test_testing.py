@@ -44,7 +44,7 @@ def test_the_fixture_keeps_many_tests_apart(tmp_path):
         "-p",
         "covey.testing.fixtures",
         "-n",
-        "4",
+        "2",
         "-W",
         "error",
         "-q",

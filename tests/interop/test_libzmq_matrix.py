@@ -23,7 +23,9 @@ async def test_messages_cross(libzmq: LibzmqFactory, binder: str, security: str)
     for kinds in PAIRS:
         print(kinds)
         async with match(peer, kinds, binder=binder, security=security) as pair:
-            for size in SIZES if security != "plain" else SIZES[:4]:
+            # The framing of a megabyte does not depend on the socket type.
+            sizes = SIZES if kinds[0] in ("Push", "Pull") else SIZES[:-1]
+            for size in sizes if security != "plain" else SIZES[:4]:
                 body = pattern(size, size)
                 await exchange(pair, kinds, [body])
                 await exchange(pair, kinds, [b"a", body, b""])

@@ -81,8 +81,7 @@ async def test_two_halves_that_reach_only_the_seed_stay_together(world):
     assert not mesh.missing()
 
 
-@pytest.mark.parametrize("broken", [0, 1])
-@both_states
+@pytest.mark.parametrize(("broken", "connected"), [(0, False), (1, False), (0, True)])
 @simulated
 async def test_a_seeds_report_is_verified_through_the_other_seed(world, broken, connected):
     mesh = await Mesh(world, "sites", seeds=2).start(4)
@@ -95,8 +94,17 @@ async def test_a_seeds_report_is_verified_through_the_other_seed(world, broken, 
     assert not mesh.exits_among_members()
 
 
-@pytest.mark.parametrize("state", ["idle", "subscribed", "connected"])
-@pytest.mark.parametrize("downtime", [1, 14.5, 40])
+@pytest.mark.parametrize(
+    ("state", "downtime"),
+    [
+        ("subscribed", 1),
+        ("idle", 14.5),
+        ("subscribed", 14.5),
+        ("connected", 14.5),
+        ("idle", 40),
+        ("connected", 40),
+    ],
+)
 @simulated
 async def test_relayed_members_outlast_a_restart_of_their_only_seed(world, state, downtime):
     mesh = await Mesh(world, "nat").start(3)

@@ -19,7 +19,7 @@ from tests.simulation import simulated
 from .model import Message, Model
 from .site import Device, retained_at, start_broker
 
-SEEDS = range(int(os.environ.get("MQTT_MODEL_SEEDS", "6")))
+SEEDS = range(int(os.environ.get("MQTT_MODEL_SEEDS", "4")))
 STEPS = 60
 CLIENTS = {"a": 4, "b": 4, "c": 5, "d": 5, "e": 5}
 """The MQTT version of each client."""

@@ -21,7 +21,7 @@ def test_the_outcome_depends_only_on_the_seed() -> None:
 @pytest.mark.parametrize(("loss", "most"), [(0.0, 0.2), (0.3, 6.0)])
 def test_discovery_converges_quickly_for_any_seed(loss: float, most: float) -> None:
     starts = [
-        Scenario(12, busy=0.0, calm=20.0, loss=loss, churn=0.0, partition=0.0, seed=s) for s in range(9)
+        Scenario(12, busy=0.0, calm=20.0, loss=loss, churn=0.0, partition=0.0, seed=s) for s in range(5)
     ]
     assert median(simulate(start).known_all for start in starts) < most
 

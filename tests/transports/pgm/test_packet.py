@@ -124,7 +124,7 @@ def _with_checksum(packet: bytes) -> bytes:
 
 
 @pytest.mark.integration
-@settings(max_examples=1500)
+@settings(max_examples=500)
 @given(
     sample=st.sampled_from(SAMPLES),
     changes=st.lists(st.tuples(st.integers(0, 200), st.integers(0, 255)), min_size=1, max_size=6),

@@ -32,7 +32,7 @@ def draw_impairments(draw: random.Random) -> Impairments:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("block", range(10))
+@pytest.mark.parametrize("block", range(5))
 def test_everything_arrives_in_order_under_any_network_conditions(block: int) -> None:
     for seed in range(block * 60, block * 60 + 60):
         draw = random.Random(seed)

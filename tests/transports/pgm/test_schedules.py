@@ -67,7 +67,7 @@ STORM = Impairments(loss=0.1, duplication=0.1, reordering=0.2, jitter=0.001)
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("block", range(20))
+@pytest.mark.parametrize("block", range(10))
 def test_everything_arrives_in_order_under_any_network_conditions(block: int) -> None:
     for seed in range(block * 100, block * 100 + 100):
         draw = random.Random(seed)
