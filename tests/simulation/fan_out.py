@@ -347,9 +347,9 @@ def lateness(controls, tested):
 
 
 def _fewest_updates(times, delay):
-    """Return how many of a control's updates `latest` must get. It skips those that one permitted delay holds up."""
+    """Return how many of a control's updates `latest` must get. A permitted delay excuses at most half of them."""
     delayed = max((bisect_left(times, at + delay) - index for index, at in enumerate(times)), default=0)
-    return min(_by_chance(len(times)), len(times) - delayed)
+    return min(_by_chance(len(times)), max(len(times) - delayed, len(times) // 2))
 
 
 def _by_chance(count):
