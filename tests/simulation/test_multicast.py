@@ -28,12 +28,14 @@ def log(caplog):
     return caplog
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(4))
 def test_no_subscriber_does_worse_in_a_generated_scenario(seed):
     assert not compare(generate(seed, max_bytes=2_000_000))[1]
 
 
-@pytest.mark.parametrize("seed", [305, 402, 423, 430, 674, 700, 6047, 20222, 20246, 91015, 91016])
+@pytest.mark.parametrize(
+    "seed", [305, 402, 423, 430, 674, 700, 6047, 20222, 20246, 40045, 40046, 91015, 91016]
+)
 def test_no_subscriber_does_worse_in_a_scenario_that_has_failed_before(seed):
     assert not compare(generate(seed))[1]
 

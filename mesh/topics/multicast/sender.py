@@ -185,7 +185,8 @@ class FeedSender:
         self._wants_probe |= not (had_joined or member.is_reached)
         self._has_new_reports = True
         if member.is_started and member.failure is None and report.heard and report.status is Status.OK:
-            member.check_lag(self._lag_at(member.heard))
+            # A repair has to wait in the same queue again.
+            member.check_lag(self._lag_at(member.heard) * (2 if report.gaps else 1))
             if not self._first_heard or self._first_heard[-1][0] < report.heard:
                 self._first_heard.append((report.heard, self._ticks))
         if member not in self._full or member.limit < self._record_end:
@@ -291,6 +292,10 @@ class FeedSender:
         if self._wants_probe:
             self._wants_probe = False
             return DATAGRAM.pack(self.feed, self._next, PROBE).ljust(self.size, b"\0")
+        if self._wants_heartbeat and self._announced < self._ack_mark:
+            return (
+                self._heartbeat()
+            )  # On a full link, data would put off this request for reports indefinitely.
         if self.queue and has_room:
             if self._next >= self._key_end or (
                 self._waiting and self._waiting[0].first_frame == self.queue.taken

@@ -186,8 +186,9 @@ class MulticastFeed:
 
     @property
     def newcomers(self) -> list[FeedSlot]:
-        """The subscribers without a backlog that are just joining its group, if it is running."""
-        since = inf if self._yields else self._loop.time() - _JOIN_TIME
+        """The subscribers without a backlog that are just joining its group, if they can answer promptly."""
+        now = self._loop.time()
+        since = inf if self._yields or now < self._scarce_until else now - _JOIN_TIME
         return [
             slot
             for slot in self.slots.values()
