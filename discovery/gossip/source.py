@@ -30,7 +30,7 @@ from . import hubs
 from .core import GossipCore
 from .hubs import HubConnections, HubTimings
 from .reporter import SightingReporter
-from .wire import HUB_ID_SIZE, GossipCodec, OpenTuples
+from .wire import HUB_ID_SIZE, GossipCodec, OpenTuples, Publish
 
 if TYPE_CHECKING:
     from ..relay.client import RelayClient
@@ -40,6 +40,8 @@ _TTL = 60.0
 """Seconds that covey's hubs keep our tuple after we are gone; czmq's keep it forever."""
 _TAKE_OVER_AT = 25.0
 """Seconds of life left at which a tuple has missed its refresh, which is due at 40."""
+_OFFER_TTL, _OFFER_AT = 30.0, 10.0
+"""Seconds of life of an offered tuple, fewer than a refreshed one ever has, and those left at which one is offered."""
 _BACKLOG = 4096
 """Connections that the kernel queues for a busy hub. All of its clients reconnect at once after a partition."""
 _MAX_TUPLES = 20_000
@@ -163,47 +165,44 @@ class GossipSource:
         names = ", ".join(endpoint.removeprefix("tcp://") for endpoint in self._network.connect)
         return f"no seed or hub has answered at {names}"
 
-    def share(self, uuid: UUID, endpoint: str, public_key: bytes | None = None) -> None:
-        """Publish another node whose identity is verified. Raises EndpointError if the endpoint is invalid.
-
-        Nodes publish the members that they are connected to, so a newcomer finds all through one contact.
-        """
-        address = parse_tcp(endpoint, for_bind=False)
-        node = Announcement(uuid, address.port, public_key), address.host
-        if self._shared.get(uuid) != node and (uuid in self._shared or len(self._shared) < _MAX_SHARED):
-            self._shared[uuid] = node
-            self._publish(*node)
-            self._transmit()
-
     def _publish(self, node: Announcement, host: str) -> None:
         self._core.publish(*self._codec.encode(node, host), self._now(), _TTL)
 
-    def has_own_tuple(self, uuid: UUID) -> bool:
-        """Whether a node is known to have published its latest tuple itself."""
-        return (key := self.reporter.key_of(uuid)) is not None and self._codec.is_self_published(key)
+    def keep_published(self, node: Announcement, host: str, *, may_register: bool) -> bool:
+        """Publish a peer that has no tuple. Call this every few seconds until it returns True.
 
-    def keep_published(
-        self, uuid: UUID, endpoint: str, public_key: bytes | None, *, may_register: bool
-    ) -> None:
-        """Make sure that a peer has a live tuple. Call this every few seconds. Raises like `share`.
+        Nodes publish the members that they are connected to, so a newcomer finds all through one contact.
 
         Args:
             may_register: whether the peer can be trusted to refresh a tuple that it has. Otherwise the tuple may be
                 another node's work, so it is watched, and taken over when its refreshes stop.
         """
-        key, now = self.reporter.key_of(uuid), self._now()
-        if self.has_own_tuple(uuid):
-            self._stop_sharing(uuid)
-            return
-        if key is not None and uuid not in self._shared:
-            if may_register:
-                return
-            since, left = self._guarded.setdefault(uuid, now), self._core.store.time_left(key, now)
-            # A tuple that nobody here has watched expires in our store, although its publisher refreshes it.
-            if left > _TAKE_OVER_AT or (not left and now < since + _TTL / 2):
-                return
+        uuid, now = node.uuid, self._now()
+        if (key := self.reporter.key_of(uuid)) is not None:
+            if self._codec.is_self_published(key) or (may_register and uuid not in self._shared):
+                self._stop_sharing(uuid)
+                return may_register
+            if uuid not in self._shared:
+                since, left = self._guarded.setdefault(uuid, now), self._core.store.time_left(key, now)
+                # A tuple that nobody here has watched expires in our store, although its publisher refreshes it.
+                if left > _TAKE_OVER_AT or (not left and now < since + _TTL / 2):
+                    return False
         self._guarded.pop(uuid, None)
-        self.share(uuid, endpoint, public_key)
+        if self._shared.get(uuid) != (node, host) and (
+            uuid in self._shared or len(self._shared) < _MAX_SHARED
+        ):
+            self._shared[uuid] = node, host
+            self._publish(node, host)
+            self._transmit()
+        return False
+
+    def offer(self, node: Announcement, host: str) -> None:
+        """Send a peer's tuple once, as it may have lost its hubs. A hub that has its refreshes discards this one."""
+        key, now = self.reporter.key_of(node.uuid), self._now()
+        is_covered = node.uuid in self._shared or node.uuid in self._guarded
+        if key is not None and not is_covered and self._core.store.time_left(key, now) < _OFFER_AT:
+            self._core.offer(Publish(key, self._codec.value(node, host), int(_OFFER_TTL * 1000)), now)
+            self._transmit()
 
     def rekey(self) -> None:
         """Seal all tuples of this node again, because newcomers may lack the secret that sealed them."""

@@ -144,10 +144,12 @@ class OpenTuples:
 
     def encode(self, announcement: Announcement, host: str) -> tuple[str, str]:
         """Return key and value."""
-        value = f"tcp://{TcpAddress(host, announcement.port)}"
-        if announcement.public_key is not None:
-            value += f"|{encode_z85(announcement.public_key)}"
-        return announcement.uuid.hex.upper(), value
+        return announcement.uuid.hex.upper(), self.value(announcement, host)
+
+    def value(self, announcement: Announcement, host: str) -> str:
+        """Return only the value."""
+        endpoint, key = f"tcp://{TcpAddress(host, announcement.port)}", announcement.public_key
+        return endpoint if key is None else f"{endpoint}|{encode_z85(key)}"
 
     def decode(self, key: str, value: str) -> Record | Discard:
         """Return the node that a tuple describes, or why it is ignored."""
@@ -184,9 +186,15 @@ class SealedTuples:
         self._numbers = count()
 
     def encode(self, announcement: Announcement, host: str) -> tuple[str, str]:
-        """Return key and value."""
+        """Return key and value. The key does not reveal the node's uuid."""
+        if announcement.uuid not in self._keys:
+            self._keys[announcement.uuid] = f"{_PREFIX}{self._tag}-{next(self._numbers)}"
+        return self._keys[announcement.uuid], self.value(announcement, host)
+
+    def value(self, announcement: Announcement, host: str) -> str:
+        """Return only the value."""
         sealed = base64.b64encode(self._beacons.encode(announcement, departing=False)).decode()
-        return self._key_of(announcement.uuid), f"{sealed}|{host}"
+        return f"{sealed}|{host}"
 
     def decode(self, key: str, value: str) -> Record | Discard:
         """Return the node that a tuple describes, or why it is ignored."""
@@ -212,12 +220,6 @@ class SealedTuples:
     def is_self_published(self, key: str) -> bool:
         """Whether a key belongs to the tuple that a node publishes about itself, which is always its first."""
         return key.endswith("-0")
-
-    def _key_of(self, uuid: UUID) -> str:
-        """Return the key of a node, which does not reveal its uuid."""
-        if uuid not in self._keys:
-            self._keys[uuid] = f"{_PREFIX}{self._tag}-{next(self._numbers)}"
-        return self._keys[uuid]
 
 
 def _key(text: str) -> bytes | None:

@@ -11,6 +11,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
+from covey.errors import ProtocolError
 from covey.transports.lookup import SocketAddress, lookup
 
 from ..announce.retry_schedule import RetrySchedule
@@ -109,8 +110,12 @@ class RelayClient:
         return wire.encode(wire.Wait(self.own.uuid, self.own.sequence(), hub.nonce), self.own.sealing)
 
     def handle_message(self, hub: Hub, data: bytes) -> None:
-        """Handle a message from a hub. Raises ProtocolError if it is malformed, or no member sent it."""
-        message = wire.decode(data, self.own.sealing)
+        """Handle a message from a hub."""
+        try:
+            message = wire.decode(data, self.own.sealing)
+        except ProtocolError as error:  # It is malformed, or sealed with a secret that is not in use now.
+            _log.debug("a message from the hub at %s: %s", hub.host, error)
+            return
         if isinstance(message, wire.Forward) and hub.uuid is not None:
             self.datagrams.handle_forward(hub.uuid, message)
         if not isinstance(message, Seen | Notification) or not self._replay.accept(

@@ -15,6 +15,7 @@ from covey.discovery.gossip.source import GossipNetwork, GossipSource
 from covey.discovery.gossip.wire import OpenTuples, SealedTuples
 from covey.discovery.medium import Announcement, DiscoverySource, SightingSink
 from covey.discovery.seeds import SEED_PORT, seed_endpoint
+from covey.endpoint import parse_tcp
 from covey.errors import CoveyError, EndpointError
 from covey.timers import EarliestTimer
 from covey.unexpected import contained
@@ -36,6 +37,8 @@ _FOUND_LOCALLY = frozenset({"beacon", "mdns", "etcd"})
 _MAX_PEER_HUBS = 2
 """Number of peers used as hubs at a time; two, because one may leave."""
 _MAX_RELAYS = 16
+_MAX_OFFERS = 1024
+"""Tuples that all members together offer to a hub for a newcomer. Up to 32 members each offer all of their peers."""
 
 
 def gossip_media(discover: Discover, context: DiscoveryContext) -> Iterator[Medium]:
@@ -68,7 +71,8 @@ class PeerExchange:
 
     A single node with a seed thus joins two LANs. Peers that register with a hub themselves are not
     published, because every tuple is sent to all nodes. Which peers need publishing is checked every few seconds,
-    because they move, and so do the other nodes that publish them.
+    because they move, and so do the other nodes that publish them. A registered peer may lose its path to the hubs.
+    That matters only to newcomers, so its tuple is offered when one enters, and an idle mesh pays nothing.
     """
 
     def __init__(
@@ -80,10 +84,10 @@ class PeerExchange:
         self._announcement = replace(announcement, announcer=None)
         self._sources: dict[GossipSource, bool] = {}
         """Each source, and whether its hub is on the link. Such a hub finds its neighbours itself."""
-        self._peers: dict[UUID, tuple[Peer, float]] = {}
-        """Each peer as it entered, and the loop time until which it may register itself."""
-        self._registered: set[UUID] = set()
-        """The peers that keep their own tuples alive, and so need no further checks."""
+        self._peers: dict[UUID, Peer] = {}
+        self._unregistered: dict[UUID, float] = {}
+        """The peers that are not known to keep their own tuples alive, and until when each may register itself."""
+        self._has_newcomer = False
         self._timer = EarliestTimer(self._reconcile)
         self._on_link_hubs: dict[UUID, str] = {}
         """Hubs on the same link; if there are any, others are asked only once they relay for this node."""
@@ -96,7 +100,7 @@ class PeerExchange:
     def use(self, source: GossipSource, *, is_on_link: bool = False) -> None:
         """Publish peers through a source from now on, and let it report the other nodes again."""
         self._sources[source] = is_on_link
-        self._registered.clear()
+        self._unregistered = dict.fromkeys(self._peers, 0.0) | self._unregistered
         source.reporter.is_missing = lambda uuid: uuid not in self._peers
         self._timer.set(asyncio.get_running_loop().time() + _REGISTRATION_GRACE)
 
@@ -108,7 +112,8 @@ class PeerExchange:
     def entered(self, peer: Peer) -> None:
         """Publish a peer unless it soon registers itself; ask it for others if it is a hub."""
         due = asyncio.get_running_loop().time() + _REGISTRATION_GRACE
-        self._peers[peer.uuid] = peer, due
+        self._peers[peer.uuid], self._unregistered[peer.uuid] = peer, due
+        self._has_newcomer = True
         for source in self._sources:
             source.release(peer.uuid)
         if self._asks_hubs and HEADER_HUB in peer.headers:
@@ -123,7 +128,7 @@ class PeerExchange:
     def exited(self, uuid: UUID, *, said_goodbye: bool = False) -> None:
         """Stop publishing a peer and passing on its tuple, and ask another hub in its place."""
         self._peers.pop(uuid, None)
-        self._registered.discard(uuid)
+        self._unregistered.pop(uuid, None)
         for source in self._sources:
             source.unshare(uuid)
             if said_goodbye:
@@ -153,26 +158,43 @@ class PeerExchange:
         """Publish each peer that has no live tuple, at its current address."""
         now = asyncio.get_running_loop().time()
         sources = [source for source, is_on_link in self._sources.items() if not is_on_link]
-        if not sources or len(self._registered) == len(self._peers):
-            return
-        next_at = now + _RECONCILE_INTERVAL
-        for uuid, (entered, due) in self._peers.items():
-            if now < due:
-                next_at = min(next_at, max(due, now + _REGISTRATION_GRACE / 4))
-            elif uuid not in self._registered:
-                with contained("publishing a peer"):
-                    self._keep_published(self._context.peer(uuid) or entered, sources)
-        self._timer.set(next_at)
+        for uuid, due in list(self._unregistered.items()) if sources else ():
+            delay = _RECONCILE_INTERVAL if now >= due else max(due - now, _REGISTRATION_GRACE / 4)
+            with contained("publishing a peer"):
+                if now >= due and self._keep_published(uuid, sources):
+                    del self._unregistered[uuid]
+                    continue
+            self._timer.set(now + delay)
+        if sources and self._has_newcomer:
+            self._has_newcomer = False
+            with contained("offering peers to a newcomer"):
+                self._offer_successors(sources)
 
-    def _keep_published(self, peer: Peer, sources: Sequence[GossipSource]) -> None:
+    def _keep_published(self, uuid: UUID, sources: Sequence[GossipSource]) -> bool:
+        """Publish a peer where it has no tuple; return whether it needs no further checks."""
+        peer = self._peers[uuid]
         may_register = HEADER_HUB in peer.headers or peer.via not in _FOUND_LOCALLY
-        for source in sources if _is_routable(peer.endpoint) else ():
-            try:
-                source.keep_published(peer.uuid, peer.endpoint, peer.public_key, may_register=may_register)
-            except EndpointError as error:
-                _log.debug("%s is not published: %s", peer.name, error)
-        if may_register and all(source.has_own_tuple(peer.uuid) for source in sources):
-            self._registered.add(peer.uuid)
+        if (node := self._locate(uuid)) is None:
+            return may_register and all(source.reporter.key_of(uuid) for source in sources)
+        verdicts = [source.keep_published(*node, may_register=may_register) for source in sources]
+        return all(verdicts)
+
+    def _offer_successors(self, sources: Sequence[GossipSource]) -> None:
+        """Offer the tuples of the next peers in UUID order. Only the hubs know which have lost their path to them."""
+        order = sorted(self._peers, key=lambda uuid: (uuid.int - self._announcement.uuid.int) % (1 << 128))
+        for node in filter(None, map(self._locate, order[: _MAX_OFFERS // (len(order) + 1) + 1])):
+            for source in sources:
+                source.offer(*node)
+
+    def _locate(self, uuid: UUID) -> tuple[Announcement, str] | None:
+        """Return a peer and its current host; None if that is not valid everywhere: TIPC, link-local or loopback."""
+        peer = self._context.peer(uuid) or self._peers[uuid]
+        try:
+            address = parse_tcp(peer.endpoint, for_bind=False)
+        except EndpointError:
+            return None
+        is_local = "%" in peer.endpoint or address.host.startswith("127.")
+        return None if is_local else (Announcement(uuid, address.port, peer.public_key), address.host)
 
     def _query_hubs(self) -> None:
         for uuid, address in (self._on_link_hubs or self._off_link_hubs).items():
@@ -199,8 +221,3 @@ class PeerExchange:
                     self._sources.pop(source, None)
         except CoveyError as error:
             _log.info("cannot query the hub at %s: %s", address, error)
-
-
-def _is_routable(endpoint: str) -> bool:
-    """Whether an endpoint is valid on every machine: not TIPC, link-local or loopback."""
-    return endpoint.startswith("tcp://") and "%" not in endpoint and not endpoint.startswith("tcp://127.")

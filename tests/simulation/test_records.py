@@ -20,6 +20,18 @@ async def start_seed(world, **options):
     return await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670", **options)
 
 
+def rotation():
+    """Return a secret, and a function that creates one which it replaces within 40 s."""
+    old, new, now = covey.Secret.generate(), covey.Secret.generate(), int(time.time())
+
+    def rotating():
+        secret = covey.Secret(old._value)
+        assert secret.succeed(Successor(new._value, now + 20, now + 40), now)
+        return secret
+
+    return new, rotating
+
+
 @simulated
 async def test_two_lans_meet_again_after_a_long_outage(world, monkeypatch):
     monkeypatch.setattr("covey.mesh.media.manager._MDNS_DELAY", 1e6)  # The world has no mDNS.
@@ -59,17 +71,31 @@ async def test_a_neighbour_stays_published(world, change, secret):
     await until(lambda: "neighbour" in names(new), timeout=5)
 
 
+@SECRETS
+@simulated
+async def test_a_newcomer_meets_a_member_that_has_lost_its_seed(world, secret):
+    mesh = await Mesh(world, "routed", secret=secret).start(2)
+    world.cut(mesh.members[0].host, mesh.seed_hosts)
+    await asyncio.sleep(70)
+    await mesh.add()
+    await mesh.heals(within=3)
+
+
+@simulated
+async def test_a_member_that_slept_through_a_rotation_reports_no_error(world, caplog):
+    _, rotating = rotation()
+    mesh = await Mesh(world, "nat", secret=rotating()).start(2)
+    mesh.members[0].stop()
+    await asyncio.sleep(100)
+    mesh.members[0].resume()
+    await asyncio.sleep(5)
+    assert "unexpected error" not in caplog.text
+
+
 @pytest.mark.parametrize("nat", [None, "symmetric"])
 @simulated
 async def test_a_newcomer_finds_all_members_after_a_rotation(world, nat):
-    old, new = covey.Secret.generate(), covey.Secret.generate()
-    now = int(time.time())
-
-    def rotating():
-        secret = covey.Secret(old._value)
-        assert secret.succeed(Successor(new._value, now + 20, now + 40), now)
-        return secret
-
+    new, rotating = rotation()
     await start_seed(world, secret=rotating())
     lan = world.link(routed=True, nat=nat)
     await world.host("member", lan).start_node(seeds="seed", secret=rotating())

@@ -239,7 +239,7 @@ async def test_members_of_a_secret_mesh_read_each_other_alone() -> None:
 async def test_one_contact_shares_the_nodes_that_it_has_verified() -> None:
     log, friend = SightingLog(), uuid4()
     async with source(SightingLog(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as hub:
-        hub.share(friend, "tcp://10.0.0.9:4009")
+        hub.keep_published(Announcement(friend, 4009), "10.0.0.9", may_register=False)
         async with source(log, uuid4(), 4001, connect=(hub.endpoint,), via="seed"):
             seen = await log.about(friend)
             assert (seen.endpoint, seen.via) == ("tcp://10.0.0.9:4009", "seed")
