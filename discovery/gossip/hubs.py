@@ -25,7 +25,6 @@ from covey.transports.connector import Backoff
 from covey.transports.lookup import SocketAddress, lookup
 from covey.transports.tcp import WATCHED_PATH
 from covey.unexpected import contained
-from covey.values import Value
 
 from ..reach import source_towards
 from ..relay.wire import MAGIC as RELAYED
@@ -65,8 +64,10 @@ _CLIENT_OPTIONS: dict[str, Any] = {
     "heartbeat_timeout": 18_000,
 }
 """Extra client options. Only clients send heartbeats, so a busy member stays registered but leaves a stopped hub."""
-_MAX_VISIT_INTERVAL, _VISIT_TIME = 600.0, 5.0
-"""Maximum seconds between visits to a name's other addresses, and the duration of a visit."""
+_LOOKUP_INTERVAL = 30.0
+"""Seconds between DNS lookups; while no hub responds, it is 0.5 to 10 seconds instead."""
+_FIRST_VISIT, _MAX_VISIT_INTERVAL, _VISIT_TIME = 5.0, 600.0, 5.0
+"""First and longest delay in seconds between visits to a name's other addresses, and the duration of a visit."""
 _ADDRESS_TTL = 300.0
 """Seconds that an address stays valid after DNS omits it, because some servers return only part of the list."""
 _TARGET_HUBS = 2
@@ -78,15 +79,6 @@ _RETRY_DELAYS = (1.0, 60.0)
 balancer may later route it to another machine."""
 
 _logger = logging.getLogger(__name__)
-
-
-class HubTimings(Value):
-    """How often a client looks for more hubs behind a name, in seconds."""
-
-    refresh: float = 30.0
-    """Interval between DNS lookups; while no hub responds, it is 0.5 to 10 seconds instead."""
-    first_visit: float = 5.0
-    """Time until a short visit to another address of the name; it doubles with each visit."""
 
 
 class HubChoice:
@@ -169,7 +161,6 @@ class HubConnections:
         hub_connected: Callable[[], None],
         flush: Callable[[], None],
         relays: RelayClient | None,
-        timings: HubTimings,
         synced: Callable[[], None],
     ) -> None:
         self.has_answer = False
@@ -180,7 +171,6 @@ class HubConnections:
         self._core = core
         self._process = process
         self._relays = relays
-        self._timings = timings
         self._hub_connected = hub_connected
         self._flush = flush
         self._contained = contained("gossip with a hub")
@@ -233,7 +223,7 @@ class HubConnections:
     async def _stay_connected(self, name: TcpAddress, choice: HubChoice) -> None:
         clients = dict[SocketAddress, _Client]()
         backoff = Backoff(0.5, 10.0, random.random)
-        visit_at, visits = inf, Backoff(self._timings.first_visit, _MAX_VISIT_INTERVAL)
+        visit_at, visits = inf, Backoff(_FIRST_VISIT, _MAX_VISIT_INTERVAL)
         visit_delay = visits.next_delay()
         was_resolved = True
         while True:
@@ -258,7 +248,7 @@ class HubConnections:
             if now >= visit_at:
                 self._connect(random.choice(tuple(choice.found)), choice, is_visit=True)
                 visit_at, visit_delay = inf, visits.next_delay()
-            delay = self._timings.refresh if choice.connected else backoff.next_delay()
+            delay = _LOOKUP_INTERVAL if choice.connected else backoff.next_delay()
             delay = min(delay, max(min(choice.next_timeout(now), visit_at) - now, 0.1))
             with suppress(TimeoutError):
                 async with asyncio.timeout(delay):

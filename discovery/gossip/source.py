@@ -24,11 +24,11 @@ from covey.values import Value
 
 from ..interfaces import routable_addresses
 from ..medium import Announcement, SightingSink
-from ..reach import check_host, own_address
+from ..reach import own_address
 from ..relay.wire import MAGIC as RELAYED
 from . import hubs
 from .core import GossipCore
-from .hubs import HubConnections, HubTimings
+from .hubs import HubConnections
 from .reporter import SightingReporter
 from .wire import HUB_ID_SIZE, GossipCodec, OpenTuples, Publish
 
@@ -64,8 +64,6 @@ class GossipNetwork(Value):
     """The endpoint to bind as a hub, such as `tcp://*:5670`; empty for none."""
     must_bind: bool = True
     """Whether a port that is in use is an error. If not, the hub listens only on `interfaces`."""
-    host: str = ""
-    """The address at which others reach this node; empty to determine it."""
     interfaces: tuple[str, ...] = ()
     """Names or addresses of the interfaces from which the announced address is chosen; empty for all."""
 
@@ -83,7 +81,6 @@ class GossipSource:
 
     Raises:
         EndpointError: on entering, if an endpoint is invalid.
-        OptionError: on entering, if `host` is not the address of a single host.
         ResourceError: on entering, if an endpoint cannot be bound.
     """
 
@@ -96,7 +93,6 @@ class GossipSource:
         codec: GossipCodec | None = None,
         via: str = "gossip",
         relays: RelayClient | None = None,
-        timings: HubTimings = HubTimings(),  # noqa: B008 - a frozen value
     ) -> None:
         self._announcement = announcement
         self._network = network
@@ -116,7 +112,7 @@ class GossipSource:
         self._relay: RelayHub | None = None
         """Relays between members, if this node is a hub."""
         self._hubs = HubConnections(
-            self._core, self._process, self._hub_connected, self._flush, relays, timings, self._synced
+            self._core, self._process, self._hub_connected, self._flush, relays, self._synced
         )
         self._client_addresses: dict[str, SocketAddress] = {}
         self._echoed: BoundedTable[bytes, None] = BoundedTable(_MAX_TUPLES)
@@ -135,7 +131,6 @@ class GossipSource:
 
     async def __aenter__(self) -> Self:
         addresses = [parse_tcp(endpoint, for_bind=False) for endpoint in self._network.connect]
-        check_host(self._network.host)
         try:
             if self._network.bind:
                 await self._bind()
@@ -201,7 +196,7 @@ class GossipSource:
         key, now = self.reporter.key_of(node.uuid), self._now()
         is_covered = node.uuid in self._shared or node.uuid in self._guarded
         if key is not None and not is_covered and self._core.store.time_left(key, now) < _OFFER_AT:
-            self._core.offer(Publish(key, self._codec.value(node, host), int(_OFFER_TTL * 1000)), now)
+            self._core.offer(Publish(key, self._codec.encode(node, host)[1], int(_OFFER_TTL * 1000)), now)
             self._transmit()
 
     def rekey(self) -> None:
@@ -226,7 +221,7 @@ class GossipSource:
     def _stop_sharing(self, uuid: UUID) -> None:
         self._guarded.pop(uuid, None)
         if self._shared.pop(uuid, None) is not None:
-            self._core.withdraw(self._codec.release_key(uuid))
+            self._core.withdraw(self._codec.key(uuid))
 
     def release(self, uuid: UUID) -> None:
         """Pass on the tuple of a node that has returned."""
@@ -245,7 +240,7 @@ class GossipSource:
     def _announce(self) -> None:
         """Publish this node if its address has changed."""
         towards = (*self._hubs.addresses, *self._client_addresses.values())
-        host = self._network.host or own_address(self._network.interfaces, towards)
+        host = own_address(self._network.interfaces, towards)
         has_no_network = host.startswith("127.")  # The address is kept until there is a network again.
         if host != self._announced and not (self._announced and has_no_network):
             self._publish(self._announcement, host)

@@ -17,7 +17,7 @@ import enum
 import re
 import struct
 import zlib
-from itertools import count
+from hashlib import blake2b
 from uuid import UUID
 
 from covey.endpoint import TcpAddress
@@ -144,12 +144,10 @@ class OpenTuples:
 
     def encode(self, announcement: Announcement, host: str) -> tuple[str, str]:
         """Return key and value."""
-        return announcement.uuid.hex.upper(), self.value(announcement, host)
-
-    def value(self, announcement: Announcement, host: str) -> str:
-        """Return only the value."""
-        endpoint, key = f"tcp://{TcpAddress(host, announcement.port)}", announcement.public_key
-        return endpoint if key is None else f"{endpoint}|{encode_z85(key)}"
+        value = f"tcp://{TcpAddress(host, announcement.port)}"
+        if announcement.public_key is not None:
+            value += f"|{encode_z85(announcement.public_key)}"
+        return self.key(announcement.uuid), value
 
     def decode(self, key: str, value: str) -> Record | Discard:
         """Return the node that a tuple describes, or why it is ignored."""
@@ -160,8 +158,8 @@ class OpenTuples:
             return Discard.MALFORMED
         return Record(UUID(key), endpoint, _key(text) if text else None)
 
-    def release_key(self, uuid: UUID) -> str:
-        """Return the key of a node that is no longer published."""
+    def key(self, uuid: UUID) -> str:
+        """Return the key under which a node is published."""
         return uuid.hex.upper()
 
     def is_self_published(self, key: str) -> bool:
@@ -172,7 +170,7 @@ class OpenTuples:
 class SealedTuples:
     """Tuples of a secret mesh.
 
-    The key is `covey-` and random digits (with a number, for other nodes that this one publishes), the value
+    The key is `covey-` and random digits (with further ones, for other nodes that this one publishes), the value
     `BASE64|host` with one sealed beacon.
 
     Args:
@@ -182,19 +180,12 @@ class SealedTuples:
     def __init__(self, beacons: BeaconCodec, tag: str) -> None:
         self._beacons = beacons
         self._tag = tag
-        self._keys: dict[UUID, str] = {}
-        self._numbers = count()
+        self._own: UUID | None = None
 
     def encode(self, announcement: Announcement, host: str) -> tuple[str, str]:
-        """Return key and value. The key does not reveal the node's uuid."""
-        if announcement.uuid not in self._keys:
-            self._keys[announcement.uuid] = f"{_PREFIX}{self._tag}-{next(self._numbers)}"
-        return self._keys[announcement.uuid], self.value(announcement, host)
-
-    def value(self, announcement: Announcement, host: str) -> str:
-        """Return only the value."""
+        """Return key and value."""
         sealed = base64.b64encode(self._beacons.encode(announcement, departing=False)).decode()
-        return f"{sealed}|{host}"
+        return self.key(announcement.uuid), f"{sealed}|{host}"
 
     def decode(self, key: str, value: str) -> Record | Discard:
         """Return the node that a tuple describes, or why it is ignored."""
@@ -213,9 +204,13 @@ class SealedTuples:
             return Discard.MALFORMED
         return Record(beacon.uuid, endpoint, beacon.public_key, beacon.sequence)
 
-    def release_key(self, uuid: UUID) -> str:
-        """Return and forget the key of a node that is no longer published."""
-        return self._keys.pop(uuid)
+    def key(self, uuid: UUID) -> str:
+        """Return the key under which this node publishes a node. It does not reveal the uuid."""
+        self._own = self._own or uuid
+        digits = (
+            "0" if uuid == self._own else blake2b(uuid.bytes, key=self._own.bytes, digest_size=6).hexdigest()
+        )
+        return f"{_PREFIX}{self._tag}-{digits}"
 
     def is_self_published(self, key: str) -> bool:
         """Whether a key belongs to the tuple that a node publishes about itself, which is always its first."""

@@ -347,7 +347,7 @@ class Finder:
         record = self._table.records.get(uuid)
         path, place = (record.path, udp_place(record.endpoint)) if record else (Path(uuid), None)
         is_hub = self.forwarding is not None and self.forwarding.datagrams.is_hub(uuid)
-        is_responsible = is_hub or (path.prefers_udp and not path.is_indirect)
+        is_responsible = is_hub or (path.udp_returns > 0 and not path.is_indirect)
         if path.hub is not None and place is not None and is_responsible:
             self._announcer.query(uuid, place, now)
             self.retries.query_udp.add(uuid, now)
@@ -425,9 +425,10 @@ class Finder:
             self.retries.find.cancel(uuid)
             return
         # A node that returns to a hub is reported from there, so only other cases need frequent attempts.
-        if not is_dead and (is_suggested or path.is_manual or not self._has_hub):
-            self.retries.find.hasten(uuid, now + _URGENT_RETRY)
-        _log.debug("%s: attempt %d to find it again", uuid, number)
+        is_urgent = not is_dead and (is_suggested or path.is_manual or not self._has_hub)
+        delay = min(self.retries.find.delay(uuid), _URGENT_RETRY if is_urgent else inf)
+        self.retries.find.hasten(uuid, now + delay)
+        _log.debug("%s: attempt %d to find it again; the next in %.0f s", uuid, number, delay)
         if path.is_indirect and uuid not in self._table.records:
             path.set_failure(None)  # Only a new failure of the direct path justifies a lookup.
         for sighting in elsewhere:

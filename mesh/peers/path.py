@@ -23,6 +23,8 @@ _MAX_SIGHTINGS = 4
 _RTT_SAMPLES = 8
 """Round trips of which the fastest counts, because a loss or a busy peer prolongs a single one."""
 _MAX_RTT = 4.0
+_UDP_RETURNS = 2
+"""Two, because a datagram that is still on its way through the hub can undo the first return."""
 
 
 class Datagrams(enum.StrEnum):
@@ -83,8 +85,8 @@ class Path:
 
     hub: UUID | None = None
     """The hub that forwards its datagrams."""
-    prefers_udp = False
-    """Whether this node has moved the datagrams to a hub, and so moves them back. If both did, the path would flap."""
+    udp_returns = 0
+    """How often this node may yet move datagrams back that it has moved to a hub. Without a limit, the path flaps."""
     connections = Route.UNKNOWN
     is_indirect = False
     """Whether its port is unreachable."""
@@ -125,7 +127,7 @@ class Path:
             return
         _log.debug("%s: datagrams %s -> %s %s", self.uuid, self.datagrams, datagrams, hub or "")
         if self.hub is not None and hub is None and not self.is_indirect:
-            self.prefers_udp = False
+            self.udp_returns = max(0, self.udp_returns - 1)
         self.datagrams, self.hub = datagrams, hub
         self._describe()
 
@@ -135,7 +137,7 @@ class Path:
         if cause is Cause.PORT_OPEN:
             self.failure = None
         elif cause is Cause.PORT_BLOCKED:
-            self.prefers_udp = True
+            self.udp_returns = _UDP_RETURNS
         if state is not self.connections:
             _log.debug("%s: connections %s -> %s: %s", self.uuid, self.connections, state, cause)
             self.connections, self.is_indirect = state, state not in (Route.UNKNOWN, Route.DIRECT)
@@ -164,7 +166,7 @@ class Path:
 
     def tried_hubs(self) -> None:
         """Record that this node has queried it through hubs because it was silent."""
-        self.prefers_udp = True
+        self.udp_returns = _UDP_RETURNS
 
     def uses(self, hub: UUID) -> bool:
         """Whether a hub carries its datagrams or one of its connections."""

@@ -273,6 +273,7 @@ class PeerRecord:
         silence = self.silence
         probe = "no probe" if silence.evidence is None else f"last probe: {silence.evidence.value}"
         reporters = ", ".join(map(str, silence.reporters)) or "nobody"
+        probe += ", its connections to the hubs have ended" if silence.has_hung_up else ""
         return (
             f"path {self.path.text}, connection {self.connection.state.value}, {silence.pings} pings unanswered, "
             f"{silence.failed_probes} probes failed, {probe}, reported by {reporters}"

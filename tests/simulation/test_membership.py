@@ -71,6 +71,19 @@ async def test_members_use_the_seed_while_their_direct_paths_are_broken(world, l
         )
 
 
+@pytest.mark.parametrize("seed", range(3))
+@simulated
+async def test_datagrams_leave_a_slow_seed_although_a_late_one_moves_them_back(world, seed):
+    mesh = await Mesh(world, "routed").start(2)
+    first, second = mesh.members
+    await mesh.call_each_other()
+    world.delay(0.5, lambda packet, _: packet.sender in mesh.seed_hosts)
+    with world.cut(first.host, second.host):
+        await asyncio.sleep(15)
+    await asyncio.sleep(20)
+    assert peer_of(first, second).path == peer_of(second, first).path == "udp/direct"
+
+
 @simulated
 async def test_two_halves_that_reach_only_the_seed_stay_together(world):
     mesh = await Mesh(world, "routed").start(12)
@@ -470,5 +483,6 @@ async def test_the_debug_log_says_why_a_peer_exited_and_when_it_is_tried_again(w
         "(m1) exits, expired: path udp/direct",
         "datagrams udp -> none",
         "(m1) will be tried again in 2 s",
+        "attempt 1 to find it again; the next in 2 s",
     ):
         assert text in caplog.text

@@ -4,11 +4,13 @@ import asyncio
 import time
 from collections import Counter
 
+import pytest
+
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.precautions import Challenge
 from covey.security.trust import signed_seal
 from tests.mesh.key_helpers import CertificateAuthority
-from tests.simulation import simulated
+from tests.simulation import UDP, simulated
 from tests.simulation.meshes import Mesh
 from tests.simulation.world.loop import PROCESS
 from tests.waiting import until
@@ -51,23 +53,22 @@ async def test_a_pair_needs_few_datagrams_under_overload(world, tmp_path, monkey
     assert counts["_send_challenge"] + counts["retry"] < 4.2 * pairs  # Two suffice.
 
 
+@pytest.mark.parametrize(("pause", "is_asked"), [(0.3, False), (1.0, True)], ids=["busy", "silent"])
 @simulated
-async def test_members_do_not_connect_to_a_newcomer_that_is_only_busy(world, monkeypatch):
-    mesh, asked = await Mesh(world, "routed").start(), []
+async def test_members_ask_who_owns_a_newcomers_port_only_if_it_stays_silent(
+    world, monkeypatch, pause, is_asked
+):
+    mesh, askers = await Mesh(world, "routed").start(2), set()
+    members, host = set(mesh.members), world.host("newcomer", mesh.new_link())
 
-    async def has_other_owner(endpoint, *_):
-        asked.append(endpoint)
+    async def has_other_owner(*_):
+        askers.add(PROCESS.get())
         return False
 
-    def meet_slowly(announcer, *arguments, **options):
-        if PROCESS.get() not in (*mesh.seeds, *members) and pauses:
-            time.sleep(pauses.pop())
-        challenge(announcer, *arguments, **options)
-
-    members, pauses, challenge = list(mesh.members), [0.25], Announcer._send_challenge
     monkeypatch.setattr("covey.mesh.connections.port_owner.has_other_owner", has_other_owner)
-    monkeypatch.setattr(Announcer, "_send_challenge", meet_slowly)
-    await mesh.add()
-    await mesh.heals(within=1.0)
-    await asyncio.sleep(3)
-    assert not asked
+    # A busy node's kernel accepts connections at once, but its datagrams are late.
+    world.delay(pause, lambda packet, _: packet.protocol is UDP and packet.sender is host)
+    await mesh.add(host)
+    await mesh.heals(within=3.0)
+    await asyncio.sleep(1)
+    assert askers & members == (members if is_asked else set())

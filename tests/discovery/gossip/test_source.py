@@ -11,7 +11,6 @@ import pytest
 
 from covey.discovery.beacon import SealedBeacons
 from covey.discovery.gossip import hubs
-from covey.discovery.gossip.hubs import HubTimings
 from covey.discovery.gossip.source import GossipNetwork, GossipSource
 from covey.discovery.gossip.wire import ControlMessage, OpenTuples, Publish, SealedTuples, encode
 from covey.discovery.medium import Announcement
@@ -31,11 +30,12 @@ def source(log: SightingLog, uuid: UUID, port: int, via: str = "gossip", **place
     return GossipSource(Announcement(uuid, port), log, GossipNetwork(**place), via=via)  # type: ignore[arg-type]
 
 
-async def test_clients_of_a_hub_know_each_other_and_the_hub() -> None:
+async def test_clients_of_a_hub_know_each_other_and_the_hub(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("covey.discovery.gossip.source.own_address", lambda *_: "127.0.0.1")
     logs = [SightingLog(), SightingLog(), SightingLog()]
     uuids = [uuid4() for _ in logs]
     async with (
-        source(logs[0], uuids[0], 4000, bind="tcp://127.0.0.1:*", host="127.0.0.1") as hub,
+        source(logs[0], uuids[0], 4000, bind="tcp://127.0.0.1:*") as hub,
         source(logs[1], uuids[1], 4001, connect=(hub.endpoint,)),
         source(logs[2], uuids[2], 4002, connect=(hub.endpoint,)),
     ):
@@ -48,7 +48,7 @@ async def test_clients_of_a_hub_know_each_other_and_the_hub() -> None:
 
 
 async def test_a_hub_on_all_interfaces_is_reached_by_ipv4_and_ipv6() -> None:
-    async with source(SightingLog(), hub := uuid4(), 4000, bind="tcp://*:*", host="127.0.0.1") as gossip:
+    async with source(SightingLog(), hub := uuid4(), 4000, bind="tcp://*:*") as gossip:
         port = gossip.endpoint.rpartition(":")[2]
         for address in ("127.0.0.1", "[::1]"):
             async with source(log := SightingLog(), uuid4(), 4001, connect=(f"tcp://{address}:{port}",)):
@@ -103,14 +103,14 @@ def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, Callable[[], list[str]]]
 
 
 @asynccontextmanager
-async def pods(count: int, port: int, **times: float) -> AsyncIterator[tuple[list[UUID], list[SightingLog]]]:
+async def pods(count: int, port: int) -> AsyncIterator[tuple[list[UUID], list[SightingLog]]]:
     """Nodes at 127.0.0.1, 127.0.0.2 ..., each a hub that is configured only with the name `members`."""
     uuids, logs = [uuid4() for _ in range(count)], [SightingLog() for _ in range(count)]
     async with AsyncExitStack() as stack:
         for number, (uuid, log) in enumerate(zip(uuids, logs, strict=True), 1):
             bind = f"tcp://127.0.0.{number}:{port}"
             network = GossipNetwork(bind=bind, connect=(f"tcp://members:{port}",))
-            pod = GossipSource(Announcement(uuid, 4000 + number), log, network, timings=HubTimings(**times))
+            pod = GossipSource(Announcement(uuid, 4000 + number), log, network)
             await stack.enter_async_context(pod)
         yield uuids, logs
 
@@ -153,10 +153,14 @@ async def test_changes_of_a_name_are_followed(names: dict[str, Callable[[], list
         await all_meet(uuids, logs)
 
 
-async def test_groups_behind_one_balancer_become_one(names: dict[str, Callable[[], list[str]]]) -> None:
+async def test_groups_behind_one_balancer_become_one(
+    names: dict[str, Callable[[], list[str]]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hubs, "_LOOKUP_INTERVAL", 0.2)
+    monkeypatch.setattr(hubs, "_FIRST_VISIT", 0.05)
     chance = random.Random(1)
     names["members"] = lambda: [f"127.0.0.{chance.randint(1, 6)}"]
-    async with pods(6, 5703, refresh=0.2, first_visit=0.05) as (uuids, logs):
+    async with pods(6, 5703) as (uuids, logs):
         await all_meet(uuids, logs)
 
 
@@ -322,7 +326,7 @@ async def test_a_hub_forgets_a_client_that_disconnects() -> None:
 @pytest.mark.parametrize("end", ["client", "hub"])
 async def test_unsent_gossip_causes_no_warning_about_sockets(caplog, end):
     log, uuid = SightingLog(), uuid4()
-    hub = source(SightingLog(), uuid, 4000, bind="tcp://127.0.0.1:*", host="127.0.0.1")
+    hub = source(SightingLog(), uuid, 4000, bind="tcp://127.0.0.1:*")
     async with hub, source(log, uuid4(), 4001, connect=(hub.endpoint,)) as member:
         await log.about(uuid)
         (client,) = member._hubs._clients.values()

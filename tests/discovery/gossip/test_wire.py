@@ -154,8 +154,9 @@ def test_a_node_keeps_its_key_and_others_get_their_own() -> None:
     other = codec.encode(Announcement(UUID(int=1), 4000, KEY), "h")
     again = codec.encode(Announcement(NODE, 4000, KEY), "h")
     assert first[0] == again[0] != other[0]
-    codec.release_key(NODE)
-    assert codec.encode(Announcement(NODE, 4000, KEY), "h")[0] not in (first[0], other[0])
+    assert codec.is_self_published(first[0])
+    assert not codec.is_self_published(other[0])
+    assert codec.key(UUID(int=1)) == other[0] != codec.key(UUID(int=2))
 
 
 @pytest.mark.integration
