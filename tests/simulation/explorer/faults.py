@@ -7,15 +7,18 @@ faults wait for a *moment* such as a handshake, and often provoke it, because ra
 from __future__ import annotations
 
 import asyncio
-from contextlib import contextmanager
+import enum
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass
 from math import inf
 
 from ..world.network import TCP, UDP
 from ..world.tcp import DATA, SYN
 
 _DURATIONS = (0.3, 1, 3, 6, 12, 12, 25, 45, 65)
-_AFTERMATH = 25.0
+_AFTERMATH = 12.0
 """Seconds after a fault in which it may still cause an exit, unless the observer has longer timeouts."""
+_BRIEF = 2.0
 PATIENT_TIMEOUTS = {"evasive": 8, "expired": 26}
 """Long enough to keep a process that is stopped for 50 s, as the defaults do."""
 _WEIGHTS = {
@@ -31,12 +34,31 @@ _MOMENTS = (
 )  # fmt: skip
 
 
+class Harm(enum.Enum):
+    """Whether a fault may make a running peer exit."""
+
+    NONE = "never"
+    MILD = "only together with another fault"
+    SEVERE = "on its own"
+
+    @classmethod
+    def severe_if(cls, condition, otherwise):
+        return cls.SEVERE if condition else otherwise
+
+
+@dataclass
+class _Disturbance:
+    hosts: tuple
+    harm: Harm
+    began: float
+    ended: float = inf
+
+
 class Faults:
     def __init__(self, scenario, random, kinds=None):
         self._scenario, self._world, self._random = scenario, scenario.world, random
         self._note = scenario.timeline.note
         self._disturbances = []
-        """The hosts that faults have cut off or frozen, each with the time at which that ended."""
         self._taken = set()
         """Pairs of a member or host and what a fault is doing to it, so that two faults do not undo each other."""
         self._countdown = None
@@ -60,20 +82,27 @@ class Faults:
         await self._apply(self._random.choice(("unplug", "silence", "partition", "stop")), member, seconds)
 
     def may_separate(self, first, second):
-        """Return whether a recent fault can explain that one run has lost sight of another."""
-        layout, now = self._scenario.layout, self._world.now
+        """Return whether recent faults can explain that one run has lost sight of another."""
         if min(first.member.revoked_at, second.member.revoked_at) < inf:
             return True
-        hosts = {first.host, second.host, *layout.seeds, *layout.routers}
         # A process that was suspended learns only afterwards what happened before.
         aftermath = max(_AFTERMATH, first.member.options.get("expired", 0) + 2)
-        horizon = now - aftermath
-        for host, began, ended, separates in sorted(self._disturbances, key=lambda entry: -entry[2]):
-            if host in hosts and ended > horizon:
-                if separates:
-                    return True
-                horizon = min(horizon, began - aftermath)
-        return False
+        horizon, harms = self._world.now - aftermath, []
+        for fault in sorted(self._affecting(first, second), key=lambda fault: -fault.ended):
+            if fault.ended > horizon:
+                harms.append(fault.harm)
+                horizon = min(horizon, fault.began - aftermath)
+        return Harm.SEVERE in harms or (Harm.MILD in harms and len(harms) > 1)
+
+    def calm_since(self, first, second, *, but=None):
+        """Return when the last fault that affects two runs has ended, except one that began at the time `but`."""
+        ends = (fault.ended for fault in self._affecting(first, second) if fault.began != but)
+        return max(first.started_at, second.started_at, *ends)
+
+    def _affecting(self, first, second):
+        layout = self._scenario.layout
+        hosts = {first.host, second.host, *layout.seeds, *layout.routers}
+        return [fault for fault in self._disturbances if not hosts.isdisjoint(fault.hosts)]
 
     # Choosing
 
@@ -136,15 +165,14 @@ class Faults:
             self._scenario.signal("handshake", self._scenario.runs[process.name])
 
     @contextmanager
-    def _disturbing(self, *hosts, separates=True):
-        entries = [[host, self._world.now, inf, separates] for host in hosts]
-        self._disturbances += entries
+    def _disturbing(self, *hosts, harm=Harm.SEVERE):
+        self._disturbances.append(fault := _Disturbance(hosts, harm, self._world.now))
         yield
-        for entry in entries:
-            entry[2] = self._world.now
+        fault.ended = self._world.now
 
-    async def _during(self, rule, seconds, *hosts):
-        with self._disturbing(*hosts), rule:
+    async def _during(self, rule, seconds, *hosts, harm=Harm.SEVERE):
+        # "A cable is unplugged for two seconds: nothing, or `Evasive` briefly."
+        with self._disturbing(*hosts, harm=harm if seconds > _BRIEF else Harm.MILD), rule:
             await asyncio.sleep(seconds)
 
     def _other_host(self, member):
@@ -156,25 +184,26 @@ class Faults:
     # The network
 
     async def _unplug(self, member, seconds):
-        with self._disturbing(member.host):
-            unplugged = self._random.choice([member.host, member.host.interface])
-            unplugged.unplug()
-            await asyncio.sleep(seconds)
-            unplugged.plug()
+        unplugged = self._random.choice([member.host, member.host.interface])
+        unplugged.unplug()
+        await self._during(nullcontext(), seconds, member.host)
+        unplugged.plug()
 
     async def _silence(self, member, seconds):
         host = member.host
         await self._during(self._world.drop(lambda packet, to: host in (packet.sender, to)), seconds, host)
 
     async def _lose(self, member, seconds):
-        with self._disturbing(member.host):
+        with self._disturbing(member.host, harm=Harm.MILD):
             member.host.interface.loss = self._random.choice((0.03, 0.1, 0.3))
             await asyncio.sleep(seconds)
             member.host.interface.loss = 0.0
 
     async def _cut(self, member, seconds, **options):
         hosts = self._random.sample([member.host, self._other_host(member)], 2)
-        await self._during(self._world.cut(*hosts, **options), seconds, *hosts)
+        seeds = set(self._scenario.layout.seeds)
+        harm = Harm.MILD if self._scenario.has_relays and seeds - set(hosts) else Harm.SEVERE
+        await self._during(self._world.cut(*hosts, **options), seconds, *hosts, harm=harm)
 
     async def _cut_one_way(self, member, seconds):
         await self._cut(member, seconds, one_way=True)
@@ -182,7 +211,8 @@ class Faults:
     async def _cut_protocol(self, member, seconds):
         protocol, others = self._random.choice((TCP, UDP)), list(self._world.hosts.values())
         self._note(f"    the protocol is {protocol}")
-        await self._during(self._world.cut(member.host, others, protocol=protocol), seconds, member.host)
+        rule = self._world.cut(member.host, others, protocol=protocol)
+        await self._during(rule, seconds, member.host, harm=Harm.severe_if(protocol is TCP, Harm.MILD))
 
     async def _partition(self, member, seconds):
         hosts = list(self._world.hosts.values())
@@ -192,13 +222,13 @@ class Faults:
         await self._during(rule, seconds, *hosts)
 
     async def _reset(self, member, _seconds):
-        with self._disturbing(member.host):
+        with self._disturbing(member.host, harm=Harm.MILD):
             self._scenario.signal("reset", member.run)
             member.host.reset_connections()
 
     async def _throttle(self, member, seconds):
         interface = member.host.interface
-        with self._disturbing(member.host):
+        with self._disturbing(member.host, harm=Harm.MILD):
             usual, interface.bandwidth = interface.bandwidth, self._random.choice((1e5, 1e6))
             interface.queue_size = 65_536
             await asyncio.sleep(seconds)
@@ -211,12 +241,17 @@ class Faults:
         def matches(packet, to):
             return packet.protocol is protocol and host in (packet.sender, to)
 
-        with self._world.delay(self._random.choice((0.02, 0.1)), matches):
+        with (
+            self._disturbing(host, harm=Harm.NONE),
+            self._world.delay(self._random.choice((0.02, 0.1)), matches),
+        ):
             await asyncio.sleep(seconds)
 
     async def _move(self, member, _seconds):
         if not member.is_seed:
-            with self._disturbing(member.host):
+            with self._disturbing(
+                member.host, harm=Harm.severe_if(not self._scenario.layout.is_local, Harm.MILD)
+            ):
                 member.host.interface.change_address()
 
     async def _disturb_router(self, member, _seconds):
@@ -228,9 +263,8 @@ class Faults:
 
     async def _drop_multicast(self, member, seconds):
         host = member.host
-        await self._during(
-            self._world.drop(lambda packet, to: to is host and packet.is_multicast), seconds, host
-        )
+        rule = self._world.drop(lambda packet, to: to is host and packet.is_multicast)
+        await self._during(rule, seconds, host, harm=Harm.MILD)
 
     async def _drop_handshakes(self, member, seconds):
         """Let no new connection through in one direction, while the existing ones work."""
@@ -289,26 +323,29 @@ class Faults:
 
     # Processes
 
-    async def _stop(self, member, seconds):
+    def _pausing(self, member, seconds=0):
         # "It is kept for `2 * expired`." Members behind NAT depend on their seeds.
-        with self._disturbing(member.host, separates=seconds > 50 or member.is_seed):
+        return self._disturbing(member.host, harm=Harm.severe_if(seconds > 50 or member.is_seed, Harm.NONE))
+
+    async def _stop(self, member, seconds):
+        with self._pausing(member, seconds):
             member.run.process.stop()
             await self._burst(member, seconds)
             member.run.process.resume()
 
     async def _block(self, member, seconds):
-        with self._disturbing(member.host, separates=seconds > 50 or member.is_seed):
+        with self._pausing(member, seconds):
             member.run.process.block(seconds)
             await asyncio.sleep(seconds)
 
     async def _slow_down(self, member, seconds):
-        with self._disturbing(member.host, separates=False):
+        with self._disturbing(member.host, harm=Harm.NONE):
             member.run.process.callback_time = self._random.choice((0.001, 0.01))
             await asyncio.sleep(seconds)
             member.run.process.callback_time = 0.0
 
     async def _kill(self, member, seconds):
-        member.run.process.kill()
+        member.run.kill()
         await self._start_after(member, seconds)
 
     async def _crash(self, member, seconds):
@@ -316,17 +353,17 @@ class Faults:
         if sum(other.host is member.host for other in self._scenario.members) > 1:
             await self._kill(member, seconds)
             return
-        member.host.crash()
+        member.run.kill(with_host=True)
         await self._silence(member, seconds)
         member.start()
 
     async def _restart(self, member, seconds):
-        with self._disturbing(member.host, separates=member.is_seed):
+        with self._pausing(member):
             await member.run.leave(fails=self._random.random() < 0.3)
         await self._start_after(member, seconds)
 
     async def _start_after(self, member, seconds):
-        with self._disturbing(member.host, separates=member.is_seed):
+        with self._pausing(member):
             await asyncio.sleep(seconds)
         member.start()
 

@@ -8,9 +8,11 @@
 | delivery | soon after healing, subscriptions and `get` have the newest values, and `flush` returns | topics |
 | whispers | whispers keep their order, and have gaps only across an exit | liveness |
 | exits | a reachable peer does not exit, and one that leaves exits with a goodbye | liveness |
+| deaths | a killed or vanished peer exits in time, and its last words are delivered | liveness, topics |
+| meeting | two members list each other within 10 s once a path between them works | liveness |
 | views | soon after healing, every node knows exactly the living members, and their groups and offers | liveness |
 | listeners | soon after healing, `wait_for_listeners` waits for exactly the peers that subscribe | topics |
-| calls | soon after healing, every node can call every other | services |
+| calls | 10 s after healing, every node can call every other | services |
 | jobs | every call and every job ends, with one result or one error | services |
 | permissions | nobody gets what its certificate forbids, and a revoked member is excluded | promises |
 | leaks | no task, timer or socket is left for a departed peer, or by a node that has left | architecture |
@@ -20,6 +22,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections import Counter
 from math import inf
 
@@ -41,6 +44,8 @@ class Stream:
         """The number of the newest message, by publisher and topic."""
         self.states = {}
         """The value of each `online` topic."""
+        self.online = {}
+        """The publisher of each `online` topic whose last words are still to come."""
         self._run, self._scenario = run, run.scenario
         self._label = f"{run.name} {subscription.pattern!r}{' latest' * subscription.latest}"
         self._reported = Counter()
@@ -71,6 +76,7 @@ class Stream:
         if topic.endswith("/online"):
             scenario.timeline.note(f"{self._label}: {publisher.name} is {message.value}{_flags(message)}")
             self.states[topic] = message.value
+            self.online[topic] = publisher if message.value == "online" and not message.stored else None
             return
         key, number = (publisher, topic), int.from_bytes(message.data[:4])
         last = self.last.get(key, -1)
@@ -120,6 +126,8 @@ def _flags(message):
 
 
 class Invariants:
+    MEETING_TIME = 10.0
+    """Seconds with a working path after which two members must be peers."""
     HEALING_TIME = 30.0
     """Seconds after the last fault by which everything must work again."""
     LEAVING_TIME = 120.0
@@ -149,12 +157,47 @@ class Invariants:
         run.present.discard(name)
         run.exits[name] = scenario.now
         peer = scenario.runs[name]
+        if run.is_alive and peer.killed_at < inf:
+            self._check_death(run, peer)
         if not run.is_alive or scenario.faults.may_separate(run, peer):
             return
         if peer.is_alive:
             self._fail("exits", f"{run.name} drops {name} ({event.reason}), which it can reach")
         elif peer.left_at < inf and event.reason != "goodbye":
             self._fail("exits", f"{name} said goodbye, but {run.name} reports {event.reason}")
+
+    def _check_death(self, run, peer):
+        scenario = self._scenario
+        if scenario.faults.calm_since(run, peer, but=peer.killed_at) > peer.killed_at - self.MEETING_TIME:
+            return
+        if (seconds := scenario.now - peer.killed_at) > (limit := self._exit_time(run, peer)):
+            self._fail(
+                "deaths", f"{run.name} drops the dead {peer.name} after {seconds:.2f} s, not {limit:g}"
+            )
+
+    def _exit_time(self, run, peer):
+        """Return the seconds after which the manual lets a dead peer exit."""
+        layout, expired = self._scenario.layout, run.member.options.get("expired")
+        if expired and (peer.has_vanished or layout.needs_relays):
+            return expired + 2
+        if layout.needs_relays:
+            return 5.0 if peer.has_vanished else 2.5
+        return 4.0 if peer.has_vanished else 2.0
+
+    async def watch_views(self):
+        """Check that every two runs are peers, whenever no fault has affected them for long enough."""
+        scenario = self._scenario
+        while True:
+            await asyncio.sleep(max(0.25, scenario.dozing_until - scenario.now))
+            runs = [one.run for one in scenario.members if one.run.is_alive and one.revoked_at == inf]
+            for run, other in itertools.permutations(runs, 2):
+                if other.name in run.present:
+                    continue
+                if (seconds := scenario.now - scenario.faults.calm_since(run, other)) > self.MEETING_TIME:
+                    self._fail(
+                        "meeting", f"{run.name} lacks {other.name} after {seconds:.1f} s without a fault"
+                    )
+                    return
 
     def check_whisper(self, run, event):
         sender, number = self._scenario.runs[event.peer.name], int.from_bytes(event.data)
@@ -187,6 +230,22 @@ class Invariants:
             self._fail("leaks", f"{run.name} has left, but still has {found}")
 
     # After healing
+
+    async def check_calls(self):
+        await asyncio.sleep(self.MEETING_TIME)
+        runs = [member.run for member in self._scenario.members if member.revoked_at == inf]
+        await asyncio.gather(*(run.process.run(self._call_others(run, runs)) for run in runs))
+
+    async def _call_others(self, run, runs):
+        others = [other for other in runs if other is not run]
+        for other in run.random.sample(others, min(2, len(others))):
+            # A node with long timeouts may still list an earlier run of the member.
+            peer = None if self._checked_at < inf else other.uuid
+            try:
+                answer = await run.node.call(f"echo/{other.member.name}", 7, peer=peer, timeout=10)
+                self.check_answer(run, 7, answer)
+            except covey.CoveyError as error:
+                self._fail("calls", f"{run.name} cannot call {other.name}: {error!r}")
 
     async def check_recovery(self):
         self._checked_at = self._scenario.now
@@ -238,12 +297,8 @@ class Invariants:
             self._fail("listeners", f"{run.name} would not wait for {other.name}, which subscribes")
 
     async def _check_requests(self, run, runs):
-        node, others = run.node, [other for other in runs if other is not run]
-        for other in run.random.sample(others, min(2, len(others))):
-            try:
-                self.check_answer(run, 7, await node.call(f"echo/{other.member.name}", 7, timeout=10))
-            except covey.CoveyError as error:
-                self._fail("calls", f"{run.name} cannot call {other.name}: {error!r}")
+        node = run.node
+        await self._call_others(run, runs)
         if run is runs[-1]:
             await self._check_offers(run, runs)
         if run is runs[self._scenario.seed % len(runs)]:
@@ -298,6 +353,13 @@ class Invariants:
             run.uuid: run.name for run in self._scenario.runs.values() if not run.is_alive and run.uuid
         }
         await asyncio.sleep(self.CLEANUP_TIME)
+        for run in survivors:
+            for stream in run.streams:
+                if dead := [one.name for one in stream.online.values() if one and one.killed_at < inf]:
+                    self._fail(
+                        "deaths",
+                        f"{run.name} {stream.subscription.pattern!r} lacks the last words of {dead[0]}",
+                    )
         lasting = {run: set(references_to(run.process, departed)) for run in survivors}
         # Without UDP, an attempt keeps a connection pending for 30 s. Gaps begin when the backoff exceeds that.
         for _ in range(20):

@@ -46,6 +46,8 @@ class Run:
     """One process of a member. The attributes are the truth against which invariants are checked.
 
     Attributes:
+        left_at, killed_at: when it began to leave in order, and when it was killed instead.
+        has_vanished: whether its machine has failed with it.
         published: by topic, the time and size of each message; the index is the message's number.
         present: the names of the peers that have entered and not exited.
         exits: by name, when each peer last exited.
@@ -60,6 +62,7 @@ class Run:
         self.random = random.Random(f"{self.scenario.seed} {self.name}")
         self.node = self.uuid = self.note = None
         self.started_at, self.left_at = self.scenario.now, inf
+        self.killed_at, self.has_vanished = inf, False
         self.published = defaultdict(list)
         self.present, self.exits, self.whispers = set(), {}, {}
         self.streams, self.pending = [], {}
@@ -79,6 +82,13 @@ class Run:
         await asyncio.wait([self.process.task], timeout=self.scenario.invariants.LEAVING_TIME)
         self.scenario.invariants.check_departure(self)
         self.process.kill()
+
+    def kill(self, *, with_host=False):
+        self.killed_at, self.has_vanished = self.scenario.now, with_host
+        if with_host:
+            self.host.crash()
+        else:
+            self.process.kill()
 
     async def pause(self, seconds):
         """Sleep for about this long. During a long outage, programs do less, which saves CPU time."""

@@ -40,7 +40,7 @@ class Scenario:
         self.has_tight_limits = self.random.random() < 0.5
         self.faults = Faults(self, random.Random(f"faults {self.seed}"), faults)
         self.invariants = Invariants(self)
-        self.security = None
+        self.security, self.has_relays = None, False
         self.members, self.runs = [], {}
         self.is_healed, self.dozing_until = False, 0.0
         self._waiters = defaultdict(list)
@@ -76,13 +76,15 @@ class Scenario:
             for member in self.random.sample(self.members, len(self.members)):
                 member.start()
                 await asyncio.sleep(self.random.expovariate(50))
+            watching = asyncio.create_task(self.invariants.watch_views())
             await asyncio.sleep(self.random.choice((0, 0.01, 3, 3)))
             await self.faults.run(_FAULT_TIME / 3 if self.has_long_outage else _FAULT_TIME)
             if self.has_long_outage:
                 await self.faults.long_outage(_LONG_OUTAGE)
             self.is_healed = True
             self.timeline.note("HEALED")
-            await asyncio.sleep(self.invariants.HEALING_TIME)
+            await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(self.invariants.HEALING_TIME))
+            watching.cancel()
             self.timeline.note("CHECK")
             await self.invariants.check_recovery()
             if not self.timeline.violations:
@@ -91,7 +93,7 @@ class Scenario:
     def _create_members(self):
         layout, self.security = self.layout, MODES[self.mode](self.folder)
         options = {"multicast": self.random.choice((None, True, False))}
-        options["relay"] = layout.needs_relays or self.random.random() < 0.6
+        options["relay"] = self.has_relays = layout.needs_relays or self.random.random() < 0.6
         for host in layout.seeds:
             seed_options = {
                 "gossip_bind": "tcp://*:5670",
@@ -130,7 +132,7 @@ class Scenario:
             if member is not survivor and self.random.random() < 0.5:
                 await member.run.leave()
             elif member is not survivor:
-                member.run.process.kill()
+                member.run.kill()
         await self.invariants.check_cleanup([member.run for member in self.members if member.run.is_alive])
 
     async def _visit(self, member):
