@@ -23,6 +23,7 @@ from math import inf
 from typing import Protocol
 from uuid import UUID
 
+from covey.discovery.announce.retry_schedule import RetrySchedule
 from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.rate_limits import TokenBucket
 from covey.rtt import RttEstimator
@@ -77,6 +78,7 @@ class Peers(Protocol):
     records: dict[UUID, PeerRecord]
     actions: deque[Action]
     departures: Departures
+    retries: RetrySchedule
 
     def suspect(self, record: PeerRecord, *, is_shown: bool = True) -> None:
         """Mark a peer as evasive."""
@@ -196,7 +198,9 @@ class FailureDetector:
     def heard(self, record: PeerRecord, now: float) -> None:
         """Handle a packet that provably came from a peer just now."""
         health = record.health
-        is_pinging = record.is_off_link and not record.is_connected
+        # A peer that is being moved to a hub will stop pinging, and answer each of our pings through that hub.
+        is_moving = record.path.is_indirect and record.uuid in self._peers.retries.meet
+        is_pinging = record.is_off_link and not record.is_connected and not is_moving
         health.steadiness = self.schedule.steadiness(record, now) if is_pinging else 0
         self._reporter.heard_any_at = health.heard_at = health.silent_since = now
         # The packet may be older than the break of its connection, so another one has to follow.

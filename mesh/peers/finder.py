@@ -71,8 +71,8 @@ class Finder:
         self._referrals_due, self._reported_at = inf, -inf
         self._checking: set[UUID] = set()
         """The nodes whose port is being checked although no datagram has come from there."""
-        self._hub_retries, self._udp_retries = TokenBucket(*_HUB_RETRIES), TokenBucket(*_UDP_RETRIES)
-        self._reset_lookup_limits()
+        self._hub_retries = TokenBucket(*_HUB_RETRIES)
+        self._reset_limits()
         self._attempts = {
             self.retries.find_all: self._find_all,
             self.retries.find: self._find,
@@ -81,7 +81,9 @@ class Finder:
             self.retries.query_udp: self._query_udp,
         }
 
-    def _reset_lookup_limits(self) -> None:
+    def _reset_limits(self) -> None:
+        """Allow more of the attempts that mostly fail, because one has succeeded."""
+        self._udp_retries = TokenBucket(*_UDP_RETRIES)
         self._hub_lookups, self._peer_lookups = TokenBucket(*_HUB_LOOKUPS), TokenBucket(*_PEER_LOOKUPS)
 
     @property
@@ -104,18 +106,16 @@ class Finder:
     def _seek(self, sighting: Sighting, now: float, *, is_retry: bool) -> None:
         uuid = sighting.uuid
         record, path = self._table.records.get(uuid), self._table.paths.get(uuid)
-        if record is None and path is not None and self._needs_hub_again(path, sighting, now):
-            if not is_retry or self._hub_retries.take(now):
+        was_indirect = record is None and path is not None and path.is_indirect and sighting.via != "beacon"
+        if was_indirect and not self._announcer.knows(uuid, now):
+            has_hub = self.forwarding is not None and self.forwarding.can_forward_to(uuid)
+            if has_hub and (not is_retry or self._hub_retries.take(now)):
                 self.meet(uuid, now)
-            if not self._udp_retries.take(now):
+            # After a partition, public peers return a moment before the hub, and start a retry of all the others.
+            if (has_hub or is_retry) and not self._udp_retries.take(now):
                 return
         if (record is None or record.is_connected) and not self._query_by_datagram(sighting, now):
             self._host.greet(sighting)
-
-    def _needs_hub_again(self, path: Path, sighting: Sighting, now: float) -> bool:
-        if self.forwarding is None or not path.is_indirect or sighting.via == "beacon":
-            return False
-        return self.forwarding.can_forward_to(path.uuid) and not self._announcer.knows(path.uuid, now)
 
     def _query_by_datagram(self, sighting: Sighting, now: float) -> bool:
         """Query a reported node by datagram; return False if it needs a connection instead, or already has one."""
@@ -270,8 +270,7 @@ class Finder:
         elif not self._announcer.has_met(uuid):
             self._greet(path)
         elif (
-            path.is_indirect
-            or now < path.reported_at + _URGENT_RETRY
+            now < path.reported_at + _URGENT_RETRY
             # All members lose the same nodes and ask the same hubs, so a lookup costs a token for each member.
             or self._hub_lookups.take(now, min(len(self._table.paths), int(_HUB_LOOKUPS[1])))
         ):
@@ -280,7 +279,7 @@ class Finder:
             )
 
     def _found_at_hub(self, path: Path) -> None:
-        self._reset_lookup_limits()
+        self._reset_limits()
         self._greet(path)
 
     def _greet(self, path: Path) -> None:
@@ -308,8 +307,9 @@ class Finder:
             return
         if self.retries.meet.cancel(uuid):
             self._block(record, now)
-        elif was_direct and record.is_ready and not path.is_indirect:
-            self._recheck(record)  # One of the two has lost the direct path, perhaps for connections too.
+        # Silence may extend to connections. A peer that just prefers the hub, as all do towards NAT, is no reason.
+        elif was_direct and record.is_suspect and not path.is_indirect:
+            self._recheck(record)
         self.retries.query_udp.add(uuid, now)
 
     def _recheck(self, record: PeerRecord) -> None:
@@ -340,6 +340,7 @@ class Finder:
         if path.is_indirect != was_indirect:
             self._host.reroute(record)
         if was_indirect and failure is None:
+            self._reset_limits()
             self.retries.check_port.retry_all(now)
 
     def _query_udp(self, uuid: UUID, _number: int, now: float) -> None:
