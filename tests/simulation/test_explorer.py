@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 SEEDS = [
     "1700",  # an outage of an hour
     # These have found faults, in covey or in the model.
-    "2,3,122,129,206,70046",
+    "2,3,103,122,129,206,254,70046",
     "639,1640,1131,2084,2092,3350,3843,4214",
     "382,511,651,662,669,861,1047,1441,1609,1910,1994",
     "558,936,968,1048,1146,1298,1891,1941",

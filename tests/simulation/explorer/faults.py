@@ -87,7 +87,8 @@ class Faults:
             return True
         # A process that was suspended learns only afterwards what happened before.
         aftermath = max(_AFTERMATH, first.member.options.get("expired", 0) + 2)
-        horizon, harms = self._world.now - aftermath, []
+        # A goodbye that was lost shows only when the peer expires, which a restarting seed delays.
+        horizon, harms = min(self._world.now, second.left_at) - aftermath, []
         for fault in sorted(self._affecting(first, second), key=lambda fault: -fault.ended):
             if fault.ended > horizon:
                 harms.append(fault.harm)
