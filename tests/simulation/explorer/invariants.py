@@ -180,9 +180,14 @@ class Invariants:
         layout, expired = self._scenario.layout, run.member.options.get("expired")
         if expired and (peer.has_vanished or layout.needs_relays):
             return expired + 2
-        if layout.needs_relays:
-            return 5.0 if peer.has_vanished else 2.5
-        return 4.0 if peer.has_vanished else 2.0
+        killed, vanished = (
+            (2.5, 5.0) if layout.needs_relays else (2.0, 11.0 if layout.kind == "no udp" else 4.0)
+        )
+        # "The times are upper bounds on a LAN; a longer path adds up to two round trips."
+        one_way = self._scenario.tcp_delay + (
+            0.0 if layout.is_local else self._scenario.world.backbone.latency
+        )
+        return (vanished if peer.has_vanished else killed) + 4 * one_way
 
     async def watch_views(self):
         """Check that every two runs are peers, whenever no fault has affected them for long enough."""

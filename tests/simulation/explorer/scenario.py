@@ -28,6 +28,7 @@ class Scenario:
         runs: every process so far, by its name, which is also its node's.
         is_healed: whether all faults have ended.
         dozing_until: the end of a long outage, during which programs do little.
+        tcp_delay: the seconds by which all TCP segments are delayed while members depart.
     """
 
     def __init__(self, world, timeline, folder, size=None, faults=None):
@@ -42,7 +43,7 @@ class Scenario:
         self.invariants = Invariants(self)
         self.security, self.has_relays = None, False
         self.members, self.runs = [], {}
-        self.is_healed, self.dozing_until = False, 0.0
+        self.is_healed, self.dozing_until, self.tcp_delay = False, 0.0, 0.0
         self._waiters = defaultdict(list)
 
     def __str__(self):
@@ -124,7 +125,8 @@ class Scenario:
         members = [member for member in self.members if not member.is_seed]
         survivor = self.random.choice([member for member in members if member.revoked_at == inf])
         if self.random.random() < 0.5:  # Datagrams then overtake the goodbyes on connections.
-            self.world.delay(self.random.choice((0.02, 0.1)), lambda packet, _: packet.protocol is TCP)
+            self.tcp_delay = self.random.choice((0.02, 0.1))
+            self.world.delay(self.tcp_delay, lambda packet, _: packet.protocol is TCP)
         if visitors := [member for member in members if member is not survivor and member.revoked_at == inf]:
             await self._visit(self.random.choice(visitors))
         self.dozing_until = inf
