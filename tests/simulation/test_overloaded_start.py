@@ -10,9 +10,10 @@ from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.precautions import Challenge
 from covey.security.trust import signed_seal
 from tests.mesh.key_helpers import CertificateAuthority
-from tests.simulation import UDP, simulated
+from tests.simulation import TCP, UDP, simulated
 from tests.simulation.meshes import Mesh
 from tests.simulation.world.loop import PROCESS
+from tests.simulation.world.tcp import SYN
 from tests.waiting import until
 
 NODES = 12
@@ -72,3 +73,21 @@ async def test_members_ask_who_owns_a_newcomers_port_only_if_it_stays_silent(
     await mesh.heals(within=3.0)
     await asyncio.sleep(1)
     assert askers & members == (members if is_asked else set())
+
+
+@simulated
+async def test_a_partition_behind_nat_heals_with_few_connections(world):
+    mesh = Mesh(world, "nat")
+    await mesh.start(0)
+    public = [await mesh.add(world.host(f"public{n}", world.backbone)) for n in range(2)]
+    private = [await mesh.add() for _ in range(10)]
+    await mesh.heals()
+    await asyncio.sleep(10)
+    cut_off = [member.host for member in private]
+    with world.cut(cut_off, [*mesh.seed_hosts, *(member.host for member in public)]):
+        await asyncio.sleep(30)
+    packets = world.capture()
+    await mesh.heals()
+    await asyncio.sleep(3)
+    openings = [packet for _, packet in packets if packet.protocol is TCP and packet.header.kind is SYN]
+    assert sum(packet.sender in cut_off for packet in openings) < 8 * len(private)

@@ -184,9 +184,7 @@ class Invariants:
             (2.5, 5.0) if layout.needs_relays else (2.0, 11.0 if layout.kind == "no udp" else 4.0)
         )
         # "The times are upper bounds on a LAN; a longer path adds up to two round trips."
-        one_way = self._scenario.tcp_delay + (
-            0.0 if layout.is_local else self._scenario.world.backbone.latency
-        )
+        one_way = self._scenario.tcp_delay + layout.max_latency
         return (vanished if peer.has_vanished else killed) + 4 * one_way
 
     async def watch_views(self):

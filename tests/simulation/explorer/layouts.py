@@ -42,6 +42,14 @@ class Layout:
     def routers(self):
         return [link.router for link in self.links if link.router is not None]
 
+    @property
+    def max_latency(self):
+        """The seconds that a packet needs between the most distant hosts, beyond those of a LAN."""
+        if self.is_local:
+            return 0.0
+        backbone = self._world.backbone
+        return backbone.latency + backbone.jitter + 2 * max(link.latency for link in self.links)
+
     def _link(self, **options):
         latency, reordering = self._random.choice((1e-4, 3e-4, 2e-3)), self._random.choice((0, 0, 0.02))
         self.links.append(link := self._world.link(latency=latency, reordering=reordering, **options))
