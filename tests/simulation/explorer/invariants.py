@@ -358,7 +358,11 @@ class Invariants:
         await asyncio.sleep(self.CLEANUP_TIME)
         for run in survivors:
             for stream in run.streams:
-                if dead := [one.name for one in stream.online.values() if one and one.killed_at < inf]:
+                if dead := [
+                    one.name
+                    for one in stream.online.values()
+                    if one and one.killed_at < one.member.revoked_at
+                ]:
                     self._fail(
                         "deaths",
                         f"{run.name} {stream.subscription.pattern!r} lacks the last words of {dead[0]}",
