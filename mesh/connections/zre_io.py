@@ -133,7 +133,7 @@ class ZreIo:
         uuid, record = action.uuid, self._table.records.get(action.uuid)
         if record is None or not record.is_connected:
             return False
-        if not record.connection.must_replace and Target.MAILBOX not in record.path.relays:
+        if not record.connection.had_outage and Target.MAILBOX not in record.path.relays:
             return False
         connection = self.outgoing.get(uuid)
         if connection is None or not connection.can_retransmit(record.session.in_flight):

@@ -66,8 +66,8 @@ class Connection:
     """When the PING of the check was sent, when it times out, and its number."""
     moved_to = ""
     """The endpoint to use if the check fails."""
-    must_replace = False
-    """Whether to replace it even if it looks alive. After an outage, TCP has backed off for as long again."""
+    had_outage = False
+    """Whether it was silent everywhere since its last reply to PING. TCP has then backed off for as long again."""
 
 
 class Health(Struct, eq=False):

@@ -139,15 +139,10 @@ class Connector:
         if record.speaks_covey and record.connection.state is ConnectionState.UP and record.is_evasive:
             self._reconnect(record, now)
 
-    def retransmit(self, record: PeerRecord, now: float) -> None:
-        """Repeat our HELLO and all later messages on a new connection. A peer that has them skips the duplicates."""
-        record.connection.must_replace = True
-        self._reconnect(record, now)
-
     def answered(self, record: PeerRecord, ping: float) -> None:
         """Handle the reply to a PING. A new session counts as the reply to all of them."""
         if ping >= (connection := record.connection).ping:
-            connection.answer_by, connection.must_replace, connection.moved_to = inf, False, ""
+            connection.answer_by, connection.had_outage, connection.moved_to = inf, False, ""
         self._table.departures.answered(record, ping)
 
     # -- checks
@@ -165,7 +160,7 @@ class Connector:
         if connection.moved_to:
             record.endpoints.use(connection.moved_to)
         elif record.health.heard_at <= connection.checked_at:
-            connection.must_replace = True
+            connection.had_outage = True
             return  # The peer is silent everywhere, which the failure detector handles.
         if record.speaks_covey:
             connection.moved_to = ""

@@ -243,7 +243,6 @@ class ZreCore:
                 self._departures.session_broken(record, by_hello=True)
             return
         self._departures.ignored_until.pop(uuid, None)
-        has_missed_ours = record is not None and _has_missed_our_hello(record, hello, now)
         self.connector.connect(uuid, now, hello.session)
         if record is None or not (record.is_ready or record.hello_size):
             self._handle_first_hello(uuid, hello, key, now, size)
@@ -255,8 +254,6 @@ class ZreCore:
             previous = record.session if record.is_ready else None
             self._departures.session_broken(record, by_hello=True)
             self._handle_first_hello(uuid, hello, key, now, size, previous)
-        if record is not None and has_missed_ours and record.is_ready:
-            self.connector.retransmit(record, now)
 
     def _handle_first_hello(
         self,
@@ -418,18 +415,6 @@ class ZreCore:
 def _is_missing_change(record: PeerRecord, message: Message) -> bool:
     """Whether a duplicate is the next change of groups, which a record that began with a retransmitted HELLO lacks."""
     return isinstance(message, Join | Leave) and message.status == (record.status + 1) % 256
-
-
-def _has_missed_our_hello(record: PeerRecord, hello: Hello, now: float) -> bool:
-    """Whether a covey node's first HELLO comes so late that it has probably read ours, and given up connecting back."""
-    if (
-        record.hello_size
-        or hello.heard
-        or not hello.session
-        or record.connection.state is not ConnectionState.UP
-    ):
-        return False
-    return record.session.pings_sent > 1 or now > record.connection.since + _HELLO_GRACE
 
 
 def _can_resume(record: PeerRecord, hello: Hello, now: float) -> bool:
