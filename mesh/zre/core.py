@@ -244,11 +244,11 @@ class ZreCore:
             return
         self._departures.ignored_until.pop(uuid, None)
         self.connector.connect(uuid, now, hello.session)
-        if record is None or not (record.is_ready or record.hello_size):
+        if record is None or not (record.is_ready or _is_starting_over(record, hello)):
             self._handle_first_hello(uuid, hello, key, now, size)
         elif record.hello_size and hello.session and hello.session == record.session.heard:
             return  # It is repeated on a new connection.
-        elif not record.hello_size or _can_resume(record, hello, now):
+        elif not _is_starting_over(record, hello) or _can_resume(record, hello, now):
             self._resume_session(record, hello, now, size)
         else:
             previous = record.session if record.is_ready else None
@@ -285,7 +285,7 @@ class ZreCore:
 
         Otherwise we send no second HELLO, because the two sides would answer each other forever.
         """
-        is_first = not record.hello_size
+        is_first = not _is_starting_over(record, hello)
         self.table.detector.heard(record, now)
         self._store_hello(record, hello, now, size)
         if not is_first or (hello.heard and record.session.pings_sent):  # An earlier answer may be lost.
@@ -417,6 +417,11 @@ def _is_missing_change(record: PeerRecord, message: Message) -> bool:
     return isinstance(message, Join | Leave) and message.status == (record.status + 1) % 256
 
 
+def _is_starting_over(record: PeerRecord, hello: Hello) -> bool:
+    """Whether a node has sent HELLO before, or had read ours and then gave up connecting back."""
+    return record.hello_size > 0 or hello.abandoned == record.session.number
+
+
 def _can_resume(record: PeerRecord, hello: Hello, now: float) -> bool:
     """Whether an existing peer can start a new session without losing anything.
 
@@ -424,7 +429,7 @@ def _can_resume(record: PeerRecord, hello: Hello, now: float) -> bool:
     a restarted covey node has a new UUID. Our services are sent as whispers, so only a peer that receives our
     announcements still knows them.
     """
-    if not record.speaks_covey:
+    if not record.speaks_covey or not (record.is_ready or record.hello_size):
         return False
     is_up_to_date = record.session.is_confirmed and record.via == "beacon"
     return hello.heard > 0 or is_up_to_date or now < record.met_at + _HELLO_GRACE

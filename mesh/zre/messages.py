@@ -29,7 +29,7 @@ numbers to HELLO (session u32 and heard u32) and the session to other messages b
 RFC 36, "TCP Protocol Grammar"; Zyre's zre_msg for 8 to 10.
 
 HELLO, after its two numbers, and PING, before the session, may have one more byte: 1 if the sender subscribes to no
-topic, else 0. This informs peers that receive no announcements.
+topic, else 0. This informs peers that receive no announcements. In HELLO, an abandoned session (u32) may follow.
 """
 
 from __future__ import annotations
@@ -74,6 +74,8 @@ class Hello(Value):
     """Number of the receiver's session, from its HELLO; 0 if the sender has not received that."""
     has_no_subscriptions: bool | None = None
     """Whether the sender subscribes to no topic; None if it does not report that."""
+    abandoned: int = 0
+    """Number of the receiver's session that the sender had read, but has dropped since; 0 for none."""
 
 
 class WhisperMessage(Value):
@@ -199,6 +201,8 @@ def _encode_hello(hello: Hello) -> bytes:
     if hello.session:
         flag = b"" if hello.has_no_subscriptions is None else bytes((hello.has_no_subscriptions,))
         parts.append(_SESSION.pack(hello.session, hello.heard) + flag)
+        if flag and hello.abandoned:
+            parts.append(_U32.pack(hello.abandoned))
     return b"".join(parts)
 
 
@@ -237,7 +241,8 @@ def _decode_hello(fields: Fields) -> Hello:
     headers = {fields.text(): fields.text(4) for _ in range(fields.count(4, MAX_HEADERS))}
     session, heard = (fields.number(4), fields.number(4)) if fields.left >= _SESSION.size else (0, 0)
     has_no_subscriptions = fields.number(1) == 1 if session and fields.left else None
-    return Hello(endpoint, groups, status, name, headers, session, heard, has_no_subscriptions)
+    abandoned = fields.number(4) if session and fields.left >= _U32.size else 0
+    return Hello(endpoint, groups, status, name, headers, session, heard, has_no_subscriptions, abandoned)
 
 
 def _decode_ping(fields: Fields) -> Ping:

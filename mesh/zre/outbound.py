@@ -79,6 +79,7 @@ class Outbound:
         self._sessions += 1
         record.session.begin(self._sessions)
         own, endpoint = self.own, record.endpoint
+        former = None if record.session.heard else self.table.former_sessions.get(record.uuid)
         hello = Hello(
             own.endpoint_towards(endpoint),
             tuple(sorted(self.own_groups.groups)),
@@ -88,6 +89,7 @@ class Outbound:
             self._sessions,
             record.session.heard,
             self._has_no_subscriptions,
+            former.heard if former else 0,
         )
         self.send(record, hello)
 

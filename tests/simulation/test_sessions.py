@@ -53,3 +53,24 @@ async def test_a_member_that_dropped_a_peer_before_it_could_answer_learns_the_se
     with world.cut(patient.host, hasty.host, protocol=UDP):  # Announcements would list the services too.
         await asyncio.sleep(10)
         await mesh.call_each_other()
+
+
+@pytest.mark.parametrize("seconds", [13, 31])
+@simulated
+async def test_a_member_that_gave_up_connecting_back_gets_the_greeting_again(world, seconds):
+    mesh = Mesh(world, "link", relay=False)
+    walled = await mesh.add()
+
+    def is_opening(packet, _):
+        return packet.protocol is TCP and packet.header.kind is SYN and packet.sender is walled.host
+
+    with world.drop(is_opening):
+        new = await mesh.add()
+        await new.run(new.node.wait_for_peers(1))
+        await new.run(new.node.whisper(walled.name, b"early"))
+        await asyncio.sleep(seconds)
+    await mesh.heals()
+    mesh.exits.clear()
+    await mesh.call_each_other()
+    await asyncio.sleep(20)
+    assert not mesh.exits
