@@ -106,6 +106,9 @@ class Dialing:
         """Handle a dial for which no route has worked."""
         if (record := self._table.records.get(uuid)) is not None:
             record.path.set_failure(error)
+            if uuid in self._retries.find and not (record.speaks_covey or record.hello_size):
+                self._table.drop(record)  # The schedule has its next attempt, so it needs no reconnecting.
+                self._host.flush()
         self._host.stop_expecting(uuid)
 
     def unreached(self) -> list[PeerRecord]:

@@ -108,11 +108,11 @@ class Finder:
         record, path = self._table.records.get(uuid), self._table.paths.get(uuid)
         was_indirect = record is None and path is not None and path.is_indirect and sighting.via != "beacon"
         if was_indirect and not self._announcer.knows(uuid, now):
-            has_hub = self.forwarding is not None and self.forwarding.can_forward_to(uuid)
-            if has_hub and (not is_retry or self._hub_retries.take(now)):
+            can_forward = self.forwarding is not None and self.forwarding.can_forward_to(uuid)
+            if can_forward and (not is_retry or self._hub_retries.take(now)):
                 self.meet(uuid, now)
             # After a partition, public peers return a moment before the hub, and start a retry of all the others.
-            if (has_hub or is_retry) and not self._udp_retries.take(now):
+            if (can_forward or is_retry) and not self._udp_retries.take(now):
                 return
         if (record is None or record.is_connected) and not self._query_by_datagram(sighting, now):
             self._host.greet(sighting)
@@ -408,7 +408,8 @@ class Finder:
         if (path := self._table.paths.get(uuid)) is None or not path.sightings:
             self.retries.find.cancel(uuid)
             return
-        is_dead = isinstance(path.failure, ConnectionRefusedError) and not path.is_indirect
+        is_refused = isinstance(path.failure, ConnectionRefusedError)
+        is_dead = is_refused and not path.is_indirect
         is_suggested = path.reported_at >= path.lost_at
         if path.on_link is not None:
             self._announcer.beacon_heard(uuid, path.on_link, now, path.sightings[0].public_key)
@@ -421,7 +422,7 @@ class Finder:
                 self.forget(uuid)
             return
         has_backend = (self._has_hub or self._reported_at > expires_at) and not path.is_manual
-        if now > expires_at and (is_dead or not elsewhere or has_backend):
+        if now > expires_at and (is_refused or not elsewhere or has_backend):
             _log.debug("%s: given up until it is reported again", uuid)
             self.retries.find.cancel(uuid)
             return

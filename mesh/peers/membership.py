@@ -154,6 +154,9 @@ class Membership(AnnouncementListener):
             self.finder.forget(uuid)
         elif reason not in (None, "restarted"):
             when = self.finder.lost(record, place if record.via == "beacon" else None, now)
+        elif reason is None and record.hello_size:
+            record.path.reported(now)  # It was never reached, but its HELLO shows that it is alive.
+            self.finder.retries.find.add(uuid, now)
         if reason is not None:
             _log.debug("%s (%s) will be tried again %s", uuid, record.name, when)
 

@@ -12,21 +12,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 SEEDS = [
     "1700",  # an outage of an hour
     # These have found faults, in covey or in the model.
-    "2,3,103,122,206,70046",
+    "2,3,40,103,120,122,129,206,254,9112,9177,70046",
     "639,1640,1131,2084,2092,3350,3843,4214",
     "382,511,651,662,669,861,1047,1441,1609,1910,1994",
     "558,936,968,1048,1146,1298,1891,1941",
     "17,45 --nodes 3",
     "3,5 --nodes 2 --faults congest",
     "405,451 --nodes 2 --faults flap congest stop silence",
-    pytest.param(
-        "129,254",
-        marks=pytest.mark.xfail(
-            reason="A node that has given up connecting back gets a new HELLO only after an exit.",
-            raises=AssertionError,
-            strict=True,
-        ),
-    ),
 ]
 MODES = {"open": 4, "secret": 1, "pinned": 2, "authority": 3}
 
