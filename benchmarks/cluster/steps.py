@@ -72,13 +72,13 @@ class Scenarios:
 
     def kill(self) -> Rows:
         """Kill a node with SIGKILL, and start a new one."""
-        times = [self._replace(self._pick(1), signal.SIGKILL) for _ in range(self._arguments.rounds)]
+        times = [self._replace(self._pick(1), signal.SIGKILL) for _ in self._rounds()]
         yield "kill -9, s", median(detected for detected, _ in times)
         yield "a node joins, s", median(joined for _, joined in times)
 
     def cable(self) -> Rows:
         """Pull a node's cable."""
-        yield "pulled cable, s", median(self._pull_cable() for _ in range(self._arguments.rounds))
+        yield "pulled cable, s", median(self._pull_cable() for _ in self._rounds())
 
     def split(self) -> Rows:
         """Split the network into halves, the first of which has the seeds."""
@@ -141,6 +141,12 @@ class Scenarios:
         started = time.monotonic()
         action()
         return self._cluster.wait_until(self._cluster.has_converged) - started
+
+    def _rounds(self) -> Iterator[int]:
+        """Pause before each round. Otherwise the time of the last join would decide the phase of the pings."""
+        for number in range(self._arguments.rounds):
+            self._cluster.sleep(1 + random.random())
+            yield number
 
     def _replace(self, members: Sequence[Member], number: signal.Signals) -> tuple[float, float]:
         """End nodes and start new ones on their hosts; return the time that each of the two steps took."""
