@@ -375,6 +375,7 @@ class Finder:
         path, is_dead = record.path, record.silence.evidence is Evidence.REFUSED
         sources = {sighting.via for sighting in path.sightings} | {record.via}
         path.lost(on_link, now)
+        self.retries.referral_reply.cancel(record.uuid)  # A short-lived node would seem to have ignored it.
         self._table.paths[record.uuid] = path
         if record.silence.indirect_ack_at > -inf:
             path.reported(now)

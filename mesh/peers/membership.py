@@ -82,20 +82,18 @@ class Membership(AnnouncementListener):
 
     def peers(self) -> tuple[Peer, ...]:
         """Return all peers, in the order in which they entered."""
-        records, forwarding = self.table.peers.values(), self.forwarding
-        if forwarding is None:
-            return tuple(map(self.table.value, records))
-        return tuple(
-            replace(self.table.value(one), relay=self._relay_name(one, forwarding)) for one in records
-        )
+        return tuple(map(self._with_relay, self.table.peers.values()))
 
-    def _relay_name(self, record: PeerRecord, forwarding: Forwarding) -> str:
-        """Return the name of the node that relays a peer's connections, or is expected to; empty for none."""
+    def _with_relay(self, record: PeerRecord) -> Peer:
+        """Return a peer with the name of the node that relays its connections, or is expected to."""
+        peer, forwarding = self.table.value(record), self.forwarding
+        if forwarding is None:
+            return peer
         relay = next((relay for relay in record.path.relays.values() if relay.uuid != self.table.own), None)
         if relay is None and not record.is_connected and forwarding.needs_relay(record):
             relay = Relay(record.path.hub, "")
         hub = self.table.records.get(relay.uuid) if relay and relay.uuid else None
-        return (hub.name if hub else "") or (relay.host if relay else "")
+        return replace(peer, relay=(hub.name if hub else "") or relay.host) if relay else peer
 
     # -- for the driver
 
@@ -273,11 +271,16 @@ class Membership(AnnouncementListener):
         """Measure a slow round trip again, with backoff, because it may have been a passing overload."""
         count = len(record.path.round_trips)
         due = record.path.timed_at + 2 ** min(count, _MAX_DOUBLINGS)
+        if (delay := self.announcer.rtt.delay(now)) > SLOW_RTT:
+            # While most handshakes are slow, the overload has not passed, and pings would only prolong it.
+            due = max(due, now + delay + 2**count)
         if now <= due:
-            if 1 < count < _MAX_DOUBLINGS and not (record.health.is_neighbour or record.health.steadiness):
+            if (
+                1 < count < _MAX_DOUBLINGS
+                and not record.health.is_neighbour
+                and record.health.steadiness <= 1
+            ):
                 self._detector.ping([record], due)  # In a large mesh, it may not be heard for a minute.
-        elif self.announcer.rtt.delay(now) > SLOW_RTT:
-            return  # While most handshakes are slow, the overload has not passed, and pings would only prolong it.
         elif record.health.is_neighbour or count > 1 or self._may_be_distant(record, now):
             record.path.timed(None, now)
             self.announcer.time_round_trip(record.uuid, now)
@@ -288,10 +291,11 @@ class Membership(AnnouncementListener):
         return (record.path.timed_at > self._overloaded_at or not has_passed) and self._timing_limit.take(now)
 
     def timed(self, uuid: UUID, seconds: float) -> None:
-        """Handle a measured round trip."""
-        self.table.path_to(uuid).timed(seconds, now := self._clock())
-        if seconds > SLOW_RTT and self.announcer.rtt.delay(now) > SLOW_RTT:
+        """Handle a measured round trip. During an overload, a slow one does not confirm that the node is distant."""
+        path, now = self.table.path_to(uuid), self._clock()
+        if is_overloaded := seconds > SLOW_RTT and self.announcer.rtt.delay(now) > SLOW_RTT:
             self._overloaded_at = now
+        path.timed(None if is_overloaded and path.round_trips else seconds, now)
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Handle the new address of a peer."""

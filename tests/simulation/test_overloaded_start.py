@@ -91,3 +91,17 @@ async def test_a_partition_behind_nat_heals_with_few_connections(world):
     await asyncio.sleep(3)
     openings = [packet for _, packet in packets if packet.protocol is TCP and packet.header.kind is SYN]
     assert sum(packet.sender in cut_off for packet in openings) < 8 * len(private)
+
+
+@simulated
+async def test_slow_round_trips_of_a_busy_start_do_not_delay_a_later_exit(world):
+    mesh = await Mesh(world, "nat").start(18)
+    host = world.host("newcomer", mesh.new_link())
+    with world.delay(0.4, lambda packet, receiver: host in (receiver, packet.sender)):
+        newcomer = await mesh.add(host)
+        await mesh.heals(within=20)
+        await newcomer.run(newcomer.node.join("group"))  # This pings every peer.
+        await asyncio.sleep(8)
+    await asyncio.sleep(25)
+    mesh.members[0].kill()
+    await mesh.loses(mesh.members[0], 2.5)

@@ -74,3 +74,18 @@ async def test_a_member_that_gave_up_connecting_back_gets_the_greeting_again(wor
     await mesh.call_each_other()
     await asyncio.sleep(20)
     assert not mesh.exits
+
+
+@pytest.mark.parametrize("seconds", [13, 23])
+@simulated
+async def test_members_without_udp_meet_soon_after_one_can_connect_back(world, seconds):
+    world.drop(lambda packet, _: packet.protocol is UDP)
+    mesh = await Mesh(world, "routed", relay=False).start(1)
+    walled = mesh.members[0].host
+    with world.drop(lambda one, _: one.protocol is TCP and one.header.kind is SYN and one.sender is walled):
+        await mesh.add()
+        await asyncio.sleep(seconds)
+    await mesh.heals()
+    await mesh.call_each_other()
+    await asyncio.sleep(20)
+    assert not mesh.exits
