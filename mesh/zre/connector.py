@@ -139,9 +139,13 @@ class Connector:
         if record.speaks_covey and record.connection.state is ConnectionState.UP and record.is_evasive:
             self._reconnect(record, now)
 
-    def answered(self, record: PeerRecord, ping: float) -> None:
+    def answered(self, record: PeerRecord, ping: float, now: float) -> None:
         """Handle the reply to a PING. A new session counts as the reply to all of them."""
-        if ping >= (connection := record.connection).ping:
+        connection = record.connection
+        # A connected peer may send no more datagrams that would correct a slow round trip.
+        if ping == connection.ping and (seconds := now - connection.checked_at) < record.path.rtt:
+            record.path.timed(seconds, now)
+        if ping >= connection.ping:
             connection.answer_by, connection.had_outage, connection.moved_to = inf, False, ""
         self._table.departures.answered(record, ping)
 

@@ -294,7 +294,7 @@ class ZreCore:
                 self.outbound.send_subscription_flag(record)
             else:
                 self.outbound.send_hello(record)
-                self.connector.answered(record, inf)
+                self.connector.answered(record, inf, now)
             self.table.actions.append(Introduce(record.uuid))
         self.connector.wake_for(record)
 
@@ -347,7 +347,7 @@ class ZreCore:
                 table.set_subscription_flag(record, flag)
                 self.outbound.send(record, PingOk())
             case PingOk():
-                self.connector.answered(record, record.session.answered())
+                self.connector.answered(record, record.session.answered(), now)
             case IndirectProbe(uuid=uuid):
                 if (heard_at := table.detector.confirmed_at(uuid, now)) is not None:
                     self.outbound.send(record, IndirectAck(uuid, max(0.0, now - heard_at)))

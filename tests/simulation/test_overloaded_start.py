@@ -94,14 +94,27 @@ async def test_a_partition_behind_nat_heals_with_few_connections(world):
 
 
 @simulated
-async def test_slow_round_trips_of_a_busy_start_do_not_delay_a_later_exit(world):
-    mesh = await Mesh(world, "nat").start(18)
-    host = world.host("newcomer", mesh.new_link())
-    with world.delay(0.4, lambda packet, receiver: host in (receiver, packet.sender)):
-        newcomer = await mesh.add(host)
-        await mesh.heals(within=20)
-        await newcomer.run(newcomer.node.join("group"))  # This pings every peer.
-        await asyncio.sleep(8)
-    await asyncio.sleep(25)
-    mesh.members[0].kill()
-    await mesh.loses(mesh.members[0], 2.5)
+async def test_slow_round_trips_during_an_overload_do_not_delay_a_later_exit(world):
+    mesh = await Mesh(world, "nat").start(2)
+    observer, victim = mesh.members
+    membership = observer.node._running.connections.membership
+    for _ in range(16):
+        membership.announcer.rtt.answered(time.monotonic() - 2, time.monotonic())
+    for _ in range(8):
+        membership.timed(victim.node.uuid, 2.0)
+    victim.kill()
+    await mesh.loses(victim, 2.5)
+
+
+@simulated
+async def test_a_connection_corrects_the_round_trip_of_a_path_that_was_slow(world):
+    mesh = await Mesh(world, "nat").start(1)
+    host = world.host("slow", mesh.new_link())
+    with world.delay(0.5, lambda packet, receiver: host in (receiver, packet.sender)):
+        victim = await mesh.add(host)
+        await asyncio.sleep(25)
+        await mesh.call_each_other()
+        await asyncio.sleep(15)
+    await asyncio.sleep(5)
+    victim.kill()
+    await mesh.loses(victim, 2.5)
