@@ -14,8 +14,8 @@ from covey.transports.lookup import SocketAddress, lookup
 from .interfaces import routable_addresses
 
 _LOOPBACK = "127.0.0.1"
-_UNICAST_FIRST_OCTETS = range(1, 224)
-"""The first octets of the IPv4 addresses between the wildcard and the multicast groups."""
+_UNICAST_FIRST_BYTES = range(1, 224)
+"""The first bytes of the IPv4 addresses between the wildcard and the multicast groups."""
 _LIMITED_BROADCAST = IPv4Address("255.255.255.255")
 _DEFAULT_ROUTE_TARGETS: tuple[SocketAddress, ...] = (
     (socket.AF_INET, ("192.0.2.1", 9)),
@@ -95,4 +95,4 @@ def is_reachable(endpoint: object) -> bool:
 
 def _is_ipv4_unicast(host: str) -> bool:
     """Recognize most numeric addresses without `ip_address`, which is slow."""
-    return ":" not in host and int(host.partition(".")[0]) in _UNICAST_FIRST_OCTETS
+    return ":" not in host and int(host.partition(".")[0]) in _UNICAST_FIRST_BYTES

@@ -99,6 +99,8 @@ class DiscoveryContext(Value):
     """Called with every datagram that reaches the beacon's port."""
     relays: Callable[[], RelayClient | None] = lambda: None
     """Returns the client that connects to peers through hubs; None if relaying is disabled."""
+    member_queries: Callable[[], Callable[[float], None] | None] = lambda: None
+    """Starts answering member queries, and returns the function that sends one at a given loop time."""
     report: Callable[[ClusterEvent], None] = lambda _: None
     """Called when TIPC cluster nodes or links go up or down."""
     port: int = PORT

@@ -68,6 +68,7 @@ class Announcer:
         on_heal: called with the time when several lost nodes are back, which suggests that a partition has healed.
         on_off_ring: called with the time when a node is met that is not on the ring.
         forward: sends a datagram through hubs, given its recipient and the preferred hub.
+        handlers: receive further kinds of notices from known nodes, with the time. They may raise ProtocolError.
     """
 
     def __init__(
@@ -89,6 +90,7 @@ class Announcer:
         self.on_heal: Callable[[float], None] = lambda _now: None
         self.on_off_ring: Callable[[float], None] = lambda _now: None
         self.forward: Callable[[UUID, bytes, UUID], None] = lambda _uuid, _datagram, _hub: None
+        self.handlers: dict[int, Callable[[Notice, float], None]] = {}
         self._returned, self._dropped_by = Quorum(), Quorum()
         self._rejoin_limit = TokenBucket(*_REJOIN_LIMIT)
         self._off_ring: set[UUID] = set()
@@ -253,20 +255,18 @@ class Announcer:
 
     def send_indirect_probe(self, member: UUID, status: MemberStatus, now: float) -> None:
         """Send an indirect probe: ask a known node whether it has heard another one."""
-        self._send_to_known(member, wire.KIND_INDIRECT_PROBE, wire.encode_member_status(status), now)
+        self.send(member, wire.KIND_INDIRECT_PROBE, wire.encode_member_status(status), now)
 
     def send_indirect_ack(self, member: UUID, status: MemberStatus, now: float) -> None:
         """Reply to an indirect probe with the time that a node was last heard."""
-        self._send_to_known(member, wire.KIND_INDIRECT_ACK, wire.encode_member_status(status), now)
+        self.send(member, wire.KIND_INDIRECT_ACK, wire.encode_member_status(status), now)
 
     def report(
         self, uuid: UUID, suspicion: Suspicion, recipients: Iterable[UUID], now: float, *, broadcast: bool
     ) -> None:
         """Report a suspect node to known nodes, and to the whole link if `broadcast` is set."""
         for recipient in recipients:
-            self._send_to_known(
-                recipient, wire.KIND_REPORT, wire.encode_reference(uuid.bytes, suspicion.value), now
-            )
+            self.send(recipient, wire.KIND_REPORT, wire.encode_reference(uuid.bytes, suspicion.value), now)
         if broadcast:
             self.reports.append((uuid, suspicion))
 
@@ -287,7 +287,7 @@ class Announcer:
 
     def request_dial_back(self, callee: UUID, ticket: bytes, target: int, now: float) -> bool:
         """Ask a known node to connect to this one; return False if it is unknown."""
-        return self._send_to_known(callee, wire.KIND_DIAL_BACK, wire.encode_reference(ticket, target), now)
+        return self.send(callee, wire.KIND_DIAL_BACK, wire.encode_reference(ticket, target), now)
 
     def datagrams_to_send(self) -> list[tuple[Place, bytes]]:
         """Return the queued datagrams with their destinations, and clear the queue."""
@@ -530,6 +530,8 @@ class Announcer:
         elif notice.kind == wire.KIND_REPORT:
             listener.heard(uuid, None, partial=False)
             listener.reported(uuid, *wire.decode_report(notice.content))
+        elif notice.kind in self.handlers:
+            self.handlers[notice.kind](notice, now)
         else:
             status = wire.decode_member_status(notice.content)
             listener.heard(uuid, None, partial=False)
@@ -570,7 +572,8 @@ class Announcer:
     def _retry_delay(self, place: Place, now: float) -> float:
         return self.rtt.delay(now) + (0.0 if place.relay is None else _FORWARDED_DELAY)
 
-    def _send_to_known(self, uuid: UUID, kind: int, content: bytes, now: float) -> bool:
+    def send(self, uuid: UUID, kind: int, content: bytes, now: float) -> bool:
+        """Send a notice to a known node; return False if it is unknown."""
         known = self._known.get(uuid)
         if known is not None:
             self._post(uuid, known.place, self._body(kind, 0, NO_TOKEN, content, now))

@@ -25,7 +25,7 @@ class OpenAnnouncer(Announcer):
             is_proven = self._tokens.is_recent(notice.echo, now)
             if is_proven:
                 known.last_report = min(known.last_report, notice.sequence)  # It may have been forged.
-            elif notice.kind == KIND_REPORT and not known.is_at(place):
+            elif (notice.kind == KIND_REPORT or notice.kind in self.handlers) and not known.is_at(place):
                 return
             if known.highest - notice.sequence > _REORDER_WINDOW:
                 # Someone may have forged a datagram with a sequence far in the future.

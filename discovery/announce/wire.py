@@ -47,6 +47,8 @@ KIND_INDIRECT_ACK = 3
 KIND_DIAL_BACK = 4
 KIND_REPORT = 5
 KIND_GOODBYE = 6
+KIND_MEMBER_QUERY = 7
+KIND_REFERRAL = 8
 
 WANTS_REPLY = 1
 """Flag: the sender wants its token echoed."""
@@ -279,7 +281,7 @@ def decode_advertisement(content: bytes) -> Advertisement:
         groups,
         status,
         min(interval / 1000, _MAX_INTERVAL),
-        None if key == _NO_KEY else _checked_key(key),
+        None if key == _NO_KEY else checked_key(key),
         services,
         bool(flags & _SILENT),
         bool(flags & _NO_SUBSCRIPTIONS),
@@ -287,11 +289,12 @@ def decode_advertisement(content: bytes) -> Advertisement:
     )
 
 
-def _checked_key(key: bytes) -> bytes:
+def checked_key(key: bytes) -> bytes:
+    """Return a public key. Raises ProtocolError if it is not canonical."""
     from covey.security.z85 import is_canonical_key  # open meshes have no keys, so they avoid this import
 
     if not is_canonical_key(key):
-        raise ProtocolError("the advertisement has an invalid public key")
+        raise ProtocolError("an announcement has an invalid public key")
     return key
 
 

@@ -74,10 +74,6 @@ class GossipCore:
         message = Publish(key, value, int(ttl * 1000))
         encode(message)
         self._own[key] = (message, now + ttl * _REFRESH_AFTER if ttl else inf)
-        self.offer(message, now)
-
-    def offer(self, message: Publish, now: float) -> None:
-        """Publish a tuple without refreshing it."""
         self._schedule_sweep(now)
         self._forward(message, self.store.accept(message, now), origin=None)
 

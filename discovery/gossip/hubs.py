@@ -165,6 +165,8 @@ class HubConnections:
     ) -> None:
         self.has_answer = False
         """Whether a hub has ever sent its tuples, or a name has turned out to lead to this node itself."""
+        self.on_disconnect: Callable[[], None] = lambda: None
+        self._is_own_hub = False
         self._synced = synced
         self._untried: set[HubChoice] = set()
         """The names for which no attempt has failed yet."""
@@ -184,6 +186,11 @@ class HubConnections:
     def addresses(self) -> list[SocketAddress]:
         """The addresses of the connected hubs."""
         return [client.address for client in self._clients.values() if client.process is not None]
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether a hub is connected, or one of the names leads to this node itself."""
+        return self._is_own_hub or bool(self.addresses)
 
     @property
     def upstream(self) -> bytes:
@@ -290,6 +297,7 @@ class HubConnections:
             self._core.remote_removed(client.number)
             if not client.is_visit:
                 choice.connected.discard(client.address)
+                self.on_disconnect()
 
     async def _listen(self, client: _Client) -> None:
         async for frames in client.dealer:
@@ -314,7 +322,8 @@ class HubConnections:
                 if self._is_redundant(client, event.peer.metadata):
                     if not client.is_visit:
                         choice.skip(client.address, asyncio.get_running_loop().time())
-                        self.has_answer |= event.peer.metadata.get(PROCESS) == self._process
+                        self._is_own_hub |= event.peer.metadata.get(PROCESS) == self._process
+                        self.has_answer |= self._is_own_hub
                         self._attempt_failed(choice)
                         self._wake_waiters()
                     return
@@ -330,6 +339,7 @@ class HubConnections:
                 self._core.remote_disconnected(client.number)
                 self._flush()
                 choice.connected.discard(client.address)
+                self.on_disconnect()
                 self._wake_waiters()
             elif isinstance(event, Retried):
                 self._attempt_failed(choice)

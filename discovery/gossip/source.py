@@ -30,7 +30,7 @@ from . import hubs
 from .core import GossipCore
 from .hubs import HubConnections
 from .reporter import SightingReporter
-from .wire import HUB_ID_SIZE, GossipCodec, OpenTuples, Publish
+from .wire import HUB_ID_SIZE, GossipCodec, OpenTuples
 
 if TYPE_CHECKING:
     from ..relay.client import RelayClient
@@ -40,8 +40,6 @@ _TTL = 60.0
 """Seconds that covey's hubs keep our tuple after we are gone; czmq's keep it forever."""
 _TAKE_OVER_AT = 25.0
 """Seconds of life left at which a tuple has missed its refresh, which is due at 40."""
-_OFFER_TTL, _OFFER_AT = 30.0, 10.0
-"""Seconds of life of an offered tuple, fewer than a refreshed one ever has, and those left at which one is offered."""
 _BACKLOG = 4096
 """Connections that the kernel queues for a busy hub. All of its clients reconnect at once after a partition."""
 _MAX_TUPLES = 20_000
@@ -95,7 +93,7 @@ class GossipSource:
         relays: RelayClient | None = None,
     ) -> None:
         self._announcement = announcement
-        self._network = network
+        self.network = network
         self._codec = codec or OpenTuples()
         self._core = GossipCore(tuples=_MAX_TUPLES)
         self.reporter = SightingReporter(
@@ -111,7 +109,7 @@ class GossipSource:
         self._relays = relays
         self._relay: RelayHub | None = None
         """Relays between members, if this node is a hub."""
-        self._hubs = HubConnections(
+        self.hubs = HubConnections(
             self._core, self._process, self._hub_connected, self._flush, relays, self._synced
         )
         self._client_addresses: dict[str, SocketAddress] = {}
@@ -130,9 +128,9 @@ class GossipSource:
         """The endpoints that our hub has bound."""
 
     async def __aenter__(self) -> Self:
-        addresses = [parse_tcp(endpoint, for_bind=False) for endpoint in self._network.connect]
+        addresses = [parse_tcp(endpoint, for_bind=False) for endpoint in self.network.connect]
         try:
-            if self._network.bind:
+            if self.network.bind:
                 await self._bind()
             self._announce()
             running = keep_running("gossip", partial(self._run, addresses))
@@ -155,9 +153,9 @@ class GossipSource:
     @property
     def unanswered(self) -> str:
         """Names the hubs for as long as none has ever answered."""
-        if self._hubs.has_answer or not self._network.connect:
+        if self.hubs.has_answer or not self.network.connect:
             return ""
-        names = ", ".join(endpoint.removeprefix("tcp://") for endpoint in self._network.connect)
+        names = ", ".join(endpoint.removeprefix("tcp://") for endpoint in self.network.connect)
         return f"no seed or hub has answered at {names}"
 
     def _publish(self, node: Announcement, host: str) -> None:
@@ -191,14 +189,6 @@ class GossipSource:
             self._transmit()
         return False
 
-    def offer(self, node: Announcement, host: str) -> None:
-        """Send a peer's tuple once, as it may have lost its hubs. A hub that has its refreshes discards this one."""
-        key, now = self.reporter.key_of(node.uuid), self._now()
-        is_covered = node.uuid in self._shared or node.uuid in self._guarded
-        if key is not None and not is_covered and self._core.store.time_left(key, now) < _OFFER_AT:
-            self._core.offer(Publish(key, self._codec.encode(node, host)[1], int(_OFFER_TTL * 1000)), now)
-            self._transmit()
-
     def rekey(self) -> None:
         """Seal all tuples of this node again, because newcomers may lack the secret that sealed them."""
         if self._announced:
@@ -230,17 +220,17 @@ class GossipSource:
 
     async def _run(self, addresses: list[TcpAddress]) -> None:
         async with asyncio.TaskGroup() as tasks:
-            if self._network.bind:
+            if self.network.bind:
                 tasks.create_task(self._serve(), name="gossip hub")
-            tasks.create_task(self._hubs.run(addresses), name="gossip hubs")
+            tasks.create_task(self.hubs.run(addresses), name="gossip hubs")
             tasks.create_task(self._follow_interfaces(), name="gossip interfaces")
 
     # -- our own address
 
     def _announce(self) -> None:
         """Publish this node if its address has changed."""
-        towards = (*self._hubs.addresses, *self._client_addresses.values())
-        host = own_address(self._network.interfaces, towards)
+        towards = (*self.hubs.addresses, *self._client_addresses.values())
+        host = own_address(self.network.interfaces, towards)
         has_no_network = host.startswith("127.")  # The address is kept until there is a network again.
         if host != self._announced and not (self._announced and has_no_network):
             self._publish(self._announcement, host)
@@ -252,8 +242,8 @@ class GossipSource:
 
     def _advertise_upstream(self) -> None:
         """Name our current hubs in the handshake with future clients."""
-        if self._router is not None and self._router.metadata[hubs.UPSTREAM] != self._hubs.upstream:
-            self._router.metadata = self._router.metadata | {hubs.UPSTREAM: self._hubs.upstream}
+        if self._router is not None and self._router.metadata[hubs.UPSTREAM] != self.hubs.upstream:
+            self._router.metadata = self._router.metadata | {hubs.UPSTREAM: self.hubs.upstream}
 
     async def _follow_interfaces(self) -> None:
         """Watch for changes to our addresses; connections from a lost address are dead."""
@@ -263,7 +253,7 @@ class GossipSource:
                 await changed.wait()
                 changed.clear()
                 with self._contained:
-                    self._hubs.network_changed()
+                    self.hubs.network_changed()
                     self._announce()
                     self._transmit()
 
@@ -275,7 +265,7 @@ class GossipSource:
             backlog=_BACKLOG,
             router_mandatory=True,
             router_notify=_NOTIFY_DISCONNECT,
-            metadata={hubs.PROCESS: self._process, hubs.UPSTREAM: self._hubs.upstream},
+            metadata={hubs.PROCESS: self._process, hubs.UPSTREAM: self.hubs.upstream},
             **hubs.CONNECTION_OPTIONS,
         )
         router.warns_of_unsent = False  # The next session repeats all gossip.
@@ -283,9 +273,9 @@ class GossipSource:
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(router)
             try:
-                bind = self._network.bind
-                if self._network.interfaces and not self._network.must_bind:
-                    usual, others = routable_addresses(self._network.interfaces)
+                bind = self.network.bind
+                if self.network.interfaces and not self.network.must_bind:
+                    usual, others = routable_addresses(self.network.interfaces)
                     if not (usual or others):
                         return  # There may be addresses later.
                     port = parse_tcp(bind, for_bind=True).port
@@ -294,7 +284,7 @@ class GossipSource:
                 if bind.startswith("tcp://*:"):
                     await _bind_ipv6(router, self.endpoint)
             except ResourceError as error:
-                if self._network.must_bind:
+                if self.network.must_bind:
                     raise
                 _logger.info("gossip: this node cannot be a hub now: %s", error)
                 return
@@ -377,7 +367,7 @@ class GossipSource:
         """Send a frame; if that fails, its tuple is sent again after the next HELLO."""
         try:
             if isinstance(to, int):
-                self._hubs.send(to, frame)
+                self.hubs.send(to, frame)
             elif self._router is not None:
                 self._router.send_multipart_nowait([to, frame])
         except CoveyError as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -37,8 +37,8 @@ _FOUND_LOCALLY = frozenset({"beacon", "mdns", "etcd"})
 _MAX_PEER_HUBS = 2
 """Number of peers used as hubs at a time; two, because one may leave."""
 _MAX_RELAYS = 16
-_MAX_OFFERS = 1024
-"""Tuples that all members together offer to a hub for a newcomer. Up to 32 members each offer all of their peers."""
+_QUERY_INTERVAL, _QUERY_ROUNDS = 2.0, 3
+"""Seconds between member queries, and how many follow once a hub is connected."""
 
 
 def gossip_media(discover: Discover, context: DiscoveryContext) -> Iterator[Medium]:
@@ -71,8 +71,10 @@ class PeerExchange:
 
     A single node with a seed thus joins two LANs. Peers that register with a hub themselves are not
     published, because every tuple is sent to all nodes. Which peers need publishing is checked every few seconds,
-    because they move, and so do the other nodes that publish them. A registered peer may lose its path to the hubs.
-    That matters only to newcomers, so its tuple is offered when one enters, and an idle mesh pays nothing.
+    because they move, and so do the other nodes that publish them.
+
+    Tuples neither reach nor list a member that has lost its hubs. Such a member therefore asks its peers for the others
+    (`MemberQueries`), and so does a newcomer for a few seconds.
     """
 
     def __init__(
@@ -87,7 +89,9 @@ class PeerExchange:
         self._peers: dict[UUID, Peer] = {}
         self._unregistered: dict[UUID, float] = {}
         """The peers that are not known to keep their own tuples alive, and until when each may register itself."""
-        self._has_newcomer = False
+        self._ask_peer: Callable[[float], None] | None = None
+        self._query_timer = EarliestTimer(self._query_members)
+        self._queried_at, self._rounds_left = asyncio.get_running_loop().time(), 0
         self._timer = EarliestTimer(self._reconcile)
         self._on_link_hubs: dict[UUID, str] = {}
         """Hubs on the same link; if there are any, others are asked only once they relay for this node."""
@@ -103,6 +107,14 @@ class PeerExchange:
         self._unregistered = dict.fromkeys(self._peers, 0.0) | self._unregistered
         source.reporter.is_missing = lambda uuid: uuid not in self._peers
         self._timer.set(asyncio.get_running_loop().time() + _REGISTRATION_GRACE)
+        if not is_on_link:
+            self._ask_peer = self._ask_peer or self._context.member_queries()
+            source.hubs.on_disconnect = self._start_member_queries
+            self._start_member_queries()
+
+    @property
+    def _publishing(self) -> list[GossipSource]:
+        return [source for source, is_on_link in self._sources.items() if not is_on_link]
 
     def rekey(self) -> None:
         """Seal all published tuples with the mesh's current secret."""
@@ -113,7 +125,6 @@ class PeerExchange:
         """Publish a peer unless it soon registers itself; ask it for others if it is a hub."""
         due = asyncio.get_running_loop().time() + _REGISTRATION_GRACE
         self._peers[peer.uuid], self._unregistered[peer.uuid] = peer, due
-        self._has_newcomer = True
         for source in self._sources:
             source.release(peer.uuid)
         if self._asks_hubs and HEADER_HUB in peer.headers:
@@ -148,6 +159,7 @@ class PeerExchange:
     async def close(self) -> None:
         """Stop publishing peers and querying hubs."""
         self._timer.cancel()
+        self._query_timer.cancel()
         self._sources.clear()
         for task in self._tasks:
             task.cancel()
@@ -157,7 +169,7 @@ class PeerExchange:
     def _reconcile(self) -> None:
         """Publish each peer that has no live tuple, at its current address."""
         now = asyncio.get_running_loop().time()
-        sources = [source for source, is_on_link in self._sources.items() if not is_on_link]
+        sources = self._publishing
         for uuid, due in list(self._unregistered.items()) if sources else ():
             delay = _RECONCILE_INTERVAL if now >= due else max(due - now, _REGISTRATION_GRACE / 4)
             with contained("publishing a peer"):
@@ -165,10 +177,24 @@ class PeerExchange:
                     del self._unregistered[uuid]
                     continue
             self._timer.set(now + delay)
-        if sources and self._has_newcomer:
-            self._has_newcomer = False
-            with contained("offering peers to a newcomer"):
-                self._offer_successors(sources)
+
+    def _lacks_hub(self) -> bool:
+        clients = [source.hubs for source in self._publishing if source.network.connect]
+        return bool(clients) and not any(hubs.is_connected for hubs in clients)
+
+    def _start_member_queries(self) -> None:
+        if self._lacks_hub():
+            self._rounds_left = _QUERY_ROUNDS
+            self._query_timer.set(self._queried_at + _QUERY_INTERVAL)
+
+    def _query_members(self) -> None:
+        self._queried_at = asyncio.get_running_loop().time()
+        self._rounds_left = _QUERY_ROUNDS if self._lacks_hub() else self._rounds_left - 1
+        if self._rounds_left:
+            self._query_timer.set(self._queried_at + _QUERY_INTERVAL)
+        if self._ask_peer is not None:
+            with contained("a member query"):
+                self._ask_peer(self._queried_at)
 
     def _keep_published(self, uuid: UUID, sources: Sequence[GossipSource]) -> bool:
         """Publish a peer where it has no tuple; return whether it needs no further checks."""
@@ -178,13 +204,6 @@ class PeerExchange:
             return may_register and all(source.reporter.key_of(uuid) for source in sources)
         verdicts = [source.keep_published(*node, may_register=may_register) for source in sources]
         return all(verdicts)
-
-    def _offer_successors(self, sources: Sequence[GossipSource]) -> None:
-        """Offer the tuples of the next peers in UUID order. Only the hubs know which have lost their path to them."""
-        order = sorted(self._peers, key=lambda uuid: (uuid.int - self._announcement.uuid.int) % (1 << 128))
-        for node in filter(None, map(self._locate, order[: _MAX_OFFERS // (len(order) + 1) + 1])):
-            for source in sources:
-                source.offer(*node)
 
     def _locate(self, uuid: UUID) -> tuple[Announcement, str] | None:
         """Return a peer and its current host; None if that is not valid everywhere: TIPC, link-local or loopback."""

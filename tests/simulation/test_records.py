@@ -2,13 +2,18 @@
 
 import asyncio
 import time
+from collections import Counter
+from itertools import combinations
 
 import pytest
 
 import covey
+from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.wire import KIND_MEMBER_QUERY, KIND_REFERRAL
 from covey.mesh.config import MEDIA
 from covey.security.secret import Successor
 from tests.simulation import simulated
+from tests.simulation.explorer.security import MESH, MODES
 from tests.simulation.meshes import Mesh
 from tests.simulation.test_examples import names
 from tests.waiting import until
@@ -71,14 +76,101 @@ async def test_a_neighbour_stays_published(world, change, secret):
     await until(lambda: "neighbour" in names(new), timeout=5)
 
 
-@SECRETS
+@pytest.fixture
+def sent(monkeypatch):
+    """Counts the notices that all nodes send to known ones, by kind."""
+    counts, send = Counter(), Announcer.send
+
+    def counting(announcer, uuid, kind, *rest):
+        counts[kind] += 1
+        return send(announcer, uuid, kind, *rest)
+
+    monkeypatch.setattr(Announcer, "send", counting)
+    return counts
+
+
+@pytest.mark.parametrize("outage", [0, 70])
+@pytest.mark.parametrize(
+    ("member_nat", "newcomer_nat"),
+    [(None, None), ("cone", None), ("symmetric", None), (None, "cone"), (None, "symmetric")],
+)
 @simulated
-async def test_a_newcomer_meets_a_member_that_has_lost_its_seed(world, secret):
-    mesh = await Mesh(world, "routed", secret=secret).start(2)
-    world.cut(mesh.members[0].host, mesh.seed_hosts)
+async def test_a_newcomer_meets_a_member_that_has_lost_its_seed(world, member_nat, newcomer_nat, outage):
+    mesh = await Mesh(world, "routed").start(1)
+    member = await mesh.add(world.host("member", world.link(routed=True, nat=member_nat)))
+    await asyncio.sleep(10)
+    world.cut(member.host, mesh.seed_hosts)
+    await asyncio.sleep(outage)
+    await mesh.add(world.host("new", world.link(routed=True, nat=newcomer_nat)))
+    await mesh.heals(within=10)
+    await mesh.call_each_other()
+
+
+@pytest.mark.parametrize("mode", ["secret", "pinned", "authority"])
+@pytest.mark.parametrize("behind_nat", ["member", "new"])
+@simulated
+async def test_members_of_a_protected_mesh_are_referred(world, tmp_path, mode, behind_nat):
+    security, mesh = MODES[mode](tmp_path), Mesh(world, "routed", mesh=MESH)
+    for name in ("seed0", "public", "member", "new"):
+        security.enroll(name, restricted=False)
+
+    async def add(name):
+        link = world.link(routed=True, nat=name == behind_nat)
+        return await mesh.add(world.host(name, link), **security.credentials(name))
+
+    await mesh.seed_hosts[0].start_node(
+        gossip_bind="tcp://*:5670", mesh=MESH, **security.credentials("seed0")
+    )
+    await add("public")
+    member = await add("member")
+    await asyncio.sleep(10)
+    world.cut(member.host, mesh.seed_hosts)
     await asyncio.sleep(70)
-    await mesh.add()
-    await mesh.heals(within=3)
+    await add("new")
+    await mesh.heals(within=10)
+
+
+@simulated
+async def test_a_newcomer_meets_the_neighbour_of_a_gateway_that_has_lost_its_seed(world):
+    mesh, lan = await Mesh(world, "routed").start(1), world.link(routed=True)
+    await mesh.add(world.host("gateway", lan))
+    await mesh.add(world.host("neighbour", lan), gossip_connect=())
+    await asyncio.sleep(10)
+    world.cut([member.host for member in mesh.members[1:]], mesh.seed_hosts)
+    await asyncio.sleep(70)
+    await mesh.add(world.host("new", world.link(nat=True)))
+    await mesh.heals(within=10)
+
+
+@simulated
+async def test_member_queries_go_on_only_while_no_seed_is_connected(world, sent):
+    mesh = await Mesh(world, "nat").start(3)
+    await mesh.add(world.host("public", world.link(routed=True)))
+    await asyncio.sleep(30)
+    assert sent.pop(KIND_MEMBER_QUERY) <= 4 * 3
+    mesh.seeds[0].kill()
+    await asyncio.sleep(60)
+    assert 0 < sent[KIND_MEMBER_QUERY] <= 4 * 31
+    assert not sent[KIND_REFERRAL]
+    await mesh.start_seed(mesh.seed_hosts[0])
+    await asyncio.sleep(15)
+    sent.clear()
+    await asyncio.sleep(30)
+    assert not sent[KIND_MEMBER_QUERY]
+
+
+@simulated
+async def test_the_members_of_a_star_are_seldom_referred_to_each_other(world, sent):
+    mesh = await Mesh(world, "routed", relay=False).start(1)
+    hosts = [world.host(f"leaf{number}", world.link(routed=True)) for number in range(3)]
+    for one, other in combinations(hosts, 2):
+        world.cut(one, other)
+    for host in hosts:
+        await mesh.add(host)
+    await asyncio.sleep(5)
+    mesh.seeds[0].kill()
+    await asyncio.sleep(90)
+    assert 0 < sent[KIND_REFERRAL] <= 3 * 2 * 6  # Each of six directions asks at most every 30 s.
 
 
 @simulated

@@ -1,0 +1,104 @@
+"""Finds the members that no seed reports, because they or this node cannot reach one (`docs/wire/announcement.md`).
+
+A query has a Bloom filter of the nodes that its sender knows. The receiver refers its other peers to the sender, and
+the sender to them, because NAT may let only one of the two make contact. A referral is treated like a gossip tuple.
+"""
+
+from __future__ import annotations
+
+import logging
+from itertools import count, islice
+from uuid import UUID
+
+from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.wire import KIND_MEMBER_QUERY, KIND_REFERRAL, Notice, checked_key
+from covey.discovery.medium import SightingSink
+from covey.discovery.reach import is_reachable
+from covey.discovery.sighting import Sighting, udp_place
+from covey.fields import Fields
+from covey.rate_limits import TokenBucket
+
+from .record import PeerRecord
+from .table import PeerTable
+
+_log = logging.getLogger(__name__)
+# fmt: off
+#                               unit        meaning
+_BITS_PER_NODE = 32           # bits        of the filter, so that a query overlooks 3 % of the missing nodes
+_MAX_BITS = 3800              # bits        that fit into a datagram with the largest certificate
+_EXTRA_BITS = 128             # bits        by which the size varies, so that the next query overlooks other nodes
+_REPEAT_AFTER = 30.0          # seconds     before a reported node that has not become a peer is asked for again
+_MAX_REFERRED = 16            # nodes       for one query
+_REFERRAL_LIMIT = (8.0, 64.0) # rate, burst of the nodes that this one refers, and of those that it accepts
+# fmt: on
+
+
+class MemberQueries:
+    """Sends and answers member queries, and passes referrals to `sink`."""
+
+    def __init__(self, table: PeerTable, announcer: Announcer, sink: SightingSink) -> None:
+        self._table, self._announcer, self._sink = table, announcer, sink
+        self._turns = count(table.own.int)  # Members that ask at the same time choose different peers.
+        self._send_limit, self._receive_limit = TokenBucket(*_REFERRAL_LIMIT), TokenBucket(*_REFERRAL_LIMIT)
+        announcer.handlers = {KIND_MEMBER_QUERY: self._handle_query, KIND_REFERRAL: self._handle_referral}
+
+    def ask(self, now: float) -> None:
+        """Ask the next peer for the members that this node lacks."""
+        table, turn = self._table, next(self._turns)
+        if not (peers := self._candidates(is_selective=turn % 2 == 0)):
+            return
+        reported = (uuid for uuid, path in table.paths.items() if now < path.reported_at + _REPEAT_AFTER)
+        known = {table.own, *table.peers, *reported}
+        size = min(_BITS_PER_NODE * len(known), _MAX_BITS) + turn % _EXTRA_BITS
+        bits = sum({1 << uuid.int % size for uuid in known})
+        content = size.to_bytes(2) + bits.to_bytes((size + 7) // 8)
+        self._announcer.send(peers[turn // 2 % len(peers)].uuid, KIND_MEMBER_QUERY, content, now)
+        self._announcer.transmit()
+
+    def _candidates(self, *, is_selective: bool) -> list[PeerRecord]:
+        """Return the peers to ask. A hub would add nothing to its tuples, and a public peer knows the most members."""
+        hubs, is_present = self._table.detector.hubs, self._announcer.is_present
+        peers = [one for one in self._table.peers.values() if is_present(one.uuid) and not one.is_suspect]
+        peers = [one for one in peers if hubs is None or not hubs.is_hub(one.uuid)]
+        public = [one for one in peers if one.is_off_link and one.path.is_direct]
+        return public if public and is_selective else peers
+
+    def _handle_query(self, notice: Notice, now: float) -> None:
+        fields = Fields(notice.content, "a member query")
+        size = fields.number(2)
+        bits = fields.number((size + 7) // 8)
+        if not size or (asker := self._table.peers.get(notice.uuid)) is None:
+            return
+        missing = (
+            record
+            for record in reversed(self._table.peers.values())
+            if not bits >> record.uuid.int % size & 1
+            and not record.is_suspect
+            and _is_routable(record.endpoint)
+            if not (record.path.is_indirect and asker.path.is_indirect)  # Those two would need a common hub.
+        )
+        for record in islice(missing, _MAX_REFERRED):
+            if self._send_limit.take(now):
+                self._refer(record, asker, now)
+                self._refer(asker, record, now)
+
+    def _refer(self, record: PeerRecord, to: PeerRecord, now: float) -> None:
+        endpoint = record.endpoint.encode()
+        key = b"" if self._announcer.is_open else record.public_key or b""
+        content = record.uuid.bytes + len(endpoint).to_bytes(1) + endpoint + key
+        self._announcer.send(to.uuid, KIND_REFERRAL, content, now)
+
+    def _handle_referral(self, notice: Notice, now: float) -> None:
+        fields = Fields(notice.content, "a referral")
+        uuid, endpoint = UUID(bytes=fields.take(16)), fields.text()
+        key = None if self._announcer.is_open else checked_key(fields.take(32))
+        is_news = notice.uuid in self._table and uuid not in self._table and uuid != self._table.own
+        if is_news and _is_routable(endpoint) and self._receive_limit.take(now):
+            _log.debug("%s: referred by %s at %s", uuid, notice.uuid, endpoint)
+            self._sink(Sighting(uuid, "gossip", endpoint, key))
+
+
+def _is_routable(endpoint: str) -> bool:
+    """Whether an endpoint has a numeric address that means the same on every machine."""
+    is_loopback = endpoint.startswith(("tcp://127.", "tcp://[::1]"))
+    return not is_loopback and udp_place(endpoint) is not None and is_reachable(endpoint)
