@@ -90,7 +90,8 @@ def build_filter(sources: Sequence[str], family: int) -> bytes:
     """Return a classic BPF program that drops all but one in 64 datagrams from these addresses."""
     instructions: list[tuple[int, int, int, int]] = []
     for number, source in enumerate(sources):
-        words = _words(source, family)
+        packed = socket.inet_pton(socket.AF_INET if family == 4 else socket.AF_INET6, source)
+        words = unpack(f"!{len(packed) // 4}I", packed)
         # If a word does not match, the program jumps to the next address.
         for at, word in enumerate(words):
             rest = 2 * (len(words) - at - 1)
@@ -108,8 +109,3 @@ def build_filter(sources: Sequence[str], family: int) -> bytes:
         (_RETURN, 0, 0, _ALL),
     ]
     return b"".join(_INSTRUCTION.pack(*instruction) for instruction in instructions)
-
-
-def _words(address: str, family: int) -> tuple[int, ...]:
-    packed = socket.inet_pton(socket.AF_INET if family == 4 else socket.AF_INET6, address)
-    return unpack(f"!{len(packed) // 4}I", packed)

@@ -13,7 +13,7 @@ import sys
 from array import array
 from collections.abc import Sequence
 
-from covey.system.interface import Interface
+from covey.system.datagrams import receive_only_joined
 
 from .codec import MAX_DATAGRAM_SIZE
 from .routes import Mode, Route
@@ -31,11 +31,7 @@ _PROGRAM = struct.Struct("@HP")
 _INSTRUCTION = 8
 """Size of a BPF instruction, in bytes."""
 _IP_PKTINFO = 8
-_IP_MULTICAST_ALL = 49
-"""On by default: a socket then receives the groups that any program on the host has joined."""
 _PKTINFO = struct.Struct("@i4s4s")
-_IPV6_RECVPKTINFO = 49
-_IPV6_PKTINFO = 50
 _PKTINFO6 = struct.Struct("@16sI")
 _ANCILLARY = socket.CMSG_SPACE(_PKTINFO6.size) + socket.CMSG_SPACE(_OVERRUN.size)
 _FIRST_GROUP, _LAST_GROUP = 224, 239
@@ -64,11 +60,13 @@ class LinuxSocket(UdpSocket):
 
     def __init__(self, family: int, port: int, own: int | None = None) -> None:
         reports_interface = (
-            (socket.IPPROTO_IPV6, _IPV6_RECVPKTINFO) if family == 6 else (socket.IPPROTO_IP, _IP_PKTINFO)
+            (socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO)
+            if family == 6
+            else (socket.IPPROTO_IP, _IP_PKTINFO)
         )
         super().__init__(family, port, own, [(socket.SOL_SOCKET, _SO_RXQ_OVFL), reports_interface])
         if family == 4:
-            self._socket.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)
+            receive_only_joined(self._socket)
         self._read_ancillary([])
 
     def block_sources(self, sources: Sequence[str]) -> None:
@@ -83,18 +81,12 @@ class LinuxSocket(UdpSocket):
         poller.register(self._socket, select.POLLOUT)
         return not poller.poll(0)
 
-    def _membership(self, group: str, interface: Interface) -> bytes:
-        """Return `ip_mreqn` or `ipv6_mreq`."""
-        if self._is_ipv6:
-            return super()._membership(group, interface)
-        return socket.inet_aton(group) + bytes(4) + interface.index.to_bytes(4, sys.byteorder)
-
     def send(self, datagram: bytes, route: Route) -> None:
         """Send to all nodes on a route, from its interface's address."""
         index, address, to = route.interface.index, route.interface.address, (route.destination, self._port)
         if self._is_ipv6:
             packed_info = _PKTINFO6.pack(socket.inet_pton(socket.AF_INET6, address), index)
-            pktinfo = (socket.IPPROTO_IPV6, _IPV6_PKTINFO, packed_info)
+            pktinfo = (socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, packed_info)
             self._socket.sendmsg([datagram], [pktinfo], 0, (*to, 0, index))
         else:
             packed_info = _PKTINFO.pack(index, socket.inet_aton(address), bytes(4))
@@ -129,5 +121,5 @@ class LinuxSocket(UdpSocket):
                 self._index, _, destination = _PKTINFO.unpack_from(content)
                 if _FIRST_GROUP <= destination[0] <= _LAST_GROUP:
                     self._mode = Mode.MULTICAST_V4
-            elif kind == _IPV6_PKTINFO and len(content) >= _PKTINFO6.size:
+            elif kind == socket.IPV6_PKTINFO and len(content) >= _PKTINFO6.size:
                 self._index = _PKTINFO6.unpack_from(content)[1]

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import errno
 import socket
-import sys
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 
 from covey.errors import ResourceError
-from covey.system.interface import Interface
+from covey.system.datagrams import join_group, leave_group, set_multicast_interface, share_port
 from covey.system.sockets import bind_port, open_socket
 from covey.values import Value
 
@@ -25,7 +23,6 @@ milliseconds.
 """
 _SEND_BUFFER = 1 << 20
 """Size of the send buffer in bytes, which also holds the datagrams that are waiting for ARP."""
-_SHARING = tuple(getattr(socket, name) for name in ("SO_REUSEADDR", "SO_REUSEPORT") if hasattr(socket, name))
 
 
 class Datagram(Value):
@@ -41,11 +38,7 @@ class Datagram(Value):
 
 
 def bind_shared(
-    family: socket.AddressFamily,
-    port: int,
-    options: Iterable[tuple[int, int]] = (),
-    *,
-    sharing: Sequence[int] = _SHARING,
+    family: socket.AddressFamily, port: int, options: Iterable[tuple[int, int]] = (), *, shares: bool = True
 ) -> socket.socket:
     """Return a socket bound to the port on all addresses, sharing it with other programs that allow this.
 
@@ -59,8 +52,9 @@ def bind_shared(
     """
     udp = open_socket(family, socket.SOCK_DGRAM)
     try:
-        for name in (*sharing, socket.SO_BROADCAST):
-            udp.setsockopt(socket.SOL_SOCKET, name, 1)
+        if shares:
+            share_port(udp)
+        udp.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
         if family == socket.AF_INET6:
@@ -101,10 +95,10 @@ class UdpSocket:
             self._socket = bind_shared(kind, port, options)
         else:
             try:
-                self._socket = bind_shared(kind, own, options, sharing=())
+                self._socket = bind_shared(kind, own, options, shares=False)
             except ResourceError:
-                self._socket = bind_shared(kind, 0, options, sharing=())
-        self._joined: set[bytes] = set()
+                self._socket = bind_shared(kind, 0, options, shares=False)
+        self._joined: set[tuple[str, str, int]] = set()
 
     def fileno(self) -> int:
         """Return the descriptor to wait on."""
@@ -128,20 +122,15 @@ class UdpSocket:
             OSError: the system refused a group (often because there are too many); the others are joined.
         """
         mode = Mode.MULTICAST_V6 if self._is_ipv6 else Mode.MULTICAST_V4
-        wanted = {self._membership(one.destination, one.interface) for one in routes if one.mode is mode}
-        level, join, leave = (
-            (socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, socket.IPV6_LEAVE_GROUP)
-            if self._is_ipv6
-            else (socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, socket.IP_DROP_MEMBERSHIP)
-        )
+        by_index = {route.interface.index: route for route in routes if route.mode is mode}
+        wanted = {(route.destination, route.interface.address, index) for index, route in by_index.items()}
         refused: OSError | None = None
         for membership in self._joined - wanted:
             self._joined.discard(membership)
-            with suppress(OSError):  # the interface is gone, and so is the membership
-                self._socket.setsockopt(level, leave, membership)
+            leave_group(self._socket, *membership)
         for membership in wanted - self._joined:
             try:
-                self._socket.setsockopt(level, join, membership)
+                join_group(self._socket, *membership)
             except OSError as error:
                 refused = error
             else:
@@ -149,17 +138,10 @@ class UdpSocket:
         if refused is not None:
             raise refused
 
-    def _membership(self, group: str, interface: Interface) -> bytes:
-        """Return `ip_mreq` or `ipv6_mreq`."""
-        if self._is_ipv6:
-            return socket.inet_pton(socket.AF_INET6, group) + interface.index.to_bytes(4, sys.byteorder)
-        return socket.inet_aton(group) + socket.inet_aton(interface.address)
-
     def send(self, datagram: bytes, route: Route) -> None:
         """Send to all nodes on a route. Raises OSError if sending fails; the next attempt may succeed."""
         if route.mode is Mode.MULTICAST_V4:
-            source_address = socket.inet_aton(route.interface.address)
-            self._socket.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, source_address)
+            set_multicast_interface(self._socket, route.interface.address, route.interface.index)
         self.send_to(datagram, route.destination, self._port, route.interface.index)
 
     def send_to(self, datagram: bytes, host: str, port: int, index: int) -> None:
