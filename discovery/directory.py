@@ -134,10 +134,7 @@ class Directory:
         if (record := self._others.pop(uuid, None)) is None:
             return []
         self._connected[uuid] = record = replace(record, is_connected=True, name=name)
-        return [Change(ChangeKind.NAMESAKE, record)] if name and self._namesakes(record) else []
-
-    def _namesakes(self, record: NodeRecord) -> list[NodeRecord]:
-        return [one for one in self._connected.values() if one.name == record.name and one is not record]
+        return [Change(ChangeKind.NAMESAKE, record)] if self.has_namesake(uuid) else []
 
     def has_namesake(self, uuid: UUID) -> bool:
         """Whether another connected node has the name of this connected one, but a different key.
@@ -147,9 +144,8 @@ class Directory:
         record = self._connected.get(uuid)
         if record is None or not record.name:
             return False
-        return any(
-            one.public_key is None or one.public_key != record.public_key for one in self._namesakes(record)
-        )
+        others = (one for one in self._connected.values() if one.name == record.name and one is not record)
+        return any(one.public_key is None or one.public_key != record.public_key for one in others)
 
     def node_disconnected(self, uuid: UUID, now: float) -> None:
         """Mark a node as no longer connected; the record stays for `timeout`."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Container, Iterator
+from collections.abc import Container
 from itertools import islice
 
 from .wire import Interest, key_digest
@@ -14,42 +14,32 @@ _DEFAULT = Interest(wants_all=True)
 """Applies to clients that send no INTEREST, such as czmq's."""
 
 
-class ClientTable:
-    """The routing IDs of at most `limit` clients; the one with the oldest HELLO is evicted first."""
+class ClientTable(dict[bytes, Interest]):
+    """The interests of at most `limit` clients by routing ID; the one with the oldest HELLO is evicted first."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._interests: dict[bytes, Interest] = {}
         self._wanting_all: set[bytes] = set()
         self._watching: dict[bytes, bytes] = {}
         self._bridges: dict[bytes, OrderedDict[bytes, None]] = {}
         """For each other hub, the clients that are connected to it, least recently used first."""
 
-    def __len__(self) -> int:
-        return len(self._interests)
-
-    def __contains__(self, client: object) -> bool:
-        return client in self._interests
-
-    def __iter__(self) -> Iterator[bytes]:
-        return iter(self._interests)
-
     def add(self, client: bytes) -> None:
         """Add a client, or reset its interest to the default."""
         self.remove(client)
-        if len(self._interests) >= self._limit:
-            self.remove(next(iter(self._interests)))
+        if len(self) >= self._limit:
+            self.remove(next(iter(self)))
         self._index(client, _DEFAULT)
 
     def remove(self, client: bytes) -> None:
         """Remove a client if it is present."""
-        if client in self._interests:
+        if client in self:
             self._unindex(client)
-            del self._interests[client]
+            del self[client]
 
     def set_interest(self, client: bytes, interest: Interest) -> bool:
         """Replace a client's interest; return whether it now needs the tuples that have expired on its side."""
-        former = self._interests[client]
+        former = self[client]
         is_first_bridge = any(
             hub not in former.hubs and len(self._bridges.get(hub, ())) < _BRIDGES for hub in interest.hubs
         )
@@ -66,7 +56,7 @@ class ClientTable:
         """
         digest = key_digest(key)
         recipients = {client for client, watched in self._watching.items() if digest in watched}
-        served = self._interests.get(origin, _DEFAULT).hubs if isinstance(origin, bytes) else ()
+        served = self.get(origin, _DEFAULT).hubs if isinstance(origin, bytes) else ()
         for hub, bridges in self._bridges.items():
             if hub not in served and hub not in connected_hubs:
                 for client in list(islice(bridges, _BRIDGES)):
@@ -75,7 +65,7 @@ class ClientTable:
         return recipients | self._wanting_all
 
     def _index(self, client: bytes, interest: Interest) -> None:
-        self._interests[client] = interest
+        self[client] = interest
         if interest.wants_all:
             self._wanting_all.add(client)
         elif interest.watched:
@@ -86,7 +76,7 @@ class ClientTable:
     def _unindex(self, client: bytes) -> None:
         self._wanting_all.discard(client)
         self._watching.pop(client, None)
-        for hub in set(self._interests[client].hubs):
+        for hub in set(self[client].hubs):
             del self._bridges[hub][client]
             if not self._bridges[hub]:
                 del self._bridges[hub]

@@ -62,8 +62,7 @@ class GossipCore:
         self._watched: set[bytes] = set()
         self._own: dict[str, tuple[Publish, float]] = {}
         self._outgoing: list[Outgoing] = []
-        self._news: deque[tuple[str, str]] = deque()
-        self._refreshed: deque[str] = deque(maxlen=tuples)
+        self._news: deque[tuple[str, str | None]] = deque()
         self._sweep_at = inf
 
     def publish(self, key: str, value: str, now: float, ttl: float = 0.0) -> None:
@@ -231,13 +230,9 @@ class GossipCore:
         outgoing, self._outgoing = self._outgoing, []
         return outgoing
 
-    def next_news(self) -> tuple[str, str] | None:
-        """Return key and value of the next new tuple from another node."""
+    def next_news(self) -> tuple[str, str | None] | None:
+        """Return key and value of the next tuple from another node; no value if its owner has only refreshed it."""
         return self._news.popleft() if self._news else None
-
-    def next_refreshed(self) -> str | None:
-        """Return the key of the next known tuple that its owner has refreshed."""
-        return self._refreshed.popleft() if self._refreshed else None
 
     def _schedule_sweep(self, now: float) -> None:
         self._sweep_at = min(self._sweep_at, now + _SWEEP_INTERVAL)
@@ -271,10 +266,8 @@ class GossipCore:
         if message.ttl:
             self._schedule_sweep(now)
         change = self.store.accept(message, now)
-        if change is TupleChange.NEW:
-            self._news.append((message.key, message.value))
-        elif change is TupleChange.REFRESHED:
-            self._refreshed.append(message.key)
+        if change is not TupleChange.KNOWN:
+            self._news.append((message.key, message.value if change is TupleChange.NEW else None))
         self._forward(message, change, origin)
 
     def _forward(self, message: Publish, change: TupleChange, origin: bytes | int | None) -> None:

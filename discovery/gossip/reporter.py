@@ -58,9 +58,9 @@ class SightingReporter:
         """Report a node again only if its tuple is refreshed or replaced."""
         self._left[uuid] = None
 
-    def handle_tuple(self, key: str, value: str, now: float) -> None:
-        """Report a new tuple."""
-        if key in self._reports and self._reports[key][0] == value:  # It had only expired.
+    def handle_tuple(self, key: str, value: str | None, now: float) -> None:
+        """Report a new tuple. One without a value, or one that had only expired, counts as a refresh."""
+        if value is None or (key in self._reports and self._reports[key][0] == value):
             self.handle_refresh(key, now)
             return
         with self._contained:

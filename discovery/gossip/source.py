@@ -347,8 +347,6 @@ class GossipSource:
         now = self._now()
         while (news := self._core.next_news()) is not None:
             self.reporter.handle_tuple(*news, now)
-        while (key := self._core.next_refreshed()) is not None:
-            self.reporter.handle_refresh(key, now)
         self._transmit()
 
     def _synced(self) -> None:

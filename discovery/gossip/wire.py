@@ -104,22 +104,18 @@ def encode(message: Message) -> bytes:
 
 def decode(frame: bytes) -> Message:
     """Decode a frame. Raises ProtocolError if its signature, version, ID, length or text is invalid."""
-    if len(frame) < _HEADER.size:
-        raise ProtocolError(f"gossip: a message of only {len(frame)} bytes")
-    signature, kind, version = _HEADER.unpack_from(frame)
+    fields = Fields(frame, "a gossip message")
+    signature, kind, version = _HEADER.unpack(fields.take(_HEADER.size))
     if signature != SIGNATURE or version != VERSION:
         raise ProtocolError(f"gossip: signature {signature:04x}, version {version}")
+    message: Message | None = _CONTROL_MESSAGES.get(kind)
     if kind == PUBLISH:
-        fields = Fields(frame, "a tuple", _HEADER.size)
         message = Publish(fields.text(), fields.text(4, MAX_VALUE), fields.number(4))
-        if fields.left:
-            raise ProtocolError(f"gossip: {fields.left} bytes after the tuple")
-        return message
-    if kind == INTEREST:
-        return _decode_interest(Fields(frame, "an INTEREST", _HEADER.size))
-    if kind not in _CONTROL_MESSAGES or len(frame) != _HEADER.size:
+    elif kind == INTEREST:
+        message = _decode_interest(fields)
+    if message is None or fields.left:
         raise ProtocolError(f"gossip: message {kind} of {len(frame)} bytes")
-    return _CONTROL_MESSAGES[kind]
+    return message
 
 
 def _decode_interest(fields: Fields) -> Interest:

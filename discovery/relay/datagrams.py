@@ -114,13 +114,12 @@ class DatagramSwitch:
         if (connection := self._connections.pop(place, None)) is None:
             return None
         connections = self._recipients.get(digest := member_digest(connection.member), [])
-        if connection not in connections:
-            return None
-        connections.remove(connection)
-        if connections:
-            return None
-        del self._recipients[digest]
-        return connection.member
+        if connections == [connection]:
+            del self._recipients[digest]
+            return connection.member
+        if connection in connections:
+            connections.remove(connection)
+        return None
 
     def serves(self, member: UUID) -> bool:
         """Whether a member accepts datagrams from this hub."""

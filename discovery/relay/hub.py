@@ -10,7 +10,7 @@ import os
 import socket
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from math import inf
 from uuid import UUID
@@ -226,16 +226,13 @@ class RelayHub(Reception):
             return
         partner: _Partner = self._loop.create_future()
         self._pending[call.ticket] = pending = call, _address_of(sock), partner
-        confirming = None
-        try:
+        with ExitStack() as stack:
+            stack.callback(self._pending.pop, call.ticket)
             self._notify(*pending)
             if call.nonce is not None:  # Older members would take WAITING for a refusal.
                 confirming = asyncio.create_task(self._confirm(sock, call.callee), name="notice to a callee")
+                stack.callback(confirming.cancel)
             other = await _wait_for_partner(sock, partner, self._answer_timeout)
-        finally:
-            if confirming is not None:
-                confirming.cancel()
-            del self._pending[call.ticket]
         if other is None:
             await _refuse(sock, CallAnswer.UNKNOWN)
         else:

@@ -69,7 +69,8 @@ class Splice:
     def __init__(
         self, ends: tuple[socket.socket, socket.socket], share: WorkShare, max_bytes: float = inf
     ) -> None:
-        self._ends = ends
+        self._ends = dict(zip(ends, reversed(ends), strict=True))
+        """Maps each end to the other one."""
         self._share = share
         self._bytes_left = max_bytes
         self._loop = asyncio.get_running_loop()
@@ -96,12 +97,8 @@ class Splice:
         if _MAX_SILENT_CHECKS in self._silent_checks.values():
             self.close()
 
-    def _other(self, end: socket.socket) -> socket.socket:
-        first, second = self._ends
-        return second if end is first else first
-
     def _forward(self, source: socket.socket) -> None:
-        target, buffer, began = self._other(source), self._share.buffer, time.thread_time()
+        target, buffer, began = self._ends[source], self._share.buffer, time.thread_time()
         try:
             size = source.recv_into(buffer)
         except (BlockingIOError, InterruptedError):
@@ -129,7 +126,7 @@ class Splice:
         self._watcher.remove_reader(source.fileno())
         self._at_eof.add(source)
         with suppress(OSError):
-            self._other(source).shutdown(socket.SHUT_WR)
+            self._ends[source].shutdown(socket.SHUT_WR)
         if len(self._at_eof) == len(self._ends):
             self.close()
 
@@ -139,7 +136,7 @@ class Splice:
         if not self._unsent[target]:
             del self._unsent[target]
             self._watcher.remove_writer(target.fileno())
-            self._resume(self._other(target))
+            self._resume(self._ends[target])
 
     def _resume(self, source: socket.socket) -> None:
         self._pauses.pop(source, None)

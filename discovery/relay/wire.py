@@ -248,13 +248,17 @@ def decode(data: bytes, sealing: HubSealing) -> Message:
 
 
 def _read_call(fields: Fields) -> CallMember:
-    sender, callee, target = _sender(fields), UUID(bytes=fields.take(16)), _target(fields)
+    sender, callee, target = (
+        _sender(fields),
+        UUID(bytes=fields.take(16)),
+        Target(fields.count(1, max(Target))),
+    )
     ticket, port = fields.take(TICKET_SIZE), fields.number(2)
     return CallMember(*sender, callee, target, ticket, port, _nonce(fields, HubMessage.CALL))
 
 
 def _read_notification(fields: Fields) -> Notification:
-    sender, ticket, target = _sender(fields), fields.take(TICKET_SIZE), _target(fields)
+    sender, ticket, target = _sender(fields), fields.take(TICKET_SIZE), Target(fields.count(1, max(Target)))
     caller, port = UUID(bytes=fields.take(16)), fields.number(2)
     return Notification(*sender, ticket, target, caller, port, _address(fields, _ADDRESS))
 
@@ -290,13 +294,6 @@ def _nonce(fields: Fields, kind: HubMessage) -> bytes | None:
     if fields.number(1) != kind:
         raise ProtocolError("a relay message was sealed as another kind")
     return fields.take(NONCE_SIZE)
-
-
-def _target(fields: Fields) -> Target:
-    number = fields.number(1)
-    if number not in (Target.MAILBOX, Target.TOPICS):
-        raise ProtocolError(f"a call to the unknown target {number}")
-    return Target(number)
 
 
 def _address(fields: Fields, form: bytes) -> str:

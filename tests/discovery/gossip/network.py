@@ -54,7 +54,6 @@ class Network:
         while busy:
             core = self.cores[node := busy.pop()]
             self.reported[node] += [key for key, _ in iter(core.next_news, None)]
-            self.reported[node] += iter(core.next_refreshed, None)
             for recipient, frame in core.frames_to_send():
                 is_hub = isinstance(recipient, int)
                 to = recipient if is_hub else int.from_bytes(recipient)

@@ -16,10 +16,7 @@ def sent(core: GossipCore) -> list[tuple[bytes | int, Message]]:
 
 
 def news(core: GossipCore) -> list[tuple[str, str]]:
-    found = []
-    while (item := core.next_news()) is not None:
-        found.append(item)
-    return found
+    return [(key, value) for key, value in iter(core.next_news, None) if value is not None]
 
 
 def hub(*clients: bytes) -> GossipCore:

@@ -70,7 +70,7 @@ async def test_an_error_about_one_node_affects_no_other() -> None:
         await failed.wait()
         async with source(SightingLog(), good, 4002, connect=(hub.endpoint,)):
             await log.about(good)
-        assert len(first._hubs.addresses) == 1
+        assert len(first.hubs.addresses) == 1
     assert hub.reporter._contained.errors == 1
 
 
@@ -308,7 +308,7 @@ async def test_a_visit_exchanges_tuples_only_with_another_group(shares_a_hub: bo
         ):
             await asyncio.gather(visited.synced, visitor.synced)
             address = socket.AF_INET, ("127.0.0.1", int(visited.endpoint.rpartition(":")[2]))
-            visit = visitor._hubs._connect(address, hubs.HubChoice(), is_visit=True)
+            visit = visitor.hubs._connect(address, hubs.HubChoice(), is_visit=True)
             await log.about(visited_uuid)
             if shares_a_hub:
                 await visit.task
@@ -329,7 +329,7 @@ async def test_unsent_gossip_causes_no_warning_about_sockets(caplog, end):
     hub = source(SightingLog(), uuid, 4000, bind="tcp://127.0.0.1:*")
     async with hub, source(log, uuid4(), 4001, connect=(hub.endpoint,)) as member:
         await log.about(uuid)
-        (client,) = member._hubs._clients.values()
+        (client,) = member.hubs._clients.values()
         sock = client.dealer if end == "client" else hub._router
         pipe = next(iter(sock._connections.pipes))
         for _ in range(64):  # This is more than the kernel takes at once.
