@@ -14,7 +14,6 @@ from covey.values import Value
 if TYPE_CHECKING:
     import asyncio
 
-    from covey.discovery.announce.wire import AnnouncementSealing as AnnouncementSeal
     from covey.discovery.beacon.codec import BeaconCodec
     from covey.discovery.beacon.udp import Datagram
     from covey.discovery.etcd.records import RecordCodec
@@ -24,7 +23,6 @@ if TYPE_CHECKING:
     from covey.discovery.tipc.core import ServiceNames
 
     from .events import ClusterEvent
-    from .peer import Peer
 
 
 class MediaCodecs(Protocol):
@@ -35,9 +33,6 @@ class MediaCodecs(Protocol):
 
     def beacons(self) -> BeaconCodec:
         """Return a codec for datagrams, mDNS, gossip and introductions."""
-
-    def announcements(self) -> AnnouncementSeal:
-        """Return the codec that seals announcements."""
 
     def requests(self) -> RequestSeal:
         """Return the codec that seals members' requests to a hub."""
@@ -67,17 +62,13 @@ class ListeningMedium(ABC):
     def __call__(self, announcement: Announcement, sink: SightingSink, /) -> DiscoverySource:
         """Create a source of sightings."""
 
-    def renewed(self) -> ListeningMedium | None:
-        """Return a further medium to use after the mesh's secret has changed; None if this one is enough."""
-        return None
+    @abstractmethod
+    def renewed(self) -> ListeningMedium:
+        """Return a further medium to use after the mesh's secret has changed."""
 
     @abstractmethod
-    def listen_endpoints(self, uuid: UUID) -> ClusterEndpoints:
-        """Return the endpoints that a node binds."""
-
-    @abstractmethod
-    def connect_endpoints(self, uuid: UUID, bound: str) -> ClusterEndpoints:
-        """Return the endpoints that peers connect to, given the endpoint that the node's mailbox was bound to."""
+    def endpoints(self, uuid: UUID, bound: str = "") -> ClusterEndpoints:
+        """Return the endpoints that a node binds; given its mailbox's `bound` endpoint, those that peers use."""
 
 
 class DiscoveryContext(Value):
@@ -92,15 +83,14 @@ class DiscoveryContext(Value):
     replayed: Callable[[str], None] | None = None
     """Called with the source of a replayed announcement."""
     peer_count: Callable[[], int] = lambda: 0
-    peer: Callable[[UUID], Peer | None] = lambda _: None
     listen: Callable[[Sequence[Medium]], Awaitable[None]] | None = None
     """Makes the node listen at the endpoints of a further `ListeningMedium`."""
     overheard: Callable[[Datagram, Place], None] | None = None
     """Called with every datagram that reaches the beacon's port."""
     relays: Callable[[], RelayClient | None] = lambda: None
     """Returns the client that connects to peers through hubs; None if relaying is disabled."""
-    member_queries: Callable[[], Callable[[float], None] | None] = lambda: None
-    """Starts answering member queries, and returns the function that sends one at a given loop time."""
+    wants_hubs: bool = False
+    """Whether to ask peers that are hubs for other nodes."""
     report: Callable[[ClusterEvent], None] = lambda _: None
     """Called when TIPC cluster nodes or links go up or down."""
     port: int = PORT

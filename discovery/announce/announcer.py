@@ -34,7 +34,7 @@ from .census import CensusExchange
 from .listener import AnnouncementListener
 from .precautions import Challenge, DepartedNodes, ProvenNode, Quorum, Tokens
 from .retry_schedule import RetrySchedule
-from .wire import NO_TOKEN, WANTS_REPLY, Advertisement, AnnouncementSealing, MemberStatus, Notice, Suspicion
+from .wire import NO_TOKEN, WANTS_REPLY, Advertisement, AnnouncementSealing, Notice, Suspicion
 
 _MAX_CHALLENGES = 1024
 _MAX_KNOWN = 20_000
@@ -78,10 +78,8 @@ class Announcer:
         listener: AnnouncementListener,
         first_sequence: int,
         random: Callable[[int], bytes],
-        *,
-        is_open: bool,
     ) -> None:
-        self.is_open = is_open
+        self.is_open = isinstance(sealing, wire.OpenSealing)
         self.advertisement: Advertisement | None = None
         self.census = CensusExchange()
         self.rtt = RttEstimator()
@@ -253,13 +251,13 @@ class Announcer:
             self._post(uuid, place, self._body(wire.KIND_GOODBYE, 0, NO_TOKEN, b"", now))
         return bool(relayed)
 
-    def send_indirect_probe(self, member: UUID, status: MemberStatus, now: float) -> None:
+    def send_indirect_probe(self, member: UUID, uuid: UUID, now: float) -> None:
         """Send an indirect probe: ask a known node whether it has heard another one."""
-        self.send(member, wire.KIND_INDIRECT_PROBE, wire.encode_member_status(status), now)
+        self.send(member, wire.KIND_INDIRECT_PROBE, wire.encode_reference(uuid.bytes, 0), now)
 
-    def send_indirect_ack(self, member: UUID, status: MemberStatus, now: float) -> None:
-        """Reply to an indirect probe with the time that a node was last heard."""
-        self.send(member, wire.KIND_INDIRECT_ACK, wire.encode_member_status(status), now)
+    def send_indirect_ack(self, member: UUID, uuid: UUID, age: float, now: float) -> None:
+        """Reply to an indirect probe with the seconds since a node was last heard."""
+        self.send(member, wire.KIND_INDIRECT_ACK, wire.encode_reference(uuid.bytes, round(1000 * age)), now)
 
     def report(
         self, uuid: UUID, suspicion: Suspicion, recipients: Iterable[UUID], now: float, *, broadcast: bool
@@ -533,12 +531,12 @@ class Announcer:
         elif notice.kind in self.handlers:
             self.handlers[notice.kind](notice, now)
         else:
-            status = wire.decode_member_status(notice.content)
+            subject, milliseconds = wire.decode_reference(notice.content)
             listener.heard(uuid, None, partial=False)
             if notice.kind == wire.KIND_INDIRECT_PROBE:
-                listener.handle_indirect_probe(uuid, status)
+                listener.handle_indirect_probe(uuid, UUID(bytes=subject))
             elif notice.kind == wire.KIND_INDIRECT_ACK:
-                listener.handle_indirect_ack(uuid, status)
+                listener.handle_indirect_ack(uuid, UUID(bytes=subject), milliseconds / 1000)
 
     # -- queries
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from uuid import UUID
 
 from ..sighting import Place
-from .wire import Advertisement, MemberStatus, Suspicion
+from .wire import Advertisement, Suspicion
 
 
 class AnnouncementListener:
@@ -39,11 +39,11 @@ class AnnouncementListener:
     def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None:
         """Handle a datagram from a known node, and its advertisement if that changed."""
 
-    def handle_indirect_probe(self, member: UUID, status: MemberStatus) -> None:
+    def handle_indirect_probe(self, member: UUID, uuid: UUID) -> None:
         """Handle a known node's indirect probe: have we heard another node?"""
 
-    def handle_indirect_ack(self, member: UUID, status: MemberStatus) -> None:
-        """Handle the reply to an indirect probe: when a known node last heard another one."""
+    def handle_indirect_ack(self, member: UUID, uuid: UUID, age: float) -> None:
+        """Handle the reply to an indirect probe: the seconds since a known node last heard another one."""
 
     def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
         """Handle a known node's report that another one is suspect."""

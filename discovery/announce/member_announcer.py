@@ -70,7 +70,7 @@ class MemberAnnouncer(Announcer):
         *,
         refused: Callable[[str, str], None],
     ) -> None:
-        super().__init__(uuid, sealing, listener, first_sequence, random, is_open=False)
+        super().__init__(uuid, sealing, listener, first_sequence, random)
         self._members = sealing
         self._refused = refused
         self._keys: BoundedTable[UUID, bytes] = BoundedTable(_MAX_KEYS)

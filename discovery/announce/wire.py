@@ -96,7 +96,6 @@ _MAX_INTERVAL = 3600.0
 _SILENT, _NO_SUBSCRIPTIONS, _ON_RING = 1, 2, 4
 """The flags of an advertisement; the probe interval follows if `_ON_RING` is set."""
 _CHECKSUM = 4
-_MAX_DATAGRAM = len(MAGIC) + MAX_BODY + _CHECKSUM
 
 
 class Advertisement(Value):
@@ -168,14 +167,6 @@ class Notice:
     def is_for_all(self) -> bool:
         """Whether it is a broadcast announcement rather than a query or reply."""
         return self.kind == KIND_ADVERTISEMENT and not self.flags & WANTS_REPLY and self.echo == NO_TOKEN
-
-
-class MemberStatus(Value):
-    """An indirect probe of another member, or the reply to one."""
-
-    uuid: UUID
-    age: float = 0.0
-    """In replies, the seconds since that member was last heard."""
 
 
 def encode_notice(
@@ -298,17 +289,6 @@ def checked_key(key: bytes) -> bytes:
     return key
 
 
-def encode_member_status(status: MemberStatus) -> bytes:
-    """Encode an indirect probe or its reply; the age is capped at 49 days."""
-    return _ID_AND_NUMBER.pack(status.uuid.bytes, min(round(1000 * status.age), _MAX_NUMBER))
-
-
-def decode_member_status(content: bytes) -> MemberStatus:
-    """Decode an indirect probe or its reply. Raises ProtocolError if it is too short."""
-    uuid, age = decode_reference(content)
-    return MemberStatus(UUID(bytes=uuid), age / 1000)
-
-
 def decode_report(content: bytes) -> tuple[UUID, Suspicion]:
     """Decode a report. Raises ProtocolError if it is too short or its suspicion is unknown."""
     uuid, suspicion = decode_reference(content, len(Suspicion) - 1)
@@ -316,8 +296,8 @@ def decode_report(content: bytes) -> tuple[UUID, Suspicion]:
 
 
 def encode_reference(identifier: bytes, number: int) -> bytes:
-    """Encode a report (a member and a `Suspicion`) or a dial-back request (a ticket and a target)."""
-    return _ID_AND_NUMBER.pack(identifier, number)
+    """Encode a member with a `Suspicion` or an age in milliseconds, or a dial-back ticket with its target."""
+    return _ID_AND_NUMBER.pack(identifier, min(number, _MAX_NUMBER))
 
 
 def decode_reference(content: bytes, maximum: int = _MAX_NUMBER) -> tuple[bytes, int]:
@@ -345,12 +325,8 @@ class OpenSealing:
 
     def open(self, datagram: bytes) -> bytes | None:
         """Return the body, or None if the datagram is damaged or not an announcement."""
-        if not datagram.startswith(MAGIC) or len(datagram) > _MAX_DATAGRAM:
-            return None
-        said = datagram[:-_CHECKSUM]
-        if crc32(said).to_bytes(_CHECKSUM, "big") != datagram[-_CHECKSUM:]:
-            return None
-        return said[len(MAGIC) :]
+        body = datagram[len(MAGIC) : -_CHECKSUM]
+        return body if len(body) <= MAX_BODY and self.seal(body) == datagram else None
 
 
 AnnouncementSealing: TypeAlias = "OpenSealing | AnnouncementSealer | MemberAnnouncements"

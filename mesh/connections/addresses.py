@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Sequence
+from contextlib import suppress
 
 from covey.system.interfaces import zone_number, zone_of
 
@@ -30,17 +31,11 @@ class OwnAddresses:
         source = route_source(host)
         if self._bound:
             return source if source and source in self._bound else self._bound[0]
-        self._last = source or self._first_address()
+        from covey.discovery.reach import own_address  # A node without connections never needs it.
+
+        with suppress(OSError):  # Without a free file descriptor, the previous result has to do.
+            self._last = source or own_address()
         return self._last
-
-    def _first_address(self) -> str:
-        """Return the preferred address, or the previous result if the process is out of file descriptors."""
-        from covey.discovery.reach import own_address  # rarely needed
-
-        try:
-            return own_address()
-        except OSError:
-            return self._last
 
 
 def is_local_address(host: str) -> bool:

@@ -9,6 +9,7 @@ import socket
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from covey.discovery.interfaces import InterfaceUnavailable, usable_interfaces
 from covey.errors import InterfaceError, ResourceError
 from covey.forked import close_in_children
 from covey.system.descriptors import ACCEPT_PAUSE, OUT_OF_RESOURCES, accept_socket
@@ -25,6 +26,8 @@ _HANDOVER_DELAY = 1.0
 checks by a busy node, which must not make this one load its connection code."""
 _MAX_PENDING = 64
 """Silent connections beyond this number are handed over at once, to the listener's own admission limits."""
+_REASONS = dict.fromkeys((errno.EACCES, errno.EPERM), ("no permission", ""))
+_REASONS[errno.EADDRNOTAVAIL] = "no interface of this machine has that address", ""
 
 
 class Ports:
@@ -153,7 +156,7 @@ class Ports:
             self.mailbox.append(_listen_at(address, self.port))
             self.topics.append(_listen_at(address, self.topics_port))
         except OSError as error:
-            _log.warning("this node cannot listen at its new address %s: %s", address, _describe_error(error))
+            _log.warning("this node cannot listen at its new address: %s", _resource_error([address], error))
             return False
         self._bound_addresses.add(address)
         return True
@@ -178,15 +181,11 @@ def addresses_of(interfaces: Sequence[str]) -> list[str]:
     """Return the IPv4 addresses of the chosen interfaces; an empty list if none was chosen."""
     if not interfaces:
         return []
-    from covey.discovery.interfaces import usable_interfaces
-
     return [one.address for one in usable_interfaces(interfaces) if one.family == 4 and one.address]
 
 
 def initial_addresses(interfaces: Sequence[str]) -> list[str]:
     """Like `addresses_of`, but fall back to loopback if the interfaces are missing at startup."""
-    from covey.discovery.interfaces import InterfaceUnavailable
-
     try:
         return addresses_of(interfaces)
     except InterfaceUnavailable:
@@ -202,17 +201,17 @@ def _listen_for_mailbox(addresses: Sequence[str], port: int, may_reuse: bool) ->
 
 
 def _listen_together(addresses: Sequence[str], port: int, may_reuse: bool) -> list[socket.socket]:  # noqa: FBT001
+    """Listen on one port of these addresses; without any, on all, including IPv6 if the machine has it."""
     bound: list[socket.socket] = []
-    try:
-        for address in addresses or [""]:
-            bound.append(sock := _listen_at(address, port, may_reuse=may_reuse))
+    for address in addresses or ["", "::"]:
+        try:
+            bound.append(sock := _listen_at(address, port, may_reuse=may_reuse or address == "::"))
             port = sock.getsockname()[1]
-        if not addresses:
-            bound += _listen_on_ipv6(port)
-    except OSError:
-        for sock in bound:
-            sock.close()
-        raise
+        except OSError as error:
+            if address != "::" or error.errno == errno.EADDRINUSE:
+                for sock in bound:
+                    sock.close()
+                raise
     return bound
 
 
@@ -230,28 +229,6 @@ def _listen_at(address: str, port: int, *, may_reuse: bool = True) -> socket.soc
     return sock
 
 
-def _listen_on_ipv6(port: int) -> list[socket.socket]:
-    """Listen on the port of every IPv6 address, too; return an empty list without IPv6.
-
-    Raises:
-        OSError: the port is in use there.
-    """
-    try:
-        return [_listen_at("::", port)]
-    except OSError as error:
-        if error.errno == errno.EADDRINUSE:
-            raise
-        return []
-
-
 def _resource_error(addresses: Sequence[str], error: OSError) -> ResourceError:
     where = ", ".join(addresses) or "every address"
-    return ResourceError(f"a TCP port on {where}", _describe_error(error), error.errno)
-
-
-def _describe_error(error: OSError) -> str:
-    if error.errno == errno.EADDRNOTAVAIL:
-        return "no interface of this machine has that address"
-    if error.errno in (errno.EACCES, errno.EPERM):
-        return "no permission"
-    return error.strerror or str(error)
+    return ResourceError.of(f"a TCP port on {where}", error, _REASONS)

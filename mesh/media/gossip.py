@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 from covey.bounded import BoundedTable
 from covey.discovery.gossip.source import GossipNetwork, GossipSource
 from covey.discovery.gossip.wire import OpenTuples, SealedTuples
-from covey.discovery.medium import Announcement, DiscoverySource, SightingSink
+from covey.discovery.medium import Announcement, SightingSink
 from covey.discovery.seeds import SEED_PORT, seed_endpoint
 from covey.endpoint import parse_tcp
 from covey.errors import CoveyError, EndpointError
@@ -24,6 +25,8 @@ from ..config import Discover
 from ..headers import HEADER_HUB
 from ..medium import DiscoveryContext, Medium
 from ..peer import Peer
+from ..peers.member_queries import MemberQueries
+from ..peers.table import PeerTable
 
 _log = logging.getLogger(__name__)
 _TAG_SIZE = 8
@@ -44,26 +47,20 @@ _QUERY_INTERVAL, _QUERY_ROUNDS = 2.0, 3
 def gossip_media(discover: Discover, context: DiscoveryContext) -> Iterator[Medium]:
     """Yield the backends for gossip as in czmq, and for seeds. The node becomes a seed itself if the port is free."""
     if discover.gossip_bind or discover.gossip_connect:
-        yield _medium(context, GossipNetwork(tuple(discover.gossip_connect), discover.gossip_bind), "gossip")
+        network = GossipNetwork(tuple(discover.gossip_connect), discover.gossip_bind)
+        yield partial(_source, context, network, "gossip")
     if discover.seeds:
         network = GossipNetwork(tuple(discover.seeds), f"tcp://*:{SEED_PORT}", must_bind=False)
-        yield _medium(context, network, "seed")
+        yield partial(_source, context, network, "seed")
 
 
-def single_seed(context: DiscoveryContext, address: str) -> Medium:
-    """Return a backend for a single seed or hub. Raises EndpointError if `address` is invalid."""
-    return _medium(context, GossipNetwork((seed_endpoint(address),)), "manual")
-
-
-def _medium(context: DiscoveryContext, network: GossipNetwork, via: str) -> Medium:
+def _source(
+    context: DiscoveryContext, network: GossipNetwork, via: str, own: Announcement, sink: SightingSink
+) -> GossipSource:
     network = replace(network, interfaces=tuple(context.interfaces))
-
-    def make(announcement: Announcement, sink: SightingSink) -> DiscoverySource:
-        sealing = context.sealing
-        codec = SealedTuples(sealing.beacons(), os.urandom(_TAG_SIZE).hex()) if sealing else OpenTuples()
-        return GossipSource(announcement, sink, network, codec=codec, via=via, relays=context.relays())
-
-    return make
+    sealing = context.sealing
+    codec = SealedTuples(sealing.beacons(), os.urandom(_TAG_SIZE).hex()) if sealing else OpenTuples()
+    return GossipSource(own, sink, network, codec=codec, via=via, relays=context.relays())
 
 
 class PeerExchange:
@@ -78,18 +75,18 @@ class PeerExchange:
     """
 
     def __init__(
-        self, context: DiscoveryContext, announcement: Announcement, sighted: SightingSink, *, asks_hubs: bool
+        self, context: DiscoveryContext, announcement: Announcement, sighted: SightingSink, table: PeerTable
     ) -> None:
         self._context = context
         self._sighted = sighted
-        self._asks_hubs = asks_hubs
-        self._announcement = replace(announcement, announcer=None)
+        self._table = table
+        self._announcement = announcement
         self._sources: dict[GossipSource, bool] = {}
         """Each source, and whether its hub is on the link. Such a hub finds its neighbours itself."""
         self._peers: dict[UUID, Peer] = {}
         self._unregistered: dict[UUID, float] = {}
         """The peers that are not known to keep their own tuples alive, and until when each may register itself."""
-        self._ask_peer: Callable[[float], None] | None = None
+        self._members: MemberQueries | None = None
         self._query_timer = EarliestTimer(self._query_members)
         self._queried_at, self._rounds_left = asyncio.get_running_loop().time(), 0
         self._timer = EarliestTimer(self._reconcile)
@@ -101,14 +98,19 @@ class PeerExchange:
         self._queries: dict[UUID, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
+    def source_for(self, address: str) -> GossipSource:
+        """Return a source for a single seed or hub. Raises EndpointError if `address` is invalid."""
+        network = GossipNetwork((seed_endpoint(address),))
+        return _source(self._context, network, "manual", self._announcement, self._sighted)
+
     def use(self, source: GossipSource, *, is_on_link: bool = False) -> None:
         """Publish peers through a source from now on, and let it report the other nodes again."""
         self._sources[source] = is_on_link
         self._unregistered = dict.fromkeys(self._peers, 0.0) | self._unregistered
         source.reporter.is_missing = lambda uuid: uuid not in self._peers
         self._timer.set(asyncio.get_running_loop().time() + _REGISTRATION_GRACE)
-        if not is_on_link:
-            self._ask_peer = self._ask_peer or self._context.member_queries()
+        if not is_on_link and (announcer := self._announcement.announcer) is not None:
+            self._members = self._members or MemberQueries(self._table, announcer, self._sighted)
             source.hubs.on_disconnect = self._start_member_queries
             self._start_member_queries()
 
@@ -127,7 +129,7 @@ class PeerExchange:
         self._peers[peer.uuid], self._unregistered[peer.uuid] = peer, due
         for source in self._sources:
             source.release(peer.uuid)
-        if self._asks_hubs and HEADER_HUB in peer.headers:
+        if self._context.wants_hubs and HEADER_HUB in peer.headers:
             hubs = self._on_link_hubs if peer.via == "beacon" else self._off_link_hubs
             hubs[peer.uuid] = f"{peer.endpoint.rpartition(':')[0]}:{peer.headers[HEADER_HUB]}"
             self._query_hubs()
@@ -192,9 +194,9 @@ class PeerExchange:
         self._rounds_left = _QUERY_ROUNDS if self._lacks_hub() else self._rounds_left - 1
         if self._rounds_left:
             self._query_timer.set(self._queried_at + _QUERY_INTERVAL)
-        if self._ask_peer is not None:
+        if self._members is not None:
             with contained("a member query"):
-                self._ask_peer(self._queried_at)
+                self._members.ask(self._queried_at)
 
     def _keep_published(self, uuid: UUID, sources: Sequence[GossipSource]) -> bool:
         """Publish a peer where it has no tuple; return whether it needs no further checks."""
@@ -207,7 +209,7 @@ class PeerExchange:
 
     def _locate(self, uuid: UUID) -> tuple[Announcement, str] | None:
         """Return a peer and its current host; None if that is not valid everywhere: TIPC, link-local or loopback."""
-        peer = self._context.peer(uuid) or self._peers[uuid]
+        peer = self._table.peer(uuid) or self._peers[uuid]
         try:
             address = parse_tcp(peer.endpoint, for_bind=False)
         except EndpointError:
@@ -231,8 +233,7 @@ class PeerExchange:
 
     async def _query(self, address: str, *, is_on_link: bool) -> None:
         try:
-            async with single_seed(self._context, address)(self._announcement, self._sighted) as source:
-                assert isinstance(source, GossipSource)
+            async with self.source_for(address) as source:
                 self.use(source, is_on_link=is_on_link)
                 try:
                     await asyncio.Event().wait()

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
     from ..config import Discover
     from ..peer import Peer
+    from ..peers.table import PeerTable
     from .gossip import PeerExchange
 
 _log = logging.getLogger(__name__)
@@ -41,17 +42,18 @@ every node answers every other. `_MAX_JITTER` caps the delay."""
 
 
 class Sources:
-    """The running discovery backends of one node. It asks peers that are hubs for other nodes if it `wants_hubs`."""
+    """The running discovery backends of one node."""
 
     def __init__(
-        self, context: DiscoveryContext, announcement: Announcement, sink: SightingSink, *, wants_hubs: bool
+        self, context: DiscoveryContext, announcement: Announcement, sink: SightingSink, table: PeerTable
     ) -> None:
         self._context = context
         self._announcement = announcement
         self._sighted = sink
-        self._wants_hubs = wants_hubs
+        self._table = table
         self._added_seeds: set[str] = set()
-        self._exchange: PeerExchange | None = None
+        self.exchange: PeerExchange | None = None
+        """None until gossip is used, so that other nodes never import it."""
         self._running: list[Any] = []
 
     async def announce(self, stack: AsyncExitStack, media: Sequence[Medium]) -> None:
@@ -84,15 +86,14 @@ class Sources:
                 await self._renew(media, stack)
 
     async def _renew(self, media: Sequence[Medium], stack: AsyncExitStack) -> None:
-        if self._exchange is not None:
-            self._exchange.rekey()
+        if self.exchange is not None:
+            self.exchange.rekey()
         for source in self._running:
             if hasattr(source, "rekey") and not hasattr(source, "unshare"):
                 source.rekey()
         for medium in media:
-            if isinstance(medium, ListeningMedium) and (further := medium.renewed()) is not None:
-                if self._context.listen is not None:
-                    await self._context.listen([further])
+            if isinstance(medium, ListeningMedium) and self._context.listen is not None:
+                await self._context.listen([further := medium.renewed()])
                 self._use(await stack.enter_async_context(further(self._announcement, self._sighted)))
         for source in self._running:
             if isinstance(source, DelayedMdns) and source.source is not None:
@@ -100,10 +101,8 @@ class Sources:
 
     async def ask(self, stack: AsyncExitStack, address: str) -> None:
         """Start querying a hub or seed, unless that has started. Raises EndpointError if its address is invalid."""
-        from .gossip import single_seed
-
         if address not in self._added_seeds:
-            source = single_seed(self._context, address)(self._announcement, self._sighted)
+            source = self._exchange_peers().source_for(address)
             self._use(await stack.enter_async_context(source))
             self._added_seeds.add(address)
 
@@ -114,32 +113,21 @@ class Sources:
             self._exchange_peers().use(source)
 
     def _exchange_peers(self) -> PeerExchange:
-        if self._exchange is None:
+        if self.exchange is None:
             from .gossip import PeerExchange
 
-            given = (self._context, self._announcement, self._sighted)
-            self._exchange = PeerExchange(*given, asks_hubs=self._wants_hubs)
-        return self._exchange
+            self.exchange = PeerExchange(self._context, self._announcement, self._sighted, self._table)
+        return self.exchange
 
     def entered(self, peer: Peer) -> None:
         """Publish a peer if a backend supports that, and use it as a hub if it is one and none is configured."""
-        if self._exchange is not None or (HEADER_HUB in peer.headers and self._wants_hubs):
+        if self.exchange is not None or (HEADER_HUB in peer.headers and self._context.wants_hubs):
             self._exchange_peers().entered(peer)
-
-    def exited(self, uuid: UUID, *, said_goodbye: bool = False) -> None:
-        """Stop publishing and asking a peer."""
-        if self._exchange is not None:
-            self._exchange.exited(uuid, said_goodbye=said_goodbye)
 
     def relayed_by(self, hub: UUID) -> None:
         """Handle a peer that relays a connection of this node."""
-        if self._exchange is not None:
-            self._exchange.relayed_by(hub)
-
-    async def close(self) -> None:
-        """Stop the exchange of peers."""
-        if self._exchange is not None:
-            await self._exchange.close()
+        if self.exchange is not None:
+            self.exchange.relayed_by(hub)
 
     def unanswered_seeds(self) -> list[asyncio.Future[None]]:
         """Return a future for each backend that is still waiting for the first nodes from its seeds or hubs."""
@@ -196,17 +184,18 @@ async def configured_media(discover: Discover, context: DiscoveryContext) -> tup
 
 async def _tipc_media(discover: Discover, context: DiscoveryContext) -> list[Medium]:
     """Return the TIPC backend if this machine is in a cluster, or if it was explicitly selected and works."""
-    if discover.has_explicit_media:
-        from covey.transports.tipc.availability import probe
+    # Few machines have TIPC. This check takes microseconds; the probe needs a thread, and may load the module.
+    if not (discover.has_explicit_media or knows_tipc()):
+        return []
+    from covey.transports.tipc.availability import probe
 
-        found = await asyncio.to_thread(probe)
-        if not found.available:
-            if discover.has_only_tipc:
-                raise ResourceError("TIPC", found.reason)
-            _log.warning("%s; using only the other discovery backends", found.reason)
-            return []
-    # Few machines have TIPC. This check takes microseconds; starting a thread pool takes milliseconds.
-    elif not knows_tipc() or not await asyncio.to_thread(is_in_cluster):
+    found = await asyncio.to_thread(probe)
+    if not (discover.has_explicit_media or found.bearers):
+        return []
+    if not found.available:
+        if discover.has_only_tipc:
+            raise ResourceError("TIPC", found.reason)
+        _log.warning("%s; using only the other discovery backends", found.reason)
         return []
     from .tipc import TipcCluster
 
@@ -222,6 +211,7 @@ class DelayedMdns:
 
     Attributes:
         urgent: set it to start now.
+        farewell: seconds that a goodbye would currently take.
         round_end: the loop time by which running nodes have answered; infinite until mDNS has started.
     """
 
@@ -230,7 +220,7 @@ class DelayedMdns:
         self._sink = sink
         self._context = context
         self.urgent = asyncio.Event()
-        self.has_started = False
+        self.farewell = 0.0
         self.round_end = inf
         self.source: MdnsSource | None = None
 
@@ -241,11 +231,6 @@ class DelayedMdns:
     async def __aexit__(self, *_: object) -> None:
         """Stop. If mDNS was started, a goodbye is sent, which takes about 0.3 s."""
         await stop_task(self._task)
-
-    @property
-    def farewell(self) -> float:
-        """Seconds that a goodbye would currently take."""
-        return _MDNS_GOODBYE_TIME if self.has_started else 0.0
 
     async def _run(self) -> None:
         try:
@@ -259,7 +244,7 @@ class DelayedMdns:
         context = self._context
         codec = SealedText(context.sealing.beacons()) if context.sealing else OpenText(context.mesh)
         ours, names = self._announcement, context.interfaces
-        self.has_started = True
+        self.farewell = _MDNS_GOODBYE_TIME
         source = MdnsSource(ours, self._sink, codec=codec, name=context.name, interfaces=names)
         async with source as self.source:
             self.round_end = asyncio.get_running_loop().time() + _MDNS_ROUND
@@ -279,28 +264,17 @@ class DelayedMdns:
 
 def knows_tipc() -> bool:
     """Whether the kernel's TIPC module is loaded. Does not load it, and never waits for a disk."""
-    content = b""
     if sys.platform != "linux":
         return False
     try:
         descriptor = os.open(_PROTOCOLS, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         try:
-            while chunk := os.read(descriptor, 1 << 16):
-                content += chunk
+            content = b"".join(iter(lambda: os.read(descriptor, 1 << 16), b""))
         finally:
             os.close(descriptor)
     except OSError:
         return False
     return content.startswith(b"TIPC ") or b"\nTIPC " in content
-
-
-def is_in_cluster() -> bool:
-    """Whether this machine is a TIPC node with a bearer. Never loads the kernel's module."""
-    if not knows_tipc():
-        return False
-    from covey.transports.tipc.availability import probe
-
-    return bool(probe().bearers)
 
 
 def beacons(context: DiscoveryContext, *, is_only_backend: bool = True) -> Medium:

@@ -40,13 +40,9 @@ class TipcCluster(ListeningMedium):
         """Return a backend with the names of the current secret. This one stays, as a withdrawal is a goodbye."""
         return TipcCluster(self._sealing, self._mesh, lambda _event: None)
 
-    def listen_endpoints(self, uuid: UUID) -> ClusterEndpoints:
-        """Return the TIPC services that a node binds."""
-        return ClusterEndpoints(self._names.mailbox(uuid), self._names.topics(uuid))
-
-    def connect_endpoints(self, uuid: UUID, bound: str) -> ClusterEndpoints:
-        """Return the same services with the address of the TIPC node that bound them."""
-        address = parse(bound)
+    def endpoints(self, uuid: UUID, bound: str = "") -> ClusterEndpoints:
+        """Return a node's services; once they are bound, with the address of their TIPC node."""
+        address = parse(bound) if bound else None
         node = address.node if isinstance(address, SocketAddress) else 0
         return ClusterEndpoints(self._names.mailbox(uuid, node), self._names.topics(uuid, node))
 

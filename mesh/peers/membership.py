@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.listener import AnnouncementListener
-from covey.discovery.announce.wire import Advertisement, MemberStatus, Suspicion
+from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.discovery.sighting import Place, Sighting
 from covey.rate_limits import TokenBucket
 from covey.unexpected import contained
@@ -117,7 +117,7 @@ class Membership(AnnouncementListener):
             case SendPing(uuid=uuid):
                 self.announcer.ping(uuid, self._clock())
             case SendIndirectProbe(member=member, uuid=uuid):
-                self.announcer.send_indirect_probe(member, MemberStatus(uuid), self._clock())
+                self.announcer.send_indirect_probe(member, uuid, self._clock())
             case SendReport(uuid=uuid, suspicion=suspicion, recipients=recipients, broadcast=broadcast):
                 if self.forwarding is not None:
                     recipients = self.forwarding.monitor.report_to_clients(uuid, suspicion, recipients)
@@ -337,18 +337,18 @@ class Membership(AnnouncementListener):
         self._detector.ping_all(self._clock(), on_link=True)
         self._host.flush()
 
-    def handle_indirect_probe(self, member: UUID, status: MemberStatus) -> None:
+    def handle_indirect_probe(self, member: UUID, uuid: UUID) -> None:
         """Answer an indirect probe with the time at which this node last heard the peer."""
         now = self._clock()
-        if (heard_at := self._detector.confirmed_at(status.uuid, now)) is not None:
-            self.announcer.send_indirect_ack(member, MemberStatus(status.uuid, max(0.0, now - heard_at)), now)
+        if (heard_at := self._detector.confirmed_at(uuid, now)) is not None:
+            self.announcer.send_indirect_ack(member, uuid, max(0.0, now - heard_at), now)
             self._host.flush()
 
-    def handle_indirect_ack(self, member: UUID, status: MemberStatus) -> None:
+    def handle_indirect_ack(self, member: UUID, uuid: UUID, age: float) -> None:
         """Handle the reply to an indirect probe."""
-        _log.debug("%s: heard by %s %.2f s ago", status.uuid, member, status.age)
+        _log.debug("%s: heard by %s %.2f s ago", uuid, member, age)
         delay = self.table.path_to(member).rtt  # The ack was on its way, and so was what the member heard.
-        self._detector.handle_indirect_ack(status.uuid, self._clock() - status.age - delay)
+        self._detector.handle_indirect_ack(uuid, self._clock() - age - delay)
 
 
 def _as_sighting(uuid: UUID, advertisement: Advertisement, place: Place, via: str) -> Sighting:

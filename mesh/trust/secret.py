@@ -80,7 +80,7 @@ class SecretTrust(MeshTrust, Trust):
         self, uuid: UUID, listener: AnnouncementListener, sequence: int, refused: Callable[[str, str], None]
     ) -> Announcer:
         """Return the announcer; it never calls `refused`, as all holders of the secret are accepted."""
-        return Announcer(uuid, self.announcements(), listener, sequence, os.urandom, is_open=False)
+        return Announcer(uuid, self.announcements(), listener, sequence, os.urandom)
 
     def beacons(self) -> BeaconCodec:
         return SealedBeacons(BeaconSealer(self._secret, self._mesh), time.time_ns() // 1000)

@@ -111,9 +111,9 @@ decoder(
 )
 decoder(
     "word",
-    announce_wire.decode_member_status,
-    announce_wire.encode_member_status(announce_wire.MemberStatus(NODE, 1.5)),
-    write=announce_wire.encode_member_status,
+    announce_wire.decode_reference,
+    announce_wire.encode_reference(NODE.bytes, 1500),
+    write=lambda reference: announce_wire.encode_reference(*reference),
 )
 decoder("announcement_open", announce_wire.OpenSealing().open, announce_wire.OpenSealing().seal(_NOTICE))
 decoder("announcement_sealed", _announcement_sealer.open, _announcement_sealer.seal(_NOTICE))

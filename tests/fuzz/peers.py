@@ -178,9 +178,12 @@ def peers_that_announce(data: bytes) -> None:
             choose.number(3),
             choose.one_of((0.0, 1.0, 5000.0)),
         )
-        status = announce.MemberStatus(choose.one_of((own.uuid, other.uuid)), 0.5)
+        subject = choose.one_of((own.uuid, other.uuid))
         content = choose.one_of(
-            (announce.encode_advertisement(advertisement) or b"", announce.encode_member_status(status))
+            (
+                announce.encode_advertisement(advertisement) or b"",
+                announce.encode_reference(subject.bytes, 500),
+            )
         )
         notice = announce.encode_notice(
             (choose.number(5), choose.number(8)),

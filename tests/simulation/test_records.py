@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections import Counter
 from itertools import combinations
+from uuid import uuid4
 
 import pytest
 
@@ -171,6 +172,29 @@ async def test_the_members_of_a_star_are_seldom_referred_to_each_other(world, se
     mesh.seeds[0].kill()
     await asyncio.sleep(90)
     assert 0 < sent[KIND_REFERRAL] <= 3 * 2 * 6  # Each of six directions asks at most every 30 s.
+
+
+@simulated
+async def test_invalid_queries_and_referrals_are_ignored(world, caplog):
+    sender, receiver = (await Mesh(world, "routed").start(2)).members
+    hosts = [b"127.0.0.1", b"224.0.0.1", b"0.0.0.0", b"name", b"[fe80::1%eth0]", b"\xff", b"10.99.0.1"]
+    endpoints = {uuid4(): b"tcp://%b:4000" % host for host in hosts}
+
+    async def send():
+        announcer, now = sender.node._running.connections.announcer, asyncio.get_running_loop().time()
+        referrals = [uuid.bytes + bytes([len(text)]) + text for uuid, text in endpoints.items()]
+        for content in [b"", bytes(2), b"\xff\xff\x00", *referrals]:
+            for kind in KIND_MEMBER_QUERY, KIND_REFERRAL:
+                announcer.send(receiver.node.uuid, kind, content, now)
+        announcer.transmit()
+
+    async def referred():
+        return [known.endpoints for known in receiver.node.directory() if known.uuid in endpoints]
+
+    await sender.run(send())
+    await asyncio.sleep(1)
+    assert await receiver.run(referred()) == [("tcp://10.99.0.1:4000",)]
+    assert "unexpected error" not in caplog.text
 
 
 @simulated

@@ -67,9 +67,7 @@ class FullNode(MembershipHost):
         on_ring: bool = True,
     ) -> None:
         def new_announcer(listener: AnnouncementListener) -> OpenAnnouncer:
-            return OpenAnnouncer(
-                host.uuid, OpenSealing(), listener, 1, network.random.randbytes, is_open=True
-            )
+            return OpenAnnouncer(host.uuid, OpenSealing(), listener, 1, network.random.randbytes)
 
         self.clock = lambda: network.schedule.now
         self._membership = (Membership if on_ring else _BeforeTheRing)(

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.announce.open_announcer import OpenAnnouncer
-from covey.discovery.announce.wire import MAGIC, PREFIX, QUERY_LIMIT, UUID_AT, MemberStatus, OpenSealing
+from covey.discovery.announce.wire import MAGIC, PREFIX, QUERY_LIMIT, UUID_AT, OpenSealing
 from covey.discovery.beacon.codec import BEACON_PERIOD, Beacon, encode
 from covey.discovery.beacon.pace import BeaconSettings, Pace, phase_of
 from covey.discovery.beacon.routes import Mode
@@ -102,9 +102,7 @@ class LightNode(AnnouncementListener):
     """A node without a peer table of its own. Implements `Process`."""
 
     def __init__(self, network: Network, host: Host, settings: BeaconSettings, view: SharedView) -> None:
-        self.announcer = OpenAnnouncer(
-            host.uuid, OpenSealing(), self, 1, network.random.randbytes, is_open=True
-        )
+        self.announcer = OpenAnnouncer(host.uuid, OpenSealing(), self, 1, network.random.randbytes)
         self.announcer.update(replace(ADVERTISEMENT, probe_interval=settings.interval))
         self._pace = Pace(settings, phase_of(host.uuid))
         self._network = network
@@ -171,11 +169,11 @@ class LightNode(AnnouncementListener):
         unicast = self.announcer.datagrams_to_send() + self._goodbyes
         return Packets(() if self._network.is_routed else broadcast, unicast)
 
-    def handle_indirect_probe(self, member: UUID, status: MemberStatus) -> None:
+    def handle_indirect_probe(self, member: UUID, uuid: UUID) -> None:
         """Answer an indirect ping as a neighbour of its subject would."""
-        subject, now = self._network.hosts[status.uuid], self._network.schedule.now
+        subject, now = self._network.hosts[uuid], self._network.schedule.now
         if subject.is_alive and self._network.reaches(subject, self._host):
-            self.announcer.send_indirect_ack(member, MemberStatus(status.uuid, _MEAN_ACK_AGE), now)
+            self.announcer.send_indirect_ack(member, uuid, _MEAN_ACK_AGE, now)
 
     def _count_nodes(self, now: float) -> None:
         self._count_arrivals(now)

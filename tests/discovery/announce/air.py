@@ -12,7 +12,6 @@ from covey.discovery.announce.open_announcer import OpenAnnouncer
 from covey.discovery.announce.wire import (
     Advertisement,
     AnnouncementSealing,
-    MemberStatus,
     OpenSealing,
     Suspicion,
 )
@@ -37,14 +36,12 @@ class Speaker(AnnouncementListener):
         self.place = Place(f"10.0.0.{number}", 40000 + number, "eth0", 2)
         self.uuid = new_uuid(air.rng.randbytes)
         kind = OpenAnnouncer if is_open else Announcer
-        self.announcer = kind(
-            self.uuid, sealing or OpenSealing(), self, 1_000_000, air.rng.randbytes, is_open=is_open
-        )
+        self.announcer = kind(self.uuid, sealing or OpenSealing(), self, 1_000_000, air.rng.randbytes)
         self.announcer.update(Advertisement(f"n{number}", 7000, 7001, mesh))
         self.peers: dict[UUID, Advertisement] = {}
         self.signs = self.relocations = 0
         self.places: dict[UUID, Place] = {}
-        self.indirect: list[tuple[str, MemberStatus]] = []
+        self.indirect: list[tuple[object, ...]] = []
         self.calls: list[tuple[UUID, bytes, int]] = []
         self.reports: list[tuple[UUID, UUID, Suspicion]] = []
         self.welcome = True
@@ -67,11 +64,11 @@ class Speaker(AnnouncementListener):
     def relocated(self) -> None:
         self.relocations += 1
 
-    def handle_indirect_probe(self, member: UUID, status: MemberStatus) -> None:
-        self.indirect.append(("probe", status))
+    def handle_indirect_probe(self, member: UUID, uuid: UUID) -> None:
+        self.indirect.append(("probe", uuid))
 
-    def handle_indirect_ack(self, member: UUID, status: MemberStatus) -> None:
-        self.indirect.append(("ack", status))
+    def handle_indirect_ack(self, member: UUID, uuid: UUID, age: float) -> None:
+        self.indirect.append(("ack", uuid, age))
 
     def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
         self.reports.append((reporter, uuid, suspicion))

@@ -12,7 +12,6 @@ from covey.discovery.announce.wire import (
     MAX_BODY,
     Advertisement,
     AnnouncementSealing,
-    MemberStatus,
     OpenSealing,
 )
 from covey.discovery.sighting import Place, announces, new_uuid
@@ -250,10 +249,10 @@ def test_a_known_node_answers_when_asked(pair: tuple[Air, Speaker, Speaker]) -> 
     a.announcer.ping(b.uuid, air.now)
     assert air.settle() == 2
     assert (a.signs, b.signs) == (1, 1)
-    a.announcer.send_indirect_probe(b.uuid, MemberStatus(a.uuid), air.now)
-    a.announcer.send_indirect_ack(b.uuid, MemberStatus(a.uuid, 1.5), air.now)
+    a.announcer.send_indirect_probe(b.uuid, a.uuid, air.now)
+    a.announcer.send_indirect_ack(b.uuid, a.uuid, 1.5, air.now)
     air.settle()
-    assert b.indirect == [("probe", MemberStatus(a.uuid)), ("ack", MemberStatus(a.uuid, 1.5))]
+    assert b.indirect == [("probe", a.uuid), ("ack", a.uuid, 1.5)]
 
 
 def test_a_node_is_followed_to_a_new_address_that_it_proves(pair: tuple[Air, Speaker, Speaker]) -> None:
@@ -307,9 +306,7 @@ def test_a_flood_of_invented_nodes_is_answered_within_bounds() -> None:
     air.announce(a)
     air.settle()
     for _ in range(5000):
-        invented = Announcer(
-            new_uuid(air.rng.randbytes), OpenSealing(), b, 1, air.rng.randbytes, is_open=True
-        )
+        invented = Announcer(new_uuid(air.rng.randbytes), OpenSealing(), b, 1, air.rng.randbytes)
         invented.update(Advertisement("ghost", 1, 0, "lab"))
         a.hear(invented.announcement(air.now), ELSEWHERE)
     answers = a.announcer.datagrams_to_send()

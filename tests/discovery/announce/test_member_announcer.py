@@ -14,12 +14,11 @@ from covey.discovery.announce.wire import (
     KIND_INDIRECT_PROBE,
     NO_TOKEN,
     Advertisement,
-    MemberStatus,
     decode_advertisement,
     decode_notice,
     encode_advertisement,
-    encode_member_status,
     encode_notice,
+    encode_reference,
 )
 from covey.discovery.sighting import Place, new_uuid
 from covey.security.trust.announcement_secrets import EpochSecret
@@ -209,7 +208,7 @@ def test_a_member_can_neither_impersonate_nor_silence_another(air: Air) -> None:
         a.uuid.bytes,
         far,
         (b"t" * 8, NO_TOKEN),
-        encode_member_status(MemberStatus(b.uuid)),
+        encode_reference(b.uuid.bytes, 0),
     )
     datagram = cheat.member.announcements.seal_to(b.key, probe)
     assert datagram is not None

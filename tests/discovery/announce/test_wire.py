@@ -12,15 +12,13 @@ from covey.discovery.announce.wire import (
     MAX_BODY,
     NO_TOKEN,
     Advertisement,
-    MemberStatus,
     OpenSealing,
     Suspicion,
     decode_advertisement,
-    decode_member_status,
     decode_notice,
+    decode_reference,
     decode_report,
     encode_advertisement,
-    encode_member_status,
     encode_notice,
     encode_reference,
 )
@@ -106,10 +104,10 @@ def test_a_notice_survives_and_a_short_one_is_refused() -> None:
 
 
 def test_an_indirect_probe_survives_and_a_short_one_is_refused() -> None:
-    word = MemberStatus(UUID(int=3), 1.25)
-    assert decode_member_status(encode_member_status(word)) == word
+    word = UUID(int=3).bytes, 1250
+    assert decode_reference(encode_reference(*word)) == word
     with pytest.raises(ProtocolError):
-        decode_member_status(encode_member_status(word)[:-1])
+        decode_reference(encode_reference(*word)[:-1])
 
 
 @given(st.binary(max_size=200), st.integers(0, 10_000), st.integers(1, 255))

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.listener import AnnouncementListener
-from covey.discovery.announce.wire import Advertisement, MemberStatus, OpenSealing
+from covey.discovery.announce.wire import Advertisement, OpenSealing
 from covey.discovery.beacon.codec import Beacon, BeaconCodec, OpenBeacons, encode
 from covey.discovery.beacon.core import BeaconCore
 from covey.discovery.beacon.pace import BeaconSettings
@@ -337,13 +337,14 @@ class Deaf(AnnouncementListener):
 
     def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None: ...
 
-    def handle_indirect_probe(self, member: UUID, word: MemberStatus) -> None: ...
+    def handle_indirect_probe(self, member: UUID, uuid: UUID) -> None: ...
 
-    def handle_indirect_ack(self, member: UUID, word: MemberStatus) -> None: ...
+    def handle_indirect_ack(self, member: UUID, uuid: UUID, age: float) -> None: ...
 
 
 def announcing_core(*, is_open: bool = True) -> BeaconCore:
-    announcer = Announcer(ME, OpenSealing(), Deaf(), 1, lambda size: b"r" * size, is_open=is_open)
+    announcer = Announcer(ME, OpenSealing(), Deaf(), 1, lambda size: b"r" * size)
+    announcer.is_open = is_open
     announcer.update(Advertisement("me", 4000, 4001, "lab"))
     return BeaconCore(Announcement(ME, 4000, announcer=announcer), OpenBeacons(), BeaconSettings(burst=()))
 

@@ -14,7 +14,7 @@ from covey.errors import ResourceError, UsageError
 from covey.mesh import Node
 from covey.mesh.config import Discover, checked_discovery
 from covey.mesh.media import manager as sources
-from covey.mesh.media.manager import DelayedMdns, configured_media, is_in_cluster
+from covey.mesh.media.manager import DelayedMdns, configured_media, knows_tipc
 from covey.mesh.medium import DiscoveryContext, ListeningMedium
 from covey.security.secret import Secret
 from covey.transports.tipc import availability
@@ -28,9 +28,9 @@ def test_a_kernel_that_has_not_loaded_tipc_is_not_asked(
     protocols = tmp_path / "protocols"
     protocols.write_text("protocol  size sockets\nTCP       2000  5\n")
     monkeypatch.setattr(sources, "_PROTOCOLS", str(protocols))
-    assert not is_in_cluster()
+    assert not knows_tipc()
     monkeypatch.setattr(sources, "_PROTOCOLS", str(tmp_path / "missing"))
-    assert not is_in_cluster()
+    assert not knows_tipc()
 
 
 @pytest.mark.parametrize("is_member", [False, True])
@@ -38,7 +38,8 @@ async def test_the_cluster_is_used_by_those_who_are_in_one(
     is_member: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sources, "knows_tipc", lambda: True)
-    monkeypatch.setattr(sources, "is_in_cluster", lambda: is_member)
+    found = SimpleNamespace(available=True, bearers=["eth:eth0"] * is_member)
+    monkeypatch.setattr(availability, "probe", lambda: found)
     chosen = await configured_media(Discover(), DiscoveryContext((), None, "lab"))
     assert sum(isinstance(medium, ListeningMedium) for medium in chosen) == is_member
 

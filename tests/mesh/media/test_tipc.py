@@ -9,7 +9,7 @@ NODE = UUID("12345678-9abc-4ef0-8123-456789abcdef")
 
 
 def test_a_node_binds_a_mailbox_and_topics() -> None:
-    places = TipcCluster(None, "lab", lambda _: None).listen_endpoints(NODE)
+    places = TipcCluster(None, "lab", lambda _: None).endpoints(NODE)
     mailbox, topics = parse_for_bind(places.mailbox), parse_for_bind(places.topics)
     assert isinstance(mailbox, ServiceRange)
     assert isinstance(topics, ServiceRange)
@@ -18,6 +18,6 @@ def test_a_node_binds_a_mailbox_and_topics() -> None:
 
 def test_others_reach_them_on_the_node_where_they_are_bound() -> None:
     cluster = TipcCluster(None, "lab", lambda _: None)
-    address = parse_for_connect(cluster.connect_endpoints(NODE, "tipc://<1.1.2:99>").mailbox)
+    address = parse_for_connect(cluster.endpoints(NODE, "tipc://<1.1.2:99>").mailbox)
     assert isinstance(address, ServiceAddress)
     assert (address.instance, address.domain) == (0x12345678, 0x01001002)

@@ -31,7 +31,7 @@ class Host(MembershipHost):
             "lab",
             Timings(),
             self,
-            lambda to: OpenAnnouncer(OWN, OpenSealing(), to, 1, urandom, is_open=True),
+            lambda to: OpenAnnouncer(OWN, OpenSealing(), to, 1, urandom),
         )
         self.dialing, self.record = self.membership.dialing, PeerRecord(NODE, ENDPOINT, 0.0)
         self.membership.table.add(self.record)
