@@ -283,6 +283,9 @@ class FailureDetector:
         else:
             since = now - PING_AFTER * self.schedule.interval(record)
             record.health.awaited_since = record.health.silent_since = max(record.health.silent_since, since)
+            record.health.needs_ping = (
+                True  # It may have been heard a moment ago, and the verdict needs pings.
+            )
             self._suspect(record, now)
 
     def hung_up(self, record: PeerRecord, now: float) -> None:
