@@ -58,7 +58,7 @@ ECHO, MAX_ECHO = b"CVE\x01", 8192
 _PING, _PONG = encode(ControlMessage.PING), encode(ControlMessage.PONG)
 _CLIENT_OPTIONS: dict[str, Any] = {
     "immediate": True,
-    "reconnect_ivl_max": 2000,
+    "reconnect_ivl_max": 1000,
     "connect_timeout": 3000,
     "heartbeat_ivl": 2500,  # This starts `tcp_maxrt` soon after the path has died.
     "heartbeat_timeout": 18_000,
