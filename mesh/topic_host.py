@@ -15,6 +15,7 @@ from .config import NodeConfig
 from .connections.manager import Connections
 from .peer import Peer
 from .topics.host import NodeCounters, ServiceCounters, TopicHost
+from .wifi import wifi_addresses
 
 if TYPE_CHECKING:
     from covey.messaging.events import SocketEvent
@@ -113,7 +114,7 @@ class NodeTopicHost(TopicHost):
         return uuid.hex() if record is None else record.name
 
     def wifi_members(self) -> Iterable[tuple[str, str]]:
-        return self._connections.wifi.addresses()
+        return wifi_addresses(self._connections.table.peers.values())
 
     def on_forged_datagram(self, source: str) -> None:
         self._on_tampering(source, "a forged datagram in a multicast topic")

@@ -6,19 +6,14 @@ so a robot with Wi-Fi to the office may still use multicast on its internal Ethe
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING
-from weakref import WeakKeyDictionary
 
 from covey.system.interface import Flag, Hardware
 from covey.system.interfaces import interface_addresses, is_wireless
 
 from .headers import HEADER_WIFI
-
-if TYPE_CHECKING:
-    from .peers.record import PeerRecord
-    from .peers.table import PeerTable
+from .peers.record import PeerRecord
 
 _MAX_ADDRESSES = 8
 
@@ -37,24 +32,13 @@ def wifi_headers() -> dict[str, str]:
     return {HEADER_WIFI: " ".join(addresses[:_MAX_ADDRESSES])} if addresses else {}
 
 
-class WifiMembers:
-    """The Wi-Fi addresses of a node's peers."""
-
-    def __init__(self, table: PeerTable) -> None:
-        self._table = table
-        self._announced: WeakKeyDictionary[PeerRecord, str] = WeakKeyDictionary()
-        """The header in each peer's latest advertisement. It takes precedence, because a HELLO is not updated."""
-
-    def update(self, record: PeerRecord, headers: Mapping[str, str]) -> None:
-        """Record the headers of a peer's advertisement."""
-        self._announced[record] = headers.get(HEADER_WIFI, "")
-
-    def addresses(self) -> Iterator[tuple[str, str]]:
-        """Yield each Wi-Fi address with its peer's name. A link-local one needs the zone from the peer's endpoint."""
-        for record in self._table.peers.values():
-            listed = self._announced.get(record, record.headers.get(HEADER_WIFI, ""))
-            for address in listed.split(maxsplit=_MAX_ADDRESSES)[:_MAX_ADDRESSES]:
-                if not address.startswith("fe80:"):
-                    yield record.name, address
-                elif record.endpoint.startswith(f"tcp://[{address}%"):
-                    yield record.name, record.endpoint.removeprefix("tcp://[").partition("]")[0]
+def wifi_addresses(peers: Iterable[PeerRecord]) -> Iterator[tuple[str, str]]:
+    """Yield each Wi-Fi address with its peer's name. A link-local one needs the zone from the peer's endpoint."""
+    for record in peers:
+        if (listed := record.announced_wifi) is None:
+            listed = record.headers.get(HEADER_WIFI, "")
+        for address in listed.split(maxsplit=_MAX_ADDRESSES)[:_MAX_ADDRESSES]:
+            if not address.startswith("fe80:"):
+                yield record.name, address
+            elif record.endpoint.startswith(f"tcp://[{address}%"):
+                yield record.name, record.endpoint.removeprefix("tcp://[").partition("]")[0]

@@ -73,12 +73,14 @@ class Reception:
             task.cancel()
 
 
-async def connect(place: SocketAddress) -> socket.socket:
-    """Return a connected, non-blocking socket. Raises OSError if that fails."""
+async def connect(place: SocketAddress, first: bytes = b"") -> socket.socket:
+    """Return a connected, non-blocking socket on which `first` has been sent. Raises OSError if that fails."""
     family, address = place
     sock = open_socket(family, socket.SOCK_STREAM)
     try:
         await asyncio.get_running_loop().sock_connect(sock, address)
+        if first:
+            await asyncio.get_running_loop().sock_sendall(sock, first)
     except BaseException:
         sock.close()
         raise

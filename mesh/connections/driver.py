@@ -6,10 +6,11 @@ import asyncio
 import socket
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from math import inf
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.discovery.announce.announcer import Announcer
@@ -71,7 +72,7 @@ class PeerDriver(MembershipHost, ABC):
         self.timer = EarliestTimer(self._on_timer, config.timings.late)
         self.membership = Membership(config.uuid, config.mesh, config.timings, self, new_announcer)
         self.table, self.announcer = self.membership.table, self.membership.announcer
-        self._background: set[asyncio.Task[None]] = set()
+        self._background: dict[str, dict[object, asyncio.Task[None]]] = {}
         self._port_checks = asyncio.Semaphore(_MAX_PORT_CHECKS)
 
     @abstractmethod
@@ -87,16 +88,24 @@ class PeerDriver(MembershipHost, ABC):
         self._is_stopped = True
         self.timer.cancel()
         self.arrivals.close()
-        for task in self._background:
-            task.cancel()
+        for tasks in self._background.values():
+            for task in tasks.values():
+                task.cancel()
         if self.relays is not None:
             self.relays.close()
         if self.membership.forwarding is not None:
             self.membership.forwarding.close()
 
-    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        self._background.add(task := asyncio.create_task(work, name=name))
-        task.add_done_callback(self._background.discard)
+    def _spawn(self, kind: str, key: object, work: Callable[[], Awaitable[None]], limit: float = inf) -> None:
+        """Run a task until the node stops, unless one of its kind has the same key, or `limit` of them are running."""
+
+        async def run() -> None:
+            with contained(kind):
+                await work()
+            del tasks[key]
+
+        if key not in (tasks := self._background.setdefault(kind, {})) and len(tasks) < limit:
+            tasks[key] = asyncio.create_task(run(), name=kind)
 
     # -- actions, events and time
 
@@ -232,8 +241,9 @@ class PeerDriver(MembershipHost, ABC):
         async def check() -> None:
             async with self._port_checks:
                 report(await port_failure(place, timeout, owner))
+            self.flush()
 
-        self._spawn(check(), "check of a port")
+        self._spawn("the check of a port", check, check)
 
     def has_relays(self, besides: UUID | None = None) -> bool:
         hubs = () if self.relays is None else self.relays.hubs

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from covey.discovery.announce.wire import Advertisement
 from covey.discovery.sighting import Sighting
 from covey.errors import OptionError
-from covey.unexpected import contained, keep_running
+from covey.unexpected import keep_running
 
 from ..config import NodeConfig, announced_mesh_name
 from ..diagnosis import why_unreached
@@ -32,7 +32,7 @@ from ..peers.actions import Action, Evidence, Introduce, Probe
 from ..peers.ping_schedule import OwnIntervals
 from ..peers.table import entry_events
 from ..publishers import Publishers
-from ..wifi import WifiMembers, wifi_headers
+from ..wifi import wifi_headers
 from .driver import NewAnnouncer, PeerDriver
 from .ports import Ports
 
@@ -51,6 +51,7 @@ _ARRIVAL_POLL_INTERVAL = 0.05
 """Seconds by which `settled_at` stays ahead while nodes are arriving."""
 _MAX_LOOKUPS = 32
 """Maximum concurrent lookups at hubs; the other nodes wait for their next retry."""
+_MAX_DIAL_BACKS = 64
 
 
 class Connections(PeerDriver):
@@ -95,9 +96,7 @@ class Connections(PeerDriver):
         self._prepare, self._on_open, self._introduce = prepare, on_open, introduce
         self._settled_at = 0.0
         self._prober: Prober | None = None
-        self._lookups: set[UUID] = set()
         self.shouts_dropped = 0
-        self.wifi = WifiMembers(self.table)
         self.publishers = Publishers(self.table)
         advertisement = Advertisement(
             config.name,
@@ -323,10 +322,8 @@ class Connections(PeerDriver):
             from .probe import Prober
 
             self._prober = Prober(self._tasks, self._handle_probe_result)
-        if (record := self.table.records.get(probe.uuid)) is not None and record.path.is_indirect:
-            self.open()
-        if self.is_open:
-            self._prober.route = self.dialer.probe
+        if self.is_open or ((record := self.table.records.get(probe.uuid)) and record.path.is_indirect):
+            self._prober.route = self.open().dialer.probe
         self._prober.probe(probe.uuid, probe.endpoint, probe.timeout)
 
     def _handle_probe_result(self, uuid: UUID, found: Evidence) -> None:
@@ -352,25 +349,22 @@ class Connections(PeerDriver):
 
     def dial_back(self, endpoint: str, ticket: bytes, target: int) -> None:
         if self._config.relay:
-            self.open().zre_io.dial_backs.answer(endpoint, ticket, target)
+            from .dial_back import answer
+
+            answering = partial(answer, endpoint, ticket, target, self.open().adopt)
+            self._spawn("a reverse connection", ticket, answering, _MAX_DIAL_BACKS)
 
     def ask_hubs(self, uuid: UUID, on_found: Callable[[], None], *, asks_peers: bool) -> None:
         async def ask() -> None:
-            with contained("a lost node"):
-                if await self.open().dialer.is_at_hub(uuid, asks_peers=asks_peers):
-                    on_found()
-            self._lookups.remove(uuid)
+            if await self.open().dialer.is_at_hub(uuid, asks_peers=asks_peers):
+                on_found()
 
-        if uuid not in self._lookups and len(self._lookups) < _MAX_LOOKUPS:
-            self._lookups.add(uuid)
-            self._spawn(ask(), "lookup at hubs")
+        self._spawn("a lookup at hubs", uuid, ask, _MAX_LOOKUPS)
 
     def verified(self, sighting: Sighting) -> None:
         self._directory.sighted(sighting, self.clock())
 
-    def advertised(self, record: PeerRecord, advertisement: Advertisement, *, partial: bool) -> None:
-        if not partial:
-            self.wifi.update(record, advertisement.headers)
+    def advertised(self, record: PeerRecord, advertisement: Advertisement) -> None:
         if not advertisement.is_silent:
             self.publishers.mark_publishing(record.uuid)
 

@@ -7,6 +7,7 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from itertools import chain, islice
+from math import inf
 from typing import Any
 from uuid import UUID
 
@@ -15,6 +16,7 @@ from covey.messaging import Dealer
 from covey.messaging.events import SocketEvent
 from covey.messaging.pipe import Pipe
 from covey.security.mechanism import Security
+from covey.timers import EarliestTimer
 from covey.transports.stream import StreamLink
 from covey.transports.transport import StreamTransport
 from covey.transports.zmtp.constants import LISTENER
@@ -42,6 +44,8 @@ _HANDSHAKE_TIMEOUT_MS = 6000
 """Handshake timeout in milliseconds; generous, because TCP retransmits with exponential backoff."""
 _BUSY_AFTER = 3.0
 """Seconds of silence after which a missing connection is attributed to a busy peer rather than a firewall."""
+_BLOCKED_AFTER = 1.0
+"""Seconds of timer lateness which show that this node's event loop was blocked, and had no chance to connect."""
 _LINGER = 0.25
 """Seconds that closing may take to send the last messages to a peer that exited."""
 
@@ -60,8 +64,8 @@ class _PeerDealer(Dealer):
         super().__init__(**options)
         self.pipe: Pipe | None = None
         self._owner = owner
-        if owner.on_event is not None:
-            self.report_to(owner.on_event)
+        if owner.pool.on_event is not None:
+            self.report_to(owner.pool.on_event)
 
     def transport_to(self, endpoint: str) -> StreamTransport:
         return self._owner.pool.transport_for(self._owner.uuid, super().transport_to(endpoint))
@@ -91,10 +95,9 @@ class OutgoingConnection:
         self.pool = pool
         self.uuid = action.uuid
         self.endpoint = action.endpoint
-        self.on_event = pool.on_event
         self._security = pool.security_for(action.public_key)
         self._warn_after = warn_after
-        self._warning_timer: asyncio.TimerHandle | None = None
+        self._warning_timer = EarliestTimer(self._warn, _BLOCKED_AFTER)
         self.messages = self.bytes_sent = 0
         """Sent whispers, shouts and calls, and the bytes of their content."""
         self._queue: deque[list[bytes]] = deque()
@@ -185,9 +188,7 @@ class OutgoingConnection:
         if self._dealer is None:
             return  # it is being replaced
         self._is_up = self._was_up = True
-        if self._warning_timer is not None:
-            self._warning_timer.cancel()
-            self._warning_timer = None
+        self._warning_timer.move(inf)
         self.pool.report_change(self, is_up=True)
         self.flush()
 
@@ -288,18 +289,14 @@ class OutgoingConnection:
                     unsent = await dealer.close(int(1000 * self._linger))
                     self._queue.extendleft([self._sent.pop() for _ in range(min(unsent, len(self._sent)))])
                     self._is_up = False
-        if self._warning_timer is not None:
-            self._warning_timer.cancel()
+        self._warning_timer.cancel()
 
     def _start_warning_timer(self) -> None:
-        if self._warning_timer is None:
-            self._warning_timer = asyncio.get_running_loop().call_later(self._warn_after, self._warn)
+        self._warning_timer.set(asyncio.get_running_loop().time() + self._warn_after)
 
     def _warn(self) -> None:
         """Warn that messages wait for a peer that announces itself, but accepts no connections."""
-        # If this node's own event loop was blocked, it has had no chance to connect.
-        timer, self._warning_timer = self._warning_timer, None
-        was_blocked = timer is not None and asyncio.get_running_loop().time() > timer.when() + 1
+        was_blocked = self._warning_timer.was_late(_BLOCKED_AFTER)
         if self.is_unreached and not was_blocked and self.pool.silent_for(self.uuid) < _BUSY_AFTER:
             _log.warning(
                 "%s accepts no connections, and %d messages wait for it; "
@@ -353,18 +350,22 @@ class OutgoingConnections:
 
     def perform(self, action: Action) -> None:
         """Perform one protocol action."""
+        connection = self._connections.get(action.uuid)
         match action:
             case Send(uuid=uuid, frames=frames):
                 self.post(uuid, frames)
+            case Connect(endpoint=endpoint) if connection:
+                connection.switch_to(endpoint)
             case Connect():
                 self._connect(action)
-            case Redial(uuid=uuid, endpoint=endpoint):
-                self._redial(uuid, endpoint)
-            case Disconnect(uuid=uuid, unconfirmed=unconfirmed):
-                if (connection := self._connections.pop(uuid, None)) is not None:
-                    self.undelivered += max(unconfirmed, connection.undelivered)
-                    connection.close()
-                    self._changed.set()
+            case Redial(endpoint=endpoint) if connection and connection.is_dead:
+                connection.redial(endpoint)
+            case Redial() if connection:
+                asyncio.get_running_loop().call_soon(lambda: self.report_change(connection, is_up=True))
+            case Disconnect(uuid=uuid, unconfirmed=unconfirmed) if connection:
+                self.undelivered += max(unconfirmed, connection.undelivered)
+                self._connections.pop(uuid).close()
+                self._changed.set()
 
     def post(self, uuid: UUID, frames: list[bytes]) -> None:
         """Send a message to a peer, or queue it."""
@@ -373,23 +374,11 @@ class OutgoingConnections:
             self._on_stuck(uuid)
 
     def _connect(self, action: Connect) -> None:
-        if (known := self._connections.get(action.uuid)) is not None:
-            known.switch_to(action.endpoint)
-            return
         self._connections[action.uuid] = connection = OutgoingConnection(self, action)
         running = keep_running("a connection to a peer", connection.run)
         task = self._tasks.create_task(running, name=f"connection to {action.endpoint}")
         self._running.add(task)
         task.add_done_callback(self._running.discard)
-
-    def _redial(self, uuid: UUID, endpoint: str) -> None:
-        connection = self._connections.get(uuid)
-        if connection is None:
-            return
-        if connection.is_dead:
-            connection.redial(endpoint)
-        else:
-            asyncio.get_running_loop().call_soon(lambda: self.report_change(connection, is_up=True))
 
     def get(self, uuid: UUID) -> OutgoingConnection | None:
         """Return the connection to a peer, if it has one."""

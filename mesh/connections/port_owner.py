@@ -25,8 +25,8 @@ async def has_other_owner(endpoint: str, uuid: UUID, timeout: float) -> bool:
     try:
         address, loop = parse_tcp(endpoint, for_bind=False), asyncio.get_running_loop()
         async with asyncio.timeout(timeout):
-            with await connect((await lookup(address.host, address.port))[0]) as sock:
-                await loop.sock_sendall(sock, _HEAD + member_digest(uuid))
+            place = (await lookup(address.host, address.port))[0]
+            with await connect(place, _HEAD + member_digest(uuid)) as sock:
                 return await loop.sock_recv(sock, 1) == _NO
     except (OSError, EndpointError) as error:
         return isinstance(error, ConnectionRefusedError)

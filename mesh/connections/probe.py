@@ -20,7 +20,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -38,8 +37,6 @@ from ..peers.actions import Evidence
 from .port_owner import has_other_owner
 
 _MAX_CONCURRENT = 256
-_MAX_QUEUED = 4096
-"""Maximum queued probes; beyond that, the oldest is dropped."""
 _ATTEMPTS = 5
 """Connection attempts per probe, because the kernel takes a second to retransmit a lost SYN."""
 _MAX_REPEATS = 2
@@ -207,7 +204,7 @@ class Prober:
         """Peers with an open connection on which nothing has arrived yet."""
         self._renewed: set[UUID] = set()
         """The peers for which another probe was requested in the current period."""
-        self._waiting: OrderedDict[UUID, tuple[str, float]] = OrderedDict()
+        self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
 
     def probe(self, uuid: UUID, endpoint: str, timeout: float) -> None:
         """Start probing a peer, or repeat the interim result of a running probe. TIPC endpoints are ignored."""
@@ -217,19 +214,12 @@ class Prober:
             self._renewed.add(uuid)
             if uuid in self._accepted:
                 asyncio.get_running_loop().call_soon(self._repeat_interim, uuid)
-            return
-        if len(self._running) >= _MAX_CONCURRENT:
-            self._waiting[uuid] = (endpoint, timeout)
-            if len(self._waiting) > _MAX_QUEUED:
-                self._waiting.popitem(last=False)
-            return
-        task = self._tasks.create_task(self._probe(uuid, endpoint, timeout), name=f"probe {endpoint}")
-        self._running[uuid] = task
-        task.add_done_callback(lambda _: self._done(uuid, task))
+        else:
+            probing = self._probe(uuid, endpoint, timeout)
+            self._running[uuid] = self._tasks.create_task(probing, name=f"probe {endpoint}")
 
     def close(self) -> None:
         """Stop all probes."""
-        self._waiting.clear()
         for task in self._running.values():
             task.cancel()
 
@@ -246,13 +236,6 @@ class Prober:
         is_renewed = uuid in self._renewed
         self._renewed.discard(uuid)
         return is_renewed
-
-    def _done(self, uuid: UUID, task: asyncio.Task[None]) -> None:
-        if self._running.get(uuid) is task:  # otherwise the report started another probe
-            self._forget(uuid)
-        if self._waiting:
-            following, (endpoint, timeout) = self._waiting.popitem(last=False)
-            self.probe(following, endpoint, timeout)
 
     async def _probe(self, uuid: UUID, endpoint: str, timeout: float) -> None:
         found, interim, is_reported = Evidence.SILENT, partial(self._handle_interim, uuid), False
@@ -274,15 +257,13 @@ class Prober:
         with contained("a probe of a peer"):
             while True:
                 try:
-                    found = await self.route(uuid, probe_port, timeout, interim)
+                    async with self._slots:
+                        found = await self.route(uuid, probe_port, timeout, interim)
                     break
                 except OSError:
                     await asyncio.sleep(_NO_DESCRIPTORS)
-        self._forget(uuid)  # the report may start another probe
-        if not is_reported:
-            self._report(uuid, found)
-
-    def _forget(self, uuid: UUID) -> None:
-        self._running.pop(uuid, None)
+        del self._running[uuid]  # The report may start another probe.
         self._accepted.discard(uuid)
         self._renewed.discard(uuid)
+        if not is_reported:
+            self._report(uuid, found)

@@ -21,7 +21,6 @@ from ..wifi import wifi_headers
 from ..zre.core import ZreCore
 from ..zre.identity import OwnNode
 from .addresses import OwnAddresses
-from .dial_back import DialBacks
 from .dialer import Dialer
 from .outgoing import OutgoingConnections
 from .port_owner import answer_owner_query
@@ -79,7 +78,6 @@ class ZreIo:
         )
         core.post = self._post
         core.outbound.set_subscribing(subscribes=False)
-        self.dial_backs = DialBacks(driver.adopt)
         self.dialer = Dialer(driver, may_relay=config.relay)
         outgoing.transport_for = lambda uuid, direct: self.dialer.transport(uuid, Target.MAILBOX, direct)
         outgoing.silent_for = self._silent_for
@@ -131,12 +129,10 @@ class ZreIo:
         A hub acknowledges the data of relayed connections, so they never look dead to the kernel.
         """
         uuid, record = action.uuid, self._table.records.get(action.uuid)
-        if record is None or not record.is_connected:
+        if record is None or not record.is_connected or (connection := self.outgoing.get(uuid)) is None:
             return False
-        if not record.connection.had_outage and Target.MAILBOX not in record.path.relays:
-            return False
-        connection = self.outgoing.get(uuid)
-        if connection is None or not connection.can_retransmit(record.session.in_flight):
+        may_be_stuck = record.connection.had_outage or Target.MAILBOX in record.path.relays
+        if not may_be_stuck or not connection.can_retransmit(record.session.in_flight):
             return False
         connection.redial(action.endpoint)
         if Target.TOPICS in record.path.relays:
@@ -174,7 +170,6 @@ class ZreIo:
 
     async def close(self, timeout: float) -> None:
         """Send the queued messages, for at most `timeout` seconds, and close all connections."""
-        self.dial_backs.close()
         self._driver.answers.close()
         await self._topics.close()
         await asyncio.gather(self.outgoing.close(timeout), self._listener.close(timeout))

@@ -137,7 +137,7 @@ class FailureDetector:
         # Without an announced interval, assume the one at which it becomes suspect after `evasive` seconds.
         record.health.estimated_interval = self._timings.evasive / SUSPECT_AFTER
         self._join_ring(record, now)
-        self.plan(record, now if record.health.needs_ping else self._first_ping_at(record))
+        self.plan(record, now if record.health.needs_ping else self.schedule.first_ping_at(record))
 
     def advertised(self, record: PeerRecord, advertisement: Advertisement, now: float) -> None:
         """Adopt a node's intervals; one that has a probe interval joins the ring."""
@@ -145,7 +145,7 @@ class FailureDetector:
         record.health.probe_interval = advertisement.probe_interval or record.health.probe_interval
         self._join_ring(record, now)
         if record.is_ready:
-            self._plan_by(record, max(now, self._first_ping_at(record)))
+            self._plan_by(record, max(now, self.schedule.first_ping_at(record)))
 
     def monitor(self, record: PeerRecord, now: float) -> None:
         """Make a peer a neighbour of this node, its hub, because other members cannot reach it directly."""
@@ -191,7 +191,7 @@ class FailureDetector:
         for record in self.ring.neighbours:
             record.health.is_neighbour = True
         for record in added:
-            self._plan_by(record, max(now, self._first_ping_at(record)))
+            self._plan_by(record, max(now, self.schedule.first_ping_at(record)))
 
     # -- packets from a peer
 
@@ -227,7 +227,7 @@ class FailureDetector:
         if _JUST_HEARD[0] * step < left < _JUST_HEARD[1] * interval and not record.is_off_link:
             return  # Its next announcement will move the timer in time, or the timer shares the wake-up of a tick.
         if record.is_routine and not (health.needs_ping or record.is_evasive) and self.wake_at > now:
-            self._timers.set(record, max(now, self._first_ping_at(record)))
+            self._timers.set(record, max(now, self.schedule.first_ping_at(record)))
             self.wake_at = self._next_timeout()
 
     def sighted(self, record: PeerRecord, endpoint: str, now: float, interval: float | None) -> None:
@@ -266,7 +266,7 @@ class FailureDetector:
         """Monitor a peer like a neighbour until it is heard, because its connection is waiting for a reply."""
         if record.health.is_on_ring and record.health.awaited_since == inf:
             record.health.awaited_since = now
-            self._plan_by(record, max(now, self._first_ping_at(record)))
+            self._plan_by(record, max(now, self.schedule.first_ping_at(record)))
 
     def pinged(self, record: PeerRecord) -> None:
         """Note a PING over a peer's connection. That is reliable, so one suffices for each silence."""
@@ -533,11 +533,6 @@ class FailureDetector:
     def _plan_by(self, record: PeerRecord, at: float) -> None:
         if at < self._timers.due.get(record, inf):
             self.plan(record, at)
-
-    def _first_ping_at(self, record: PeerRecord) -> float:
-        if has_fixed_times(record):
-            return min(fixed_times(record, self._timings))
-        return self.schedule.first_ping_at(record)
 
     def _next_timeout(self) -> float:
         return min(self._timers.next_due(), self._reporter.next_timeout())

@@ -148,14 +148,9 @@ class Finder:
     def _check_port(
         self, path: Path, place: Place | None, then: PortReport, *, asks_owner: bool = True
     ) -> None:
-        def report(failure: OSError | None) -> None:
-            with contained("the check of a port"):
-                then(failure)
-            self._host.flush()
-
         if place is not None:
             owner = path.uuid if asks_owner else None
-            self._host.check_port(place, _PORT_TIMEOUT + 2 * path.rtt, owner, report)
+            self._host.check_port(place, _PORT_TIMEOUT + 2 * path.rtt, owner, then)
 
     def _check_unproven(self, sighting: Sighting, place: Place | None, *, asks_owner: bool = True) -> None:
         if place is not None and sighting.uuid not in self._checking:

@@ -47,7 +47,7 @@ class MembershipHost:
     # -- connections
 
     def check_port(self, place: Place, timeout: float, owner: UUID | None, report: PortReport) -> None:
-        """Connect to a port, and later report the error or None. With `owner`, another node's port counts as closed."""
+        """Connect to a port, report the error or None, and flush. With `owner`, another node's counts as closed."""
 
     def greet(self, sighting: Sighting) -> None:
         """Pass a sighting to the ZRE core, which connects to an unknown node."""
@@ -77,7 +77,7 @@ class MembershipHost:
     def verified(self, sighting: Sighting) -> None:
         """Handle an address or a goodbye that an announcement has proved."""
 
-    def advertised(self, record: PeerRecord, advertisement: Advertisement, *, partial: bool) -> None:
+    def advertised(self, record: PeerRecord, advertisement: Advertisement) -> None:
         """Handle a peer's first or changed advertisement."""
 
     def expect(self, uuid: UUID) -> None:

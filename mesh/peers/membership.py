@@ -196,7 +196,7 @@ class Membership(AnnouncementListener):
         self._host.verified(where)
         record, is_pending = table.records.get(uuid), False
         if record is not None and (record.is_ready or record.hello_size):  # It connected to this node before.
-            table.heard(uuid, advertisement, now)
+            table.heard(uuid, advertisement, now, partial=partial)
         elif partial:
             self._host.greet(where)
         else:
@@ -211,8 +211,8 @@ class Membership(AnnouncementListener):
         if (record := table.records.get(uuid)) is not None:
             table.located(record, where)
             self._detector.advertised(record, advertisement, now)
-            self._host.advertised(record, advertisement, partial=partial)
-            self._reroute(record, hub, now)
+            self._host.advertised(record, advertisement)
+            self.rerouted(uuid, hub)
             if is_pending and not record.is_ready:
                 place = Place(address.host, advertisement.port, address.interface, address.index)
                 self.finder.admit(record, where, place)
@@ -230,11 +230,9 @@ class Membership(AnnouncementListener):
 
     def rerouted(self, uuid: UUID, hub: UUID | None) -> None:
         """Handle a peer whose datagrams now travel through this hub, or directly again."""
-        if (record := self.table.records.get(uuid)) is not None:
-            self._reroute(record, hub, self._clock())
-
-    def _reroute(self, record: PeerRecord, hub: UUID | None, now: float) -> None:
-        former, is_off_link = record.path.hub, self.announcer.is_off_link(record.uuid)
+        if (record := self.table.records.get(uuid)) is None:
+            return
+        former, is_off_link, now = record.path.hub, self.announcer.is_off_link(uuid), self._clock()
         record.path.heard_by(Datagrams.HUB if hub else Datagrams.UDP if is_off_link else Datagrams.LINK, hub)
         if hub != former and self.forwarding is not None:
             self._detector.rerouted(record, now)
@@ -256,12 +254,12 @@ class Membership(AnnouncementListener):
             self._host.reach(uuid)
             return
         if advertisement is not None:
-            self._host.advertised(record, advertisement, partial=partial)
+            self._host.advertised(record, advertisement)
             if not record.is_connected:
                 advertisement = self._host.permitted(advertisement, where)
         if record.silence.failed_probes:
             self.announcer.returned(uuid, now)
-        self.table.heard(uuid, advertisement, now)
+        self.table.heard(uuid, advertisement, now, partial=partial)
         self._send_changes(record, now)
         if path.fastest > SLOW_RTT:
             self._time_again(record, now)

@@ -101,6 +101,8 @@ class PingSchedule:
 
     def first_ping_at(self, record: PeerRecord) -> float:
         """Return when to ping a peer if it stays silent."""
+        if has_fixed_times(record):
+            return min(fixed_times(record, self._timings))
         interval, since, is_off_link = self.interval(record), record.health.silent_since, record.is_off_link
         if record.health.is_neighbour and (is_off_link or self._announcement_interval(record) > interval):
             if self._ring.is_ahead(record):

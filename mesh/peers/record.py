@@ -177,6 +177,8 @@ class PeerRecord:
     """The number of its joins and leaves, the bytes of its HELLO once that has arrived, and those in `early`."""
     place: Sighting | None = None
     """The sighting with the source of its announcements."""
+    announced_wifi: str | None = None
+    """The Wi-Fi header of its latest advertisement. It takes precedence, because `headers` are not updated."""
     is_silent = has_no_subscriptions = False
     """Whether it announced that it has published nothing so far, and that it subscribes to no topic."""
     sends_subscription_flag = False

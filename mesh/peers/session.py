@@ -45,7 +45,7 @@ class PeerSession:
         self._modulus = _MODULUS
         self.retained: list[Any] | None = None
         self._retained_bytes = self._retained_until = 0
-        self._received, self.received_at = FIRST_SEQUENCE - 1, 0.0
+        self.received, self.received_at = FIRST_SEQUENCE - 1, 0.0
         self.begin(0)
 
     def begin(self, number: int) -> None:
@@ -64,14 +64,14 @@ class PeerSession:
         if number != self.heard:
             self._leave(self.heard)
         self.heard = number
-        self._received = FIRST_SEQUENCE - 1
+        self.received = FIRST_SEQUENCE - 1
 
-    def recall(self, former: PeerSession) -> None:
+    def recall(self, heard: int, received: int) -> None:
         """Resume the session that the peer had before it was lost, in which it may retransmit messages."""
-        if self.heard and self.heard == former.heard:
-            self._received = former._received
+        if self.heard and self.heard == heard:
+            self.received = received
         else:
-            self._leave(former.heard)
+            self._leave(heard)
 
     def _leave(self, number: int) -> None:
         if number:
@@ -102,12 +102,12 @@ class PeerSession:
             ProtocolError: there is a sequence gap, or an unexpected duplicate.
         """
         self.received_at = now
-        expected = (self._received + 1) % self._modulus
+        expected = (self.received + 1) % self._modulus
         if sequence == 0 and expected == _PYRE_MODULUS:
             self._modulus = _PYRE_MODULUS
             expected = 0
         if sequence == expected:
-            self._received = sequence
+            self.received = sequence
             return True
         if self.heard and (expected - sequence) % self._modulus <= _DUPLICATE_WINDOW:
             return False
@@ -118,10 +118,6 @@ class PeerSession:
     def start_retaining(self) -> None:
         """Keep the messages sent from now on until the next PING is answered."""
         self.retained, self._retained_bytes, self._retained_until = [], 0, self.pings_sent + 1
-
-    def stop_retaining(self) -> None:
-        """Drop the kept messages."""
-        self.retained = None
 
     def keep(self, message: object, size: int) -> None:
         """Keep a message, if there is room."""

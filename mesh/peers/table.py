@@ -9,7 +9,6 @@ import logging
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from types import MappingProxyType
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.bounded import BoundedTable
@@ -32,17 +31,22 @@ from ..events import (
     Whisper,
     Withdrew,
 )
-from ..headers import HEADER_DETAILS, HEADER_KEY, HEADER_MESH, HEADER_TOPICS, MAX_GROUPS, key_text
+from ..headers import (
+    HEADER_DETAILS,
+    HEADER_KEY,
+    HEADER_MESH,
+    HEADER_TOPICS,
+    HEADER_WIFI,
+    MAX_GROUPS,
+    key_text,
+)
 from ..peer import ExitReason, Liveness, Peer, Timings
 from .actions import Action, Disconnect
-from .departures import Departures
+from .departures import FINAL_REASONS, Departures
 from .failure_detector import FailureDetector
 from .path import Datagrams, Path
 from .ping_schedule import OwnIntervals
 from .record import ConnectionState, PeerRecord, PeerState
-
-if TYPE_CHECKING:
-    from .session import PeerSession
 
 _log = logging.getLogger(__name__)
 _MAX_PATHS = 20_000
@@ -67,7 +71,7 @@ class PeerTable:
         peers: the records that have entered, in that order.
         changes: the records that have entered, fallen silent or gone, with the reason for an exit.
         paths: the paths to the peers, and to the nodes that are reported or lost.
-        former_sessions: sessions of peers that are gone.
+        former_sessions: the session number and the last sequence of peers that are gone.
         on_details: called with a peer whose details have changed, which causes no event.
     """
 
@@ -86,7 +90,7 @@ class PeerTable:
         self.records: dict[UUID, PeerRecord] = {}
         self.events: deque[AnyEvent] = deque()
         self.actions: deque[Action] = deque()
-        self.former_sessions: BoundedTable[UUID, PeerSession] = BoundedTable(_MAX_FORMER)
+        self.former_sessions: BoundedTable[UUID, tuple[int, int]] = BoundedTable(_MAX_FORMER)
         self.changes: deque[tuple[PeerRecord, PeerState, ExitReason | None]] = deque()
         self.paths: BoundedTable[UUID, Path] = BoundedTable(_MAX_PATHS)
         self.peers: dict[UUID, PeerRecord] = {}
@@ -102,11 +106,6 @@ class PeerTable:
 
     def __contains__(self, uuid: UUID) -> bool:
         return uuid in self.peers
-
-    @property
-    def count(self) -> int:
-        """The number of peers."""
-        return len(self.peers)
 
     def value(self, record: PeerRecord) -> Peer:
         """Return a record as a `Peer` for applications."""
@@ -214,7 +213,7 @@ class PeerTable:
             return
         self.actions.append(Disconnect(record.uuid, unconfirmed))
         if record.session.heard:
-            self.former_sessions[record.uuid] = record.session
+            self.former_sessions[record.uuid] = record.session.heard, record.session.received
 
     def _exit(self, record: PeerRecord, reason: ExitReason) -> None:
         """Remove a record; if the node was a peer, report its exit. Only `departures` is given this method.
@@ -226,16 +225,10 @@ class PeerTable:
         was_ready = record.is_ready
         verb = "exits" if was_ready else "is not reached"
         _log.debug("%s (%s) %s, %s: %s", record.uuid, record.name, verb, reason, record.describe())
-        # A node that leaves gracefully reads its messages first; one without session numbers may acknowledge
-        # late.
+        # A node that leaves gracefully reads its messages first; one without session numbers may acknowledge late.
         is_lost = record.is_connected and record.speaks_covey and reason not in _GRACEFUL
-        self.drop(
-            record,
-            record.session.unconfirmed if is_lost else 0,
-            reason if was_ready or reason == "goodbye" else None,
-        )
-        if record.is_connected and reason != "restarted":
-            record.session.stop_retaining()  # Only a restarted peer may get these messages again.
+        is_certain = was_ready or reason in FINAL_REASONS - {"replaced"}
+        self.drop(record, record.session.unconfirmed if is_lost else 0, reason if is_certain else None)
         if was_ready:
             self.events.append(Exited(self.value(record), reason))
 
@@ -331,6 +324,7 @@ class PeerTable:
         record.groups, record.services = set(advertisement.groups), frozenset(advertisement.services)
         self.set_details(record, advertisement.headers.get(HEADER_DETAILS, ""))
         record.status = advertisement.status
+        record.announced_wifi = advertisement.headers.get(HEADER_WIFI, "")
         self.detector.advertised(record, advertisement, now)
         # A connected peer does not ping this node when it starts to publish.
         record.is_silent = advertisement.is_silent and not record.is_connected
@@ -341,7 +335,9 @@ class PeerTable:
             self.detector.watch(record, now)
         return record
 
-    def heard(self, uuid: UUID, advertisement: Advertisement | None, now: float) -> None:
+    def heard(
+        self, uuid: UUID, advertisement: Advertisement | None, now: float, *, partial: bool = False
+    ) -> None:
         """Handle a verified announcement or reply from a peer, with its advertisement if that changed."""
         record = self.records.get(uuid)
         if record is None:
@@ -349,6 +345,8 @@ class PeerTable:
         self.detector.heard(record, now)
         if advertisement is not None:
             self.detector.advertised(record, advertisement, now)
+            if not partial:
+                record.announced_wifi = advertisement.headers.get(HEADER_WIFI, "")
             if not record.sends_subscription_flag:
                 record.has_no_subscriptions = advertisement.has_no_subscriptions
             if not record.is_connected:  # otherwise it reports changes over the connection

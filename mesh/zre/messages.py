@@ -24,12 +24,8 @@ Every message is a first frame and, for WHISPER and SHOUT, content frames::
     strings     count u32,  longstr ...
     dictionary  count u32,  (string, longstr) ...
 
-Integers are in network byte order. Trailing bytes are ignored, as in Zyre, which lets covey append two
-numbers to HELLO (session u32 and heard u32) and the session to other messages between covey nodes. Sources:
-RFC 36, "TCP Protocol Grammar"; Zyre's zre_msg for 8 to 10.
-
-HELLO, after its two numbers, and PING, before the session, may have one more byte: 1 if the sender subscribes to no
-topic, else 0. This informs peers that receive no announcements. In HELLO, an abandoned session (u32) may follow.
+Integers are in network byte order. Trailing bytes are ignored, as in Zyre, which lets covey append the fields of
+`docs/wire/zre.md`. Sources: RFC 36, "TCP Protocol Grammar"; Zyre's zre_msg for 8 to 10.
 """
 
 from __future__ import annotations

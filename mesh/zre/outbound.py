@@ -79,7 +79,7 @@ class Outbound:
         self._sessions += 1
         record.session.begin(self._sessions)
         own, endpoint = self.own, record.endpoint
-        former = None if record.session.heard else self.table.former_sessions.get(record.uuid)
+        abandoned, _ = self.table.former_sessions.get(record.uuid, (0, 0))
         hello = Hello(
             own.endpoint_towards(endpoint),
             tuple(sorted(self.own_groups.groups)),
@@ -89,7 +89,7 @@ class Outbound:
             self._sessions,
             record.session.heard,
             self._has_no_subscriptions,
-            former.heard if former else 0,
+            0 if record.session.heard else abandoned,
         )
         self.send(record, hello)
 
@@ -124,14 +124,11 @@ class Outbound:
 
     def is_stale_hello(self, uuid: UUID, number: int) -> bool:
         """Whether a HELLO predates the node's latest one; an abandoned connection may deliver it late."""
-        record, former = self.table.records.get(uuid), self.table.former_sessions.get(uuid)
-        is_connected = record is not None and record.is_connected
-        heard = (record.session.heard if record and is_connected else 0, former.heard if former else 0)
-        return 0 < number < max(heard)
+        record, (former, _) = self.table.records.get(uuid), self.table.former_sessions.get(uuid, (0, 0))
+        return 0 < number < max(former, record.session.heard if record and record.is_connected else 0)
 
     def adopt_session(self, record: PeerRecord, number: int, now: float) -> None:
         """Start or continue the session in a peer's HELLO."""
         record.session.hear(number)
         record.session.accept(FIRST_SEQUENCE, now)
-        if (former := self.table.former_sessions.pop(record.uuid, None)) is not None:
-            record.session.recall(former)
+        record.session.recall(*self.table.former_sessions.pop(record.uuid, (0, 0)))

@@ -165,7 +165,12 @@ class FullNode(MembershipHost):
         self, place: Place, timeout: float, owner: UUID | None, report: Callable[[OSError | None], None]
     ) -> None:
         """Report that a silent node's port is unreachable."""
-        self._clock.after(timeout, report, TimeoutError())
+
+        def fail() -> None:
+            report(TimeoutError())
+            self.flush()
+
+        self._clock.after(timeout, fail)
 
     def greet(self, sighting: Sighting) -> None:
         """Query a node that has never answered again, as a real node would keep connecting to it."""

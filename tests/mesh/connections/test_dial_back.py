@@ -12,7 +12,7 @@ import pytest
 
 from covey.discovery.relay.answers import Answers
 from covey.discovery.relay.wire import Target, encode
-from covey.mesh.connections.dial_back import DialBacks
+from covey.mesh.connections.dial_back import answer
 from covey.mesh.connections.dialer import Dialer
 
 CALLEE = UUID(int=2)
@@ -29,10 +29,14 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
     taken: asyncio.Queue[tuple[socket.socket, int]] = asyncio.Queue()
     with socket.create_server(("127.0.0.1", 0)) as mailbox:
         mailbox.setblocking(False)
-        callee = DialBacks(lambda sock, target, _: taken.put_nowait((sock, target)))
+        answering = []
+
+        def adopt(sock, target, _):
+            taken.put_nowait((sock, target))
 
         def ask(uuid: UUID, ticket: bytes, target: int, _now: float) -> bool:
-            callee.answer(f"tcp://127.0.0.1:{mailbox.getsockname()[1]}", ticket, target)
+            endpoint = f"tcp://127.0.0.1:{mailbox.getsockname()[1]}"
+            answering.append(asyncio.create_task(answer(endpoint, ticket, target, adopt)))
             return uuid == CALLEE
 
         caller = dialer(ask, answers := Answers())

@@ -186,11 +186,11 @@ async def test_a_node_whose_loop_was_blocked_does_not_blame_its_peer(
     connection = connection_to("tcp://127.0.0.1:1", Link(), warn_after=1000)
     running = asyncio.create_task(connection.run())
     connection.post([b"hello", b"content"])
-    alarm = await until(lambda: connection._warning_timer)
+    alarm = await until(lambda: connection._warning_timer.handle)
     monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: alarm.when() + 5)
     await asyncio.sleep(0)
     await asyncio.sleep(0)
-    assert connection._warning_timer is not alarm
+    assert connection._warning_timer.handle is not alarm
     monkeypatch.undo()
     connection.close()
     await running
@@ -203,7 +203,7 @@ async def test_a_peer_whose_loop_is_blocked_is_not_mistaken_for_a_firewall(caplo
     connection.post([b"hello", b"content"])
     connection._warn()
     assert not caplog.records
-    assert connection._warning_timer is not None
+    assert connection._warning_timer.handle is not None
     connection._warning_timer.cancel()
 
 

@@ -46,7 +46,7 @@ def happened(node: SimNode) -> list[tuple[str, str]]:
 
 def asked_by(one: SimNode, other: SimNode, question: IndirectProbe, now: float) -> None:
     """Let a node be asked over its connection."""
-    sequence = other.core.table.records[one.uuid].session._received + 1
+    sequence = other.core.table.records[one.uuid].session.received + 1
     other.core.receive([b"\x01" + one.uuid.bytes, *encode(question, sequence)], now)
 
 

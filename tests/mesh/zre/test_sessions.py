@@ -239,4 +239,4 @@ def test_the_table_keeps_no_messages_for_peers_that_are_gone() -> None:
     session.start_retaining()
     session.keep("a message", 9)
     a.core.table._exit(a.core.table.records[b.uuid], "expired")
-    assert a.core.table.former_sessions[b.uuid].retained is None
+    assert a.core.table.former_sessions[b.uuid] == (session.heard, session.received)
