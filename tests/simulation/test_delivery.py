@@ -209,3 +209,21 @@ async def test_a_leaving_publisher_counts_a_subscriber_that_died_but_not_one_tha
     await publisher.run(publisher.node.publish("t", 2, wait=True))
     await publisher.exit()
     assert socket.lost_receivers == is_killed
+
+
+@simulated
+async def test_a_goodbye_that_overtakes_a_replay_causes_no_false_losses(world):
+    pair = await Pair.start(world, interval=100)
+    subscription = await pair.subscriber.enter(pair.subscriber.call(pair.subscriber.node.subscribe, "t/"))
+    await asyncio.sleep(3)
+    await pair.publisher.run(pair.publish(20))
+    await asyncio.sleep(0.1)
+    reader = pair.subscriber.node._running.topics._reader
+    (source,) = reader._sources.values()
+    world.delay(0.1, lambda packet, _: packet.protocol is TCP and packet.sender is pair.publisher.host)
+    pair.subscriber.host.reset_connections()
+    await until(lambda: source.session.resumes_from, interval=0.001)
+    await asyncio.sleep(0.05)
+    pair.subscriber.call(reader.peer_exited, pair.publisher.node.uuid)
+    await asyncio.sleep(3)
+    assert subscription.missed == 0
