@@ -278,6 +278,8 @@ async def _call_at(
 ) -> socket.socket:
     async with asyncio.timeout(_CONNECT_TIMEOUT):
         sock = await connect(hub.address)
+    answer, clock = None, asyncio.get_running_loop().time
+    gives_up_at = clock() + ANSWER_TIMEOUT / 2
     try:
         if hub.uuid == callee:
             notified()  # A stopped hub confirms nothing, but its kernel has accepted the connection.
@@ -291,6 +293,8 @@ async def _call_at(
     except BaseException as error:
         sock.close()
         if isinstance(error, EOFError):
+            if answer is None and clock() < gives_up_at:
+                raise ConnectionResetError("the hub has ended") from None
             raise ConnectionAbortedError("it does not answer the hub") from None
         raise
     return sock

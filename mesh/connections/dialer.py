@@ -80,12 +80,14 @@ class Dialer:
             async with asyncio.timeout(timeout):
                 return await answered, None
 
-    async def is_at_hub(self, uuid: UUID, *, asks_peers: bool) -> bool:
-        """Whether a node is registered at a hub, even if it does not answer now."""
+    async def is_at_hub(self, uuid: UUID, *, asks_peers: bool, timeout: float | None = None) -> bool:
+        """Whether a node is registered at a hub, even if it does not answer now. `timeout` applies only to the hubs."""
         if (client := self.driver.relays) is None:
             return False
+        others = self._hubs_among_peers() if asks_peers else ()
         try:
-            sock, _ = await client.call(uuid, Target.MAILBOX, self._hubs_among_peers() if asks_peers else ())
+            async with asyncio.timeout(timeout) as limit:
+                sock, _ = await client.call(uuid, Target.MAILBOX, others, partial(_lift, limit))
         except OSError as error:
             return isinstance(error, ConnectionAbortedError)
         sock.close()
@@ -116,7 +118,9 @@ class Dialer:
         if (plan := self._dialing.plan_probe(record)).at_port:
             found, plan = await at_port(), self._dialing.plan_probe(record)
             asks_hubs = found is Evidence.REFUSED and plan.asks_hubs
-            if asks_hubs and await self.is_at_hub(uuid, asks_peers=plan.asks_peers):
+            if asks_hubs and await self.is_at_hub(
+                uuid, asks_peers=plan.asks_peers, timeout=self._dialing.lookup_timeout()
+            ):
                 self._dialing.found_at_hub(record)
                 return Evidence.ACCEPTS
             return found
@@ -160,6 +164,11 @@ class Dialer:
         finally:
             abandon(asking)
         return Evidence.SILENT
+
+
+def _lift(limit: asyncio.Timeout) -> None:
+    with suppress(RuntimeError):  # It has just ended.
+        limit.reschedule(None)
 
 
 class _PeerTransport:

@@ -24,6 +24,7 @@ from .table import PeerTable
 _HEAD_START = 0.3      # that the more promising route gets before the other one is tried, too
 _SHORT_LIVED = 5.0     # within which a direct connection that ends may have led to another machine with that address
 _OWNER_TIMEOUT = 1.0   # for a port to say whose it is, plus two round trips
+_LOOKUP_TIMEOUT = 0.5  # for a hub to say that it knows a peer whose port is closed, plus four round trips
 _REACHED_WITHIN = 1.2  # within which a node is usually reached after it was announced
 _RELAYED_WITHIN = 2.5  # likewise through hubs. Commands wait less, because hubs may list exited ones for a minute
 # fmt: on
@@ -133,6 +134,11 @@ class Dialing:
         is_silent = (record.health.is_on_ring and is_pinged_directly) or bool(record.silence.reporters)
         # Any other peer was met through this node's own hubs, and a partition can make dozens of them suspect.
         return ProbePlan(at_port=False, asks_peers=record.is_connected or is_client, is_silent=is_silent)
+
+    def lookup_timeout(self) -> float:
+        """Return how long a closed port may await the word of the hubs, which may be stopped or out of reach."""
+        hubs = (record for record in self._table.peers.values() if HEADER_HUB in record.headers)
+        return _LOOKUP_TIMEOUT + 4 * max((hub.path.rtt for hub in hubs), default=0.0)
 
     def found_at_hub(self, record: PeerRecord) -> None:
         """Handle a peer whose port is closed although a hub knows it. A firewall may have begun to reject this node."""

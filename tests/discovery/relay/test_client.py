@@ -128,6 +128,14 @@ async def test_a_registered_callee_that_does_not_answer_is_still_present(network
     assert rings
 
 
+async def test_a_hub_that_ends_during_a_call_does_not_vouch_for_the_callee(network):
+    caller = network.join(1, is_open=True)
+    with ExitStack() as stack:
+        network.port.accept = lambda sock: stack.enter_context(sock).shutdown(socket.SHUT_WR)
+        with pytest.raises(ConnectionRefusedError):
+            await caller.call(UUID(int=2), Target.MAILBOX)
+
+
 async def test_a_hub_whose_nonce_is_unknown_states_it(network):
     caller, _ = network.join(1, is_open=False), network.join(2, is_open=False)
     caller.hubs.clear()
