@@ -486,13 +486,13 @@ class Announcer:
             known.is_off_link = True
         if known.is_at(place):
             known.seen_at = now
-            if is_proven or place.relay is not None:
+            if is_proven if place.relay is None else now > known.moved_at + _MOVED:
                 self._reroute(known, place)
-            elif known.is_off_link and place.port != known.place.port and notice.flags & WANTS_REPLY:
+            elif known.is_off_link and place.port not in (0, known.place.port) and notice.flags & WANTS_REPLY:
                 self._ask_for_proof(known, notice, place, now)  # Its NAT has assigned another port.
         elif place.relay is None and may_move and notice.kind == wire.KIND_ADVERTISEMENT:
             if is_proven:
-                known.seen_at = now
+                known.seen_at = known.moved_at = now
                 self._reroute(known, place)
                 self.listener.moved(notice.uuid, wire.decode_advertisement(notice.content), place)
             else:

@@ -109,7 +109,7 @@ class PeerExchange:
         self._unregistered = dict.fromkeys(self._peers, 0.0) | self._unregistered
         source.reporter.is_missing = lambda uuid: uuid not in self._peers
         self._timer.set(asyncio.get_running_loop().time() + _REGISTRATION_GRACE)
-        if not is_on_link and (announcer := self._announcement.announcer) is not None:
+        if (announcer := self._announcement.announcer) is not None:
             self._members = self._members or MemberQueries(self._table, announcer, self._sighted)
             source.hubs.on_disconnect = self._start_member_queries
             self._start_member_queries()

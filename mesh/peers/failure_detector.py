@@ -36,6 +36,7 @@ from .mass_failure import MassFailure
 from .ping_schedule import (
     PING_AFTER,
     RETRY,
+    SLOW_RTT,
     SUSPECT_AFTER,
     OwnIntervals,
     PingSchedule,
@@ -209,7 +210,8 @@ class FailureDetector:
             return
         self._peers.departures.answered(record)
         if record.silence.pings and not record.is_evasive and not record.is_connected:
-            self._rtt.answered(record.health.pinged_at, now)
+            # A distant peer has longer timeouts of its own, and must not prolong those of the others.
+            self._rtt.answered(health.pinged_at + record.path.rtt * (record.path.rtt > SLOW_RTT), now)
         if record.silence.reporters:
             self._mass_failure.refuted(now)
         record.silence = Silence()
@@ -283,9 +285,7 @@ class FailureDetector:
         else:
             since = now - PING_AFTER * self.schedule.interval(record)
             record.health.awaited_since = record.health.silent_since = max(record.health.silent_since, since)
-            record.health.needs_ping = (
-                True  # It may have been heard a moment ago, and the verdict needs pings.
-            )
+            record.health.needs_ping = True  # It may just have been heard, and a verdict needs pings.
             self._suspect(record, now)
 
     def hung_up(self, record: PeerRecord, now: float) -> None:

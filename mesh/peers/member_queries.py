@@ -7,6 +7,7 @@ the sender to them, because NAT may let only one of the two make contact. A refe
 from __future__ import annotations
 
 import logging
+from ipaddress import ip_address
 from itertools import count, islice
 from uuid import UUID
 
@@ -95,10 +96,13 @@ class MemberQueries:
         is_news = notice.uuid in self._table and uuid not in self._table and uuid != self._table.own
         if is_news and _is_routable(endpoint) and self._receive_limit.take(now):
             _log.debug("%s: referred by %s at %s", uuid, notice.uuid, endpoint)
+            self._table.retries.find.add(uuid, now)  # No tuple will report it again if this attempt fails.
             self._sink(Sighting(uuid, "gossip", endpoint, key))
 
 
 def _is_routable(endpoint: str) -> bool:
     """Whether an endpoint has a numeric address that means the same on every machine."""
-    is_loopback = endpoint.startswith(("tcp://127.", "tcp://[::1]"))
-    return not is_loopback and udp_place(endpoint) is not None and is_reachable(endpoint)
+    if (place := udp_place(endpoint)) is None or not is_reachable(endpoint):
+        return False
+    address = getattr(ip_address(place.host), "ipv4_mapped", None) or ip_address(place.host)
+    return not (address.is_loopback or address.is_link_local)

@@ -99,7 +99,7 @@ class Membership(AnnouncementListener):
 
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`; infinite for never."""
-        due, forwarding = min(self._detector.wake_at, self.finder.next_timeout()), self.finder.forwarding
+        due, forwarding = min(self._detector.wake_at, self.finder.next_timeout()), self.forwarding
         return due if forwarding is None else min(due, forwarding.wake_at)
 
     def handle_timeout(self, now: float) -> None:
@@ -200,9 +200,16 @@ class Membership(AnnouncementListener):
         elif partial:
             self._host.greet(where)
         else:
-            if hub is None and record is None:
-                former = table.record_at(address.endpoint(advertisement.port))
-                table.departures.replace(former, unless_up=True, is_proven=True)
+            if (
+                hub is None
+                and record is None
+                and (former := table.record_at(place.endpoint(advertisement.port)))
+            ):
+                # A machine and its containers share an address and may share a port, but never a source port.
+                source = self.announcer.direct_place(former.uuid)
+                table.departures.replace(
+                    former, unless_up=True, is_proven=(source or place).port == place.port
+                )
             is_reached = hub is None and not place.is_remote and self._host.is_local(address.host)
             record = table.met(uuid, advertisement, address, now, where.via, is_reached=is_reached)
             is_pending = not record.is_ready

@@ -273,3 +273,14 @@ async def test_members_monitor_each_other_if_their_seed_belongs_to_another_mesh(
     assert len(connections(hosts[0])) > 1
     victim.driver.program.kill()
     await observer.wait_event("Exited", name="robot")
+
+
+async def test_a_router_and_a_member_behind_it_may_use_the_same_ports(remote, lan, options):
+    server, laptop, _ = two_sites(lan)
+    ports = "ports=26700-26701"
+    seed, router = await meet(remote, server, [server._lan["gate1"]], options, [ports])
+    inner = await remote("inner", laptop, *options, f"seeds={server.address}", ports)
+    assert (await seed.driver.events.get())["event"] == "Entered"
+    await inner.wait_alive("seed", "m0")
+    await router.wait_alive("seed", "inner")
+    await talk([seed, router, inner])

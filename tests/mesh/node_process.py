@@ -289,7 +289,7 @@ def main() -> None:
             options["trust"] = Pinned(*value.split(","))
         elif key == "etcd":
             options[key] = EtcdStore((value,))
-        elif key in ("mesh", "gossip_bind"):
+        elif key in ("mesh", "gossip_bind", "ports"):
             options[key] = value
         elif key in ("seeds", "gossip_connect", "discover"):
             options[key] = [word for word in value.split(",") if word]

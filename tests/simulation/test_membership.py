@@ -329,6 +329,30 @@ async def test_random_faults_remove_only_unreachable_peers_and_the_mesh_heals(wo
 # -- a dead peer exits in time
 
 
+@pytest.mark.parametrize("seed_is", ["stopped", "out of reach"])
+@simulated
+async def test_a_killed_peer_exits_in_time_although_the_seed_does_not_answer(world, seed_is):
+    mesh = await Mesh(world, "routed").start(3)
+    await mesh.call_each_other()
+    if seed_is == "stopped":
+        mesh.seeds[0].stop()
+    else:
+        world.cut(mesh.members[0].host, mesh.seed_hosts)
+    await asyncio.sleep(30)
+    mesh.members[2].kill()
+    await mesh.loses(mesh.members[2], 2.0)
+
+
+@simulated
+async def test_the_paths_of_a_distant_member_become_direct(world):
+    mesh = await Mesh(world, "routed").start(3)
+    far = world.host("far", mesh.new_link())
+    world.delay(0.35, lambda packet, host: far in (host, packet.sender))
+    distant = await mesh.add(far)
+    await asyncio.sleep(45)
+    assert [peer.path for peer in distant.node.peers()] == ["udp/direct"] * 4
+
+
 @simulated
 async def test_the_centre_of_a_star_notices_each_failure(world):
     devices = []

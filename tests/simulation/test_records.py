@@ -144,6 +144,31 @@ async def test_a_newcomer_meets_the_neighbour_of_a_gateway_that_has_lost_its_see
 
 
 @simulated
+async def test_a_newcomer_without_seeds_meets_a_member_that_has_lost_its_seed(world):
+    mesh, lan = await Mesh(world, "routed").start(1), world.link(nat=True)
+    await mesh.add(world.host("gateway", lan), gossip_connect=(), seeds="seed0")
+    await asyncio.sleep(10)
+    world.cut(mesh.members[0].host, mesh.seed_hosts)
+    await asyncio.sleep(90)
+    await mesh.add(world.host("new", lan), gossip_connect=(), discover=MEDIA)
+    await mesh.heals()
+
+
+@pytest.mark.parametrize("outage", [14, 25])
+@simulated
+async def test_a_referred_member_is_tried_again(world, outage):
+    mesh, host = await Mesh(world, "routed").start(1), world.host("new", world.link(routed=True))
+    member = await mesh.add(world.host("member", world.link(nat=True)))
+    await asyncio.sleep(10)
+    world.cut(member.host, mesh.seed_hosts)
+    await asyncio.sleep(70)
+    with world.cut(host, member.host):
+        await mesh.add(host)
+        await asyncio.sleep(outage)
+    await mesh.heals()
+
+
+@simulated
 async def test_member_queries_go_on_only_while_no_seed_is_connected(world, sent):
     mesh = await Mesh(world, "nat").start(3)
     await mesh.add(world.host("public", world.link(routed=True)))
