@@ -5,8 +5,9 @@ python -m tests.simulation.fan_out 137 -v      one seed, with its scenario and t
 
 On an overloaded link, chance decides which connection gets ahead and which messages `latest` skips, so that two runs
 with TCP can differ by more than the rule allows. A result therefore counts as worse only if it is worse than in each of
-eight controls, which differ in nothing but their random numbers, for each subscriber with the same traits. `--tcp`
-tests one more such run instead of multicast.
+eight controls, which differ in nothing but their random numbers. Subscribers with the same traits are interchangeable,
+so they are compared by rank: the best with the best of a control, and so on. `--tcp` tests one more such run instead of
+multicast.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ import sys
 import time
 from bisect import bisect_left
 from dataclasses import dataclass, field, replace
-from math import inf
+from math import ceil, inf
+from operator import attrgetter, methodcaller
 
 import covey
 from tests.simulation import World
@@ -334,18 +336,6 @@ async def _compute(seconds):
     await asyncio.sleep(0)
 
 
-def lateness(controls, tested):
-    """Return the most seconds by which a message, or a newer one of its topic, arrived later than in all controls."""
-    return max(
-        (
-            tested.arrival(topic, number) - max(control.latest_arrival(topic, number) for control in controls)
-            for topic, numbers in controls[0].numbers.items()
-            for number in range(numbers[0], numbers[-1] + 1)
-        ),
-        default=0.0,
-    )
-
-
 def _fewest_updates(times, delay):
     """Return how many of a control's updates `latest` must get. A permitted delay excuses at most half of them."""
     delayed = max((bisect_left(times, at + delay) - index for index, at in enumerate(times)), default=0)
@@ -374,34 +364,54 @@ def _reseeded(scenario, index):
 
 def _faults(scenario, controls, tested):
     faults = []
-    for index, (traits, after) in enumerate(zip(scenario.subscribers, tested.outcomes, strict=True)):
-        twins = [other for other, its_traits in enumerate(scenario.subscribers) if its_traits == traits]
-        before = [control.outcomes[twin] for control in controls for twin in twins]
-        faults += [f"s{index} {fault}" for fault in _faults_of(traits, scenario.streams, before, after)]
-    return faults
+    for traits in dict.fromkeys(scenario.subscribers):
+        twins = [index for index, its_traits in enumerate(scenario.subscribers) if its_traits == traits]
+        before = [[control.outcomes[twin] for twin in twins] for control in controls]
+        after = {f"s{twin}": tested.outcomes[twin] for twin in twins}
+        faults += _faults_of(traits, scenario.streams, before, after)
+    return sorted(faults)
 
 
 def _faults_of(traits, streams, before, after):
-    missed, received = max(one.missed for one in before), min(one.received for one in before)
-    if any(numbers != sorted(set(numbers)) for numbers in after.numbers.values()):
-        yield "got messages twice or out of order"
-    if after.missed > missed:
-        yield f"missed {after.missed} messages instead of {missed}"
-    has_gaps = any(numbers[-1] - numbers[0] >= len(numbers) for numbers in after.numbers.values())
-    if has_gaps and not (traits.latest or after.missed):
-        yield "lacks messages that it was not told about"
+    """Compare subscribers with the same traits: their outcomes in each control, and by name in the tested run."""
+
+    def by_rank(figure, limit, loosest):
+        """Yield each subscriber's name and figure, and the loosest limit that a control sets for its rank."""
+        limits = map(loosest, zip(*(sorted(map(limit, twins)) for twins in before), strict=True))
+        for name, bound in zip(sorted(after, key=lambda name: figure(after[name])), limits, strict=True):
+            yield name, figure(after[name]), bound
+
+    def count(one):
+        return len(one.updates(streams)) if traits.latest else one.received
+
+    def fewest(one):
+        if traits.latest:
+            return _fewest_updates(one.updates(streams), delay)
+        return one.received if traits.joins_at < 0 else _by_chance(one.received)
+
     delay = MAX_DELAY_AFTER_CUT if traits.cut else MAX_DELAY
-    if traits.latest:
-        has_enough = len(after.updates(streams)) >= min(
-            _fewest_updates(one.updates(streams), delay) for one in before
-        )
-    else:
-        has_enough = after.received >= (received if traits.joins_at < 0 else _by_chance(received))
-    if not has_enough:
-        yield f"received {after.received} messages instead of {received}"
-    # A subscriber that computes looks for messages only now and then, and the two runs are not in phase.
-    if (late := lateness(before, after)) > delay + traits.work:
-        yield f"got a message {late:.2f} s later"
+    for name, one in after.items():
+        if any(numbers != sorted(set(numbers)) for numbers in one.numbers.values()):
+            yield f"{name} got messages twice or out of order"
+        has_gaps = any(numbers[-1] - numbers[0] >= len(numbers) for numbers in one.numbers.values())
+        if has_gaps and not (traits.latest or one.missed):
+            yield f"{name} lacks messages that it was not told about"
+    for name, missed, most in by_rank(attrgetter("missed"), attrgetter("missed"), max):
+        if missed > most:
+            yield f"{name} missed {missed} messages instead of {most}"
+    for name, received, least in by_rank(count, fewest, min):
+        if received < least:
+            yield f"{name} received {received} messages instead of at least {ceil(least)}"
+    lateness = dict.fromkeys(after, (0.0, "", 0))
+    for topic, numbers in before[0][0].numbers.items():
+        for number in range(numbers[0], numbers[-1] + 1):
+            arrival, limit = (methodcaller(method, topic, number) for method in ("arrival", "latest_arrival"))
+            for name, arrived, due in by_rank(arrival, limit, max):
+                lateness[name] = max(lateness[name], (arrived - due, topic, number))
+    for name, (late, topic, number) in lateness.items():
+        # A subscriber that computes looks for messages only now and then, and the two runs are not in phase.
+        if late > delay + traits.work:
+            yield f"{name} got message {number} of {topic} {late:.2f} s later"
 
 
 def _log_virtual_time():
