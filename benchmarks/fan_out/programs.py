@@ -39,7 +39,7 @@ class Covey:
 
     def __init__(self, **options: Any) -> None:
         # Otherwise all nodes would import these on the same two cores, just as the first load begins.
-        for name in (*preload.CONNECTING, *preload.PROTECTED, *preload.BULK_CIPHERS):
+        for name in (*preload.CONNECTING, *preload.PROTECTED, *preload.BULK_CIPHERS, *preload.MDNS):
             importlib.import_module(name)
         self._node = partial(covey.Node, secret=covey.Secret.generate(), **options)
 

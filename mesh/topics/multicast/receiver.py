@@ -12,10 +12,7 @@ from __future__ import annotations
 import struct
 import sys
 from collections import deque
-from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
-from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from covey.errors import ProtocolError
@@ -61,12 +58,6 @@ class _Epoch(NamedTuple):
     def open(self, number: int, record: bytes) -> bytes | memoryview | None:
         content = memoryview(record)[EPOCH_SIZE:]
         return content if self.opener is None else self.opener.open(number, content)
-
-
-@lru_cache(128)
-def _pieces_of(size: int, count: int) -> Callable[[memoryview], tuple[memoryview, ...]]:
-    """Return a function that extracts the pieces of `count` datagrams, which must be at least two."""
-    return itemgetter(*[slice(at + _HEADER, at + size) for at in range(0, count * size, size)])
 
 
 class FeedReceiver:
@@ -262,7 +253,7 @@ class FeedReceiver:
         self._next = self._heard = end = number + 1
         if flags & ASK:
             self._ask(end)
-        self._records.append((first, end, b"".join(_pieces_of(size, full + 1)(memoryview(data)))))
+        self._records.append((first, end, b"".join(wire.slicer(size, full + 1, _HEADER)(memoryview(data)))))
         self._open_records()
         return True
 

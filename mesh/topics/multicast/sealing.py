@@ -3,12 +3,15 @@
 ::
 
     sealed  ciphertext tag(16) proof
-    keys    cipher(1) tags(1) slot(1) shared key(32) proof key(32)
+    keys    cipher(1) tags(1) slot(1) shared key(32) proof key(32) [tags(1) slot(1) digest key(32)]
 
 All members have the shared key, so any of them could forge the tag. The proof authenticates the publisher. In a small
 feed it is a list of 8-byte MACs, each under a key that only one member has. That is a hundred times faster to check
 than a signature. Short MACs suffice because a member leaves the feed, and discards the key, on the first invalid MAC.
 In a larger feed the list would outweigh small messages, so the proof is an Ed25519 signature.
+
+A MAC of a large record costs the publisher as much as encrypting a copy. If the keys have the optional part, such a
+record has MACs of its digest instead, which also spare the members of a larger feed the signature.
 """
 
 from __future__ import annotations
@@ -20,24 +23,37 @@ from struct import Struct
 from typing import Final, cast
 
 from covey.errors import OptionError, ProtocolError
-from covey.security.noise.ciphers import aead_by_code, fast_cipher, suite_by_names, tag_errors
+from covey.security.noise.ciphers import Aead, aead_by_code, fast_cipher, suite_by_names, tag_errors
 from covey.security.trust.signing import SIGNATURE_SIZE, Signer, is_signed
 
 MAX_MACS: Final = 16
 """Maximum number of members for which per-member MACs are used."""
+_DIGEST_MEMBERS: Final = range(6, 65)
+"""The sizes of feeds that use MACs of digests. Fewer MACs are cheaper than a digest, and more take too many bytes."""
+LARGE_RECORD: Final = 16 << 10
+"""The bytes of ciphertext and tag from which they do so."""
 _TAG_SIZE, _MAC_SIZE, _KEY_SIZE = 16, 8, 32
-_KEYS = Struct("!BBB32s32s")
+_KEYS, _DIGEST_KEYS = Struct("!BBB32s32s"), Struct("!BB32s")
 _NONCE = Struct("!IQ")
 _RECORD, _HEARTBEAT = 0, 1
 """The first field of a nonce, which keeps the two kinds apart."""
 _PURPOSE: Final = "feed record"
 
 
+def _macs(keys: list[Aead], nonce: bytes, data: bytes) -> bytes:
+    return b"".join([key.encrypt(nonce, b"", data)[:_MAC_SIZE] for key in keys])
+
+
+def _has_mac(key: Aead, slot: int, nonce: bytes, data: bytes | memoryview, proof: bytes) -> bool:
+    expected = key.encrypt(nonce, b"", cast("bytes", data))[:_MAC_SIZE]
+    return compare_digest(expected, proof[_MAC_SIZE * slot : _MAC_SIZE * (slot + 1)])
+
+
 class Sealer:
     """The publisher's keys for one feed. Call `rotate` before the first record.
 
     Attributes:
-        overhead: the bytes that `seal` adds in the current epoch.
+        overhead: the most bytes that `seal` adds in the current epoch.
     """
 
     def __init__(self, random_bytes: Callable[[int], bytes]) -> None:
@@ -45,23 +61,34 @@ class Sealer:
         self._cipher = suite_by_names(fast_cipher(), "SHA256").cipher
         self.overhead = 0
 
-    def rotate(self, members: int) -> list[bytes]:
-        """Start an epoch with new keys, and return the keys for each member."""
+    def rotate(self, members: int, *, allows_digests: bool = False) -> list[bytes]:
+        """Start an epoch with new keys, and return each member's. With `allows_digests`, all know digest keys."""
         shared = self._random_bytes(_KEY_SIZE)
         self._aead = self._cipher.aead(shared)
-        own = [self._random_bytes(_KEY_SIZE) for _ in range(members if members <= MAX_MACS else 0)]
-        self._macs = [self._cipher.aead(key).encrypt for key in own]
+        own = self._new_keys(members if members <= MAX_MACS else 0)
+        for_digests = self._new_keys(members if allows_digests and members in _DIGEST_MEMBERS else 0)
+        self._mac_keys = [*map(self._cipher.aead, own)]
+        self._digest_keys = [*map(self._cipher.aead, for_digests)]
         self._signer = None if own else Signer(self._random_bytes(_KEY_SIZE))
-        self.overhead = _TAG_SIZE + (_MAC_SIZE * len(own) or SIGNATURE_SIZE)
+        self.overhead = _TAG_SIZE + (_MAC_SIZE * len(own or for_digests) or SIGNATURE_SIZE)
         head = self._cipher.code, len(own)
-        if self._signer is not None:
-            return [_KEYS.pack(*head, 0, shared, self._signer.public_bytes)] * members
-        return [_KEYS.pack(*head, slot, shared, key) for slot, key in enumerate(own)]
+        if self._signer is None:
+            keys = [_KEYS.pack(*head, slot, shared, key) for slot, key in enumerate(own)]
+        else:
+            keys = [_KEYS.pack(*head, 0, shared, self._signer.public_bytes)] * members
+        for slot, key in enumerate(for_digests):
+            keys[slot] += _DIGEST_KEYS.pack(members, slot, key)
+        return keys
+
+    def _new_keys(self, count: int) -> list[bytes]:
+        return [self._random_bytes(_KEY_SIZE) for _ in range(count)]
 
     def seal(self, number: int, content: bytes) -> bytes:
         """Seal the content of the record whose first datagram has this number."""
         nonce = _NONCE.pack(_RECORD, number)
         sealed = self._aead.encrypt(nonce, content, None)
+        if self._digest_keys and len(sealed) >= LARGE_RECORD:
+            return sealed + _macs(self._digest_keys, nonce, sha256(sealed).digest())
         return sealed + self._prove(nonce, sealed)
 
     def prove_count(self, published: int) -> bytes:
@@ -70,7 +97,7 @@ class Sealer:
 
     def _prove(self, nonce: bytes, data: bytes) -> bytes:
         if self._signer is None:
-            return b"".join([mac(nonce, b"", data)[:_MAC_SIZE] for mac in self._macs])
+            return _macs(self._mac_keys, nonce, data)
         return self._signer.sign(_PURPOSE, nonce + sha256(data).digest())
 
 
@@ -78,18 +105,28 @@ class Opener:
     """One member's keys for one epoch. Raises ProtocolError or struct.error if they are invalid."""
 
     def __init__(self, keys: bytes) -> None:
-        code, macs, slot, shared, self._proof_key = _KEYS.unpack(keys)
+        code, macs, self._slot, shared, self._proof_key = _KEYS.unpack_from(keys)
+        optional = keys[_KEYS.size :] or bytes(_DIGEST_KEYS.size)
+        self._digest_macs, self._digest_slot, digest_key = _DIGEST_KEYS.unpack(optional)
         try:
             self._aead = aead_by_code(code, shared)
-            self._mac = aead_by_code(code, self._proof_key).encrypt if macs else None
+            self._mac_key = aead_by_code(code, self._proof_key) if macs else None
+            self._digest_key = aead_by_code(code, digest_key) if self._digest_macs else None
         except OptionError as error:
             raise ProtocolError(f"a feed has an unknown cipher: {error}") from error
-        self._proof_size, self._slot = _MAC_SIZE * macs or SIGNATURE_SIZE, _MAC_SIZE * slot
+        self._proof_size = _MAC_SIZE * macs or SIGNATURE_SIZE
 
     def open(self, number: int, record: memoryview) -> bytes | None:
         """Return the content of a record, or None if the publisher did not send it."""
         end, nonce = len(record) - self._proof_size, _NONCE.pack(_RECORD, number)
-        if end < _TAG_SIZE or not self._is_proven(nonce, record[:end], bytes(record[end:])):
+        # The proof of a large record is never the shorter one, so the total size tells the two kinds apart.
+        if self._digest_key is not None and end >= LARGE_RECORD:
+            end = len(record) - _MAC_SIZE * self._digest_macs
+            digest, proof = sha256(record[:end]).digest(), bytes(record[end:])
+            is_proven = _has_mac(self._digest_key, self._digest_slot, nonce, digest, proof)
+        else:
+            is_proven = end >= _TAG_SIZE and self._is_proven(nonce, record[:end], bytes(record[end:]))
+        if not is_proven:
             return None
         try:
             return self._aead.decrypt(nonce, record[:end], None)
@@ -101,7 +138,6 @@ class Opener:
         return self._is_proven(_NONCE.pack(_HEARTBEAT, published), b"", proof)
 
     def _is_proven(self, nonce: bytes, data: bytes | memoryview, proof: bytes) -> bool:
-        if self._mac is None:
+        if self._mac_key is None:
             return is_signed(self._proof_key, proof, _PURPOSE, nonce + sha256(data).digest())
-        expected = self._mac(nonce, b"", cast("bytes", data))[:_MAC_SIZE]
-        return compare_digest(expected, proof[self._slot : self._slot + _MAC_SIZE])
+        return _has_mac(self._mac_key, self._slot, nonce, data, proof)

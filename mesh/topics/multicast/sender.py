@@ -12,7 +12,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain
+from itertools import chain, repeat
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -110,6 +110,8 @@ class FeedSender:
         They differ, and no member is more than `MAX_AHEAD` datagrams behind, which bounds their number."""
         self._full: set[Member] = set()
         """The members whose reports the next record is waiting for."""
+        self._wanted_end = 0
+        """The limit that they must reach."""
         self._epoch = bytes(EPOCH_SIZE)
         self._next = self._announced = self._sent_at_tick = self._burst_start = 1
         """Datagram numbers: the next one to send, and its value at the last heartbeat, the last tick, and the start of
@@ -178,18 +180,19 @@ class FeedSender:
         Acknowledged records are released later, once per round of reports. If `is_link_busy`, datagrams also wait in
         the publisher's own interface, so a member's delay is counted from the fastest one's report.
         """
-        had_joined = member.has_joined
-        age = self._lag_at(report.heard) if is_link_busy else self._age_of(report.heard - 1)
+        had_joined, lag = member.has_joined, self._lag_at(report.heard)
+        age = lag if is_link_busy else self._age_of(report.heard - 1)
         for begin, end in member.handle_report(report, self._next, age):
             self._repair(member, begin, end)
         self._wants_probe |= not (had_joined or member.is_reached)
         self._has_new_reports = True
         if member.is_started and member.failure is None and report.heard and report.status is Status.OK:
-            # A repair has to wait in the same queue again.
-            member.check_lag(self._lag_at(member.heard) * (2 if report.gaps else 1))
+            if lag:
+                # A repair has to wait in the same queue again.
+                member.check_lag(self._lag_at(member.heard) * (2 if report.gaps else 1))
             if not self._first_heard or self._first_heard[-1][0] < report.heard:
                 self._first_heard.append((report.heard, self._ticks))
-        if member not in self._full or member.limit < self._record_end:
+        if member not in self._full or member.limit < self._wanted_end:
             return False
         self._full.remove(member)
         return not self._full
@@ -281,7 +284,7 @@ class FeedSender:
     @property
     def is_at_rest(self) -> bool:
         """Whether the latest report cannot have made a datagram due: there is none, or other reports are missing."""
-        return not self._wants_probe and (not self.queue or bool(self._full))
+        return not self._wants_probe and (bool(self._full) or not self.queue)
 
     # -- datagrams
 
@@ -293,9 +296,8 @@ class FeedSender:
             self._wants_probe = False
             return DATAGRAM.pack(self.feed, self._next, PROBE).ljust(self.size, b"\0")
         if self._wants_heartbeat and self._announced < self._ack_mark:
-            return (
-                self._heartbeat()
-            )  # On a full link, data would put off this request for reports indefinitely.
+            # On a full link, data would put off this request for reports indefinitely.
+            return self._heartbeat()
         if self.queue and has_room:
             if self._next >= self._key_end or (
                 self._waiting and self._waiting[0].first_frame == self.queue.taken
@@ -303,7 +305,7 @@ class FeedSender:
                 self._start_epoch()
             if (end := self._record_end) <= self._limit:
                 return self._next_record(end - self._next)
-            self._full = self._members_without_room()
+            self._full, self._wanted_end = self._members_without_room(), end
             for member in self._full:
                 member.was_full = True
             # If this process is killed now, members know how many messages they are missing.
@@ -344,7 +346,10 @@ class FeedSender:
         self._epoch = ((int.from_bytes(self._epoch) + 1) & 0xFFFF).to_bytes(EPOCH_SIZE)
         self._key_end, self._key_ticks = self._next + _KEY_DATAGRAMS, self._ticks + _KEY_TICKS
         head = wire.KEY.pack(Kind.KEY, self._epoch, self._next, self.queue.completed)
-        keys = [b""] * len(started) if self._sealer is None else self._sealer.rotate(len(started))
+        keys = [b""] * len(started)
+        if self._sealer is not None:
+            allows_digests = all(member.knows_digests for member in started)
+            keys = self._sealer.rotate(len(started), allows_digests=allows_digests)
         for member, member_keys in zip(started, keys, strict=True):
             self._send_urgent(member, head + member_keys)
         self._release()
@@ -463,11 +468,10 @@ def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) ->
     pack = DATAGRAM.pack
     if len(record) <= piece:
         return pack(feed, first, FIRST | last_flags) + record
-    view, last = memoryview(record), (len(record) - 1) // piece
-    parts: list[bytes | memoryview] = [pack(feed, first, FIRST), view[:piece]]
-    for index in range(1, last):
-        parts += pack(feed, first + index, 0), view[index * piece : (index + 1) * piece]
-    parts += pack(feed, first + last, last_flags), view[last * piece :]
+    count = -(-len(record) // piece)
+    parts: list[bytes | memoryview] = [b""] * (2 * count)
+    parts[::2] = map(pack, repeat(feed), range(first, first + count), (FIRST, *bytes(count - 2), last_flags))
+    parts[1::2] = wire.slicer(piece, count)(memoryview(record))
     return b"".join(parts)
 
 

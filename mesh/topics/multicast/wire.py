@@ -35,7 +35,9 @@ from __future__ import annotations
 
 import enum
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+from operator import itemgetter
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -85,6 +87,9 @@ class Status(enum.IntEnum):
     OVERFLOW = 4
 
 
+_STATUSES: Final = {int(status): status for status in Status}
+
+
 class Report(NamedTuple):
     """A REPORT frame.
 
@@ -110,8 +115,14 @@ class Report(NamedTuple):
     def decode(cls, frame: bytes) -> Report:
         """Decode a frame. Raises struct.error if it is malformed. An unknown status means that the member leaves."""
         _, member, status, received, heard, window = _REPORT.unpack_from(frame)
-        status = Status(status) if status <= Status.OVERFLOW else Status.CANNOT_JOIN
-        return cls(member, status, received, heard, window, [*_GAP.iter_unpack(frame[_REPORT.size :])])
+        gaps = [*_GAP.iter_unpack(frame[_REPORT.size :])] if len(frame) > _REPORT.size else []
+        return cls(member, _STATUSES.get(status, Status.CANNOT_JOIN), received, heard, window, gaps)
+
+
+@lru_cache(256)
+def slicer(size: int, count: int, skip: int = 0) -> Callable[[memoryview], tuple[memoryview, ...]]:
+    """Return a function that cuts out two or more parts of `size` bytes, each without its first `skip` bytes."""
+    return itemgetter(*[slice(at + skip, at + size) for at in range(0, count * size, size)])
 
 
 def group_of(feed: int, family: int = 4) -> str:

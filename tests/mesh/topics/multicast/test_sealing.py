@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
+from hashlib import sha256
 
 import pytest
 
-from covey.mesh.topics.multicast.sealing import MAX_MACS, Opener, Sealer
+from covey.mesh.topics.multicast.sealing import LARGE_RECORD, MAX_MACS, Opener, Sealer
 from covey.security.noise.ciphers import aead_by_code
 from tests.mesh.topics.multicast.simulation import Simulation
 
@@ -46,6 +47,28 @@ def test_a_member_cannot_forge_the_count_in_a_heartbeat(members):
     tags = [aead_by_code(forger[0], key).encrypt(nonce, b"", None) for key in (forger[3:35], forger[35:])]
     for attempt in (sealer.prove_count(5), b"", *tags, *(tag[:8] * members for tag in tags)):
         assert not opener.is_count_proven(99, attempt)
+
+
+@pytest.mark.parametrize("members", [2, 6, MAX_MACS, MAX_MACS + 1, 64, 65])
+def test_records_of_all_sizes_open_where_digests_are_allowed(members):
+    sealer = Sealer(os.urandom)
+    opener = Opener(sealer.rotate(members, allows_digests=True)[-1])
+    for size in (1, LARGE_RECORD - 17, LARGE_RECORD - 16, 60_000):
+        record = sealer.seal(5, bytes(size))
+        assert len(record) <= size + sealer.overhead
+        assert (opener.open(5, record), opener.open(6, record)) == (bytes(size), None)
+
+
+@pytest.mark.parametrize("members", [6, 64])
+def test_a_member_cannot_forge_a_large_record_with_its_digest_key(members):
+    sealer = Sealer(os.urandom)
+    forger, *others = sealer.rotate(members, allows_digests=True)
+    genuine, nonce = sealer.seal(5, bytes(LARGE_RECORD)), (5).to_bytes(12)
+    sealed = aead_by_code(forger[0], forger[3:35]).encrypt(nonce, b"x" * LARGE_RECORD, None)
+    own = aead_by_code(forger[0], forger[-32:]).encrypt(nonce, b"", sha256(sealed).digest())[:8] * members
+    assert Opener(forger).open(5, sealed + own)
+    for attempt in (genuine[len(sealed) :], own):
+        assert {Opener(keys).open(5, sealed + attempt) for keys in others} == {None}
 
 
 def test_datagrams_contain_no_clear_text():
