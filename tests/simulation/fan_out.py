@@ -7,7 +7,8 @@ On an overloaded link, chance decides which connection gets ahead and which mess
 with TCP can differ by more than the rule allows. A result therefore counts as worse only if it is worse than in each of
 eight controls, which differ in nothing but their random numbers. Subscribers with the same traits are interchangeable,
 so they are compared by rank: the best with the best of a control, and so on. `--tcp` tests one more such run instead of
-multicast.
+multicast, and `--tcp 1.25` gives that run a faster uplink. If even this fails, the scenario's outcome depends on the
+phase in which `latest` skips messages.
 """
 
 from __future__ import annotations
@@ -347,9 +348,13 @@ def _by_chance(count):
     return 0.85 * count - 2
 
 
-def compare(scenario, *, multicast=True):
+def compare(scenario, *, tcp_speed=None):
     """Run a scenario both ways. Return the tested run, and how its subscribers did worse than in every control."""
-    tested, controls = run(scenario if multicast else _reseeded(scenario, -1), multicast=multicast), []
+    if tcp_speed is None:
+        tested = run(scenario, multicast=True)
+    else:
+        tested = run(replace(_reseeded(scenario, -1), uplink=scenario.uplink * tcp_speed), multicast=False)
+    controls = []
     for index in range(_MAX_CONTROLS):
         controls.append(run(_reseeded(scenario, index), multicast=False))
         if not (faults := _faults(scenario, controls, tested)):
@@ -432,7 +437,14 @@ def main():
     parser.add_argument(
         "-v", "--verbose", action="store_true", help="print the scenario and the publisher's log"
     )
-    parser.add_argument("--tcp", action="store_true", help="compare TCP with TCP, to test the comparison")
+    parser.add_argument(
+        "--tcp",
+        type=float,
+        nargs="?",
+        const=1.0,
+        metavar="SPEED",
+        help="compare TCP with TCP, to test the comparison",
+    )
     arguments, failed = parser.parse_args(), []
     if arguments.verbose:
         _log_virtual_time()
@@ -445,7 +457,7 @@ def main():
                 *scenario.subscribers,
                 sep="\n",
             )
-        tested, faults = compare(scenario, multicast=not arguments.tcp)
+        tested, faults = compare(scenario, tcp_speed=arguments.tcp)
         summary = f"{tested.copies:.2f} copies for {len(scenario.subscribers)} subscribers"
         print(f"{seed}: {summary}; {'; '.join(faults) or 'ok'}", flush=True)
         if faults:

@@ -34,7 +34,7 @@ def test_no_subscriber_does_worse_in_a_generated_scenario(seed):
 
 
 @pytest.mark.parametrize(
-    "seed", [305, 402, 423, 430, 674, 700, 6047, 20222, 20246, 40045, 40046, 91015, 91016]
+    "seed", [305, 402, 423, 430, 674, 700, 5251, 20222, 20246, 40045, 40046, 50156, 91015, 91016]
 )
 def test_no_subscriber_does_worse_in_a_scenario_that_has_failed_before(seed):
     assert not compare(generate(seed))[1]
@@ -49,6 +49,26 @@ def test_a_lossy_member_does_not_make_the_others_look_slow_on_a_full_link():
     viewers = [Subscriber(latest=True, is_root=True, loss=loss) for loss in (0.05, 0, 0, 0, 0, 0)]
     viewers.append(Subscriber(latest=True, multicast=False))
     assert check([Stream(size=30_000, interval=0.004, count=300)], viewers, uplink=20).members == 6
+
+
+def test_a_latest_subscriber_leaves_a_feed_whose_repairs_come_after_newer_messages(log):
+    viewers = [Subscriber(latest=True, loss=loss) for loss in (0.1, 0, 0, 0)]
+    assert check([Stream(size=8000, interval=0.02, count=100, computes=True)], viewers).members >= 3
+    assert "it loses too many datagrams" in log.text
+
+
+def test_a_latest_subscriber_enters_a_feed_only_when_multicast_has_reached_it(log):
+    log.set_level("DEBUG", "covey.mesh.topics.multicast")
+    viewers = [Subscriber(latest=True, cut=cut) for cut in ((-1, 99), None, None, None)]
+    check([Stream(size=150_000, interval=0.04, count=20)], viewers, uplink=20)
+    assert log.text.count("enters a feed") == 3
+
+
+def test_a_new_feed_keeps_its_group_while_its_members_have_backlogs(log):
+    streams = Stream(size=65_536, interval=0.1, count=10), Stream("t/b", 500_000, count=1)
+    slow = Subscriber(port=5)
+    run(Scenario(streams, (Subscriber("t/a"), slow, *[FAST] * 3), uplink=20), multicast=True)
+    assert "multicast does not reach it" not in log.text
 
 
 def test_a_slow_latest_subscriber_gets_no_outdated_frame_when_it_leaves_a_feed():

@@ -36,6 +36,8 @@ _PROMPT, _LIGHT_WINDOW = 2, 2 * MIN_WINDOW
 """The window grows if a report comes within this many ticks, and beyond this size only if the feed needed more. What is
 in flight when a member leaves crosses its port twice, so a slow port must not get a large window."""
 _CONGESTION_LOSS, _EXCESSIVE_LOSS, _MAX_LOSSY_ROUNDS = 0.1, 0.25, 3
+_MESSAGES_PER_SKIP, _TOLERATED_SKIPS = 50, 3
+"""Late repairs may cost a `latest` subscriber one in this many messages, and this many in a row."""
 
 
 class Failure(enum.Enum):
@@ -102,6 +104,8 @@ class Member:
         self._unheard_ticks = self._stalled_ticks = 0
         """Ticks for which `heard` and `received` have been overdue."""
         self._is_polled = self._has_lost = False
+        self._skips_until = 0
+        """The number of messages in the feed that would justify its skips so far."""
 
     @property
     def limit(self) -> int:
@@ -215,6 +219,12 @@ class Member:
         """Judge a report that shows less progress than the fastest member had made this many ticks ago."""
         if lag > (_MAX_HOLDING_LAG if self.holding >= _MAX_HOLDING_LAG else _MAX_LAG):
             self.fail(Failure.SLOW)
+
+    def note_skip(self, published: int) -> None:
+        """Note that a repair comes after a newer message, so that `latest` skips one of the `published` ones."""
+        self._skips_until = max(self._skips_until, published) + _MESSAGES_PER_SKIP
+        if self._skips_until > published + _TOLERATED_SKIPS * _MESSAGES_PER_SKIP:
+            self.fail(Failure.LOSSY)
 
     def fail(self, failure: Failure) -> None:
         """End the membership. That a member has heard no probe is the better reason, unless the link held that up."""

@@ -23,6 +23,8 @@ _MIN_CPU_RATE: Final = 50e6
 """Bytes per second. If sending took longer, the process was preempted, which would have delayed connections alike."""
 PAUSE: Final = 0.06
 """A feed that is waiting gets a turn more often than this, unless the event loop is blocked."""
+MAX_TIMER_DELAY: Final = 0.15
+"""A timer that is later than this shows that the program blocks its event loop."""
 _MINOR_SHARE, _SHARED_RESERVE = 0.5, 0.1
 """A feed with a smaller share of its link gives up this many seconds earlier, because the rest will be slow too."""
 _SHARE_MEMORY: Final = 0.5
@@ -56,16 +58,18 @@ class LinkShare:
     def reset(self) -> None:
         """Start again, because a feed that had no queue, or was held up, took less than it could get."""
         self.fraction, self.rivals, self.sampled_at = 1.0, 0.0, 0.0
-        self._flows: Mapping[object, Flow] = {}
+        self._totals: dict[object, int] = {}
         self._recent: dict[object, float] = {}
 
     def record(self, now: float, flows: Mapping[object, Flow], own: object) -> None:
         """Add a sample of all flows on the link, including the feed's `own`."""
-        weight, before = exp(min(0.0, self.sampled_at - now) / _SHARE_MEMORY), self._flows
-        self.sampled_at, self._flows = now, flows
+        weight, before = exp(min(0.0, self.sampled_at - now) / _SHARE_MEMORY), self._totals
+        self.sampled_at = now
+        # A feed's total can fall, because the kernel includes its own overhead in what waits for the link.
+        self._totals = {key: max(flow.sent, before.get(key, flow.sent)) for key, flow in flows.items()}
         self._recent = recent = {
-            key: weight * self._recent.get(key, 0.0) + max(0, flow.sent - before.get(key, flow).sent)
-            for key, flow in flows.items()
+            key: weight * self._recent.get(key, 0.0) + total - before.get(key, total)
+            for key, total in self._totals.items()
         }
         if (sent := recent.get(own, 0.0)) > 0:
             self.fraction = sent / sum(recent.values())

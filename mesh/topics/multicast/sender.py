@@ -108,6 +108,8 @@ class FeedSender:
         self._marks = [1]
         """The datagram numbers up to which reports were requested, from the last that all members have acknowledged.
         They differ, and no member is more than `MAX_AHEAD` datagrams behind, which bounds their number."""
+        self._asked = 1
+        """The last of them that a datagram has carried."""
         self._full: set[Member] = set()
         """The members whose reports the next record is waiting for."""
         self._wanted_end = 0
@@ -208,6 +210,14 @@ class FeedSender:
         is_held = index < len(self._held) and self._held[index].first <= number
         return self._ticks - self._held[index].tick if is_held else 0
 
+    def has_overtaken(self, number: int) -> bool:
+        """Return whether the message in a datagram is followed by another one of its topic that was sent in full."""
+        records = self._held[bisect_right(self._held, number, key=_END_OF) :]
+        topics = (
+            published_in(entry.frame)[0] for record in records for entry in record.entries if entry.messages
+        )
+        return next(topics, None) in topics
+
     def _repair(self, member: Member, begin: int, end: int) -> None:
         held, size = self._held, self.size
         for index in range(
@@ -273,7 +283,6 @@ class FeedSender:
         return self._marks[-1]
 
     def _ask_by_heartbeat(self) -> None:
-        self._wants_heartbeat = True
         self._marks.append(self._next)
 
     @property
@@ -295,7 +304,7 @@ class FeedSender:
         if self._wants_probe:
             self._wants_probe = False
             return DATAGRAM.pack(self.feed, self._next, PROBE).ljust(self.size, b"\0")
-        if self._wants_heartbeat and self._announced < self._ack_mark:
+        if self._asked < self._ack_mark:
             # On a full link, data would put off this request for reports indefinitely.
             return self._heartbeat()
         if self.queue and has_room:
@@ -329,7 +338,7 @@ class FeedSender:
         """The datagrams between requests for reports. Asking only once per window leaves the link idle meanwhile."""
         window = self._window
         if not self.is_current:
-            return window // 2
+            return window // (2 * MAX_PIECES) * MAX_PIECES  # Only the end of a record can ask.
         is_large = self.queue.size > window * self.size
         return window - MAX_PIECES + 1 if is_large else min(window * 3 // 4, window - MAX_PIECES)
 
@@ -369,7 +378,7 @@ class FeedSender:
             or self._ticks >= self._ask_at
         ):
             flags |= ASK  # This needs no heartbeat, because a missing report reveals a loss at the end.
-            self._announced = self._next
+            self._announced = self._asked = self._next
             self._marks.append(self._next)
             self._ask_at = self._ticks + _REPORT_REQUEST_INTERVAL
         datagrams = _split(self.feed, first, record, piece, flags)
@@ -379,6 +388,7 @@ class FeedSender:
     def _heartbeat(self) -> bytes:
         published = self._announced_messages = self.queue.published
         self._wants_heartbeat, self._announced = False, self._next
+        self._asked = self._ack_mark
         proof = self._sealer.prove_count(published) if self._sealer is not None and self._key_ticks else b""
         head = DATAGRAM.pack(self.feed, self._next, HEARTBEAT)
         return head + wire.HEARTBEAT_BODY.pack(self._ack_mark, published, self._epoch) + proof
@@ -460,7 +470,7 @@ class FeedSender:
         # Only reports count. A member that has just started has not heard the datagrams before its first one.
         answered = bisect_right(self._marks, self._first_heard[-1][0] if self._first_heard else 0)
         level = self._marks[answered - 1] if answered else 0
-        return {member for member in full if member.heard < level or not is_link_busy}
+        return {member for member in full if member.heard < level or not (is_link_busy and member.is_reached)}
 
 
 def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) -> bytes:

@@ -15,7 +15,7 @@ from covey.transports.link import Message
 
 from ..multicast.member import TICK, Failure, Member
 from ..multicast.network import SendingSockets
-from ..multicast.pace import PAUSE, Flow, Pace
+from ..multicast.pace import MAX_TIMER_DELAY, PAUSE, Flow, Pace
 from ..multicast.sender import FeedSender
 from ..multicast.wire import MIN_DATAGRAM_SIZE, Report
 from .conflation import FeedConflator
@@ -53,6 +53,8 @@ _TCP_BURST = 64 << 10
 """Connections take turns on a link with up to this many bytes, so a smaller lead says nothing about their ports."""
 _CURRENT_FOR = 0.05
 """Seconds for which frames may wait before a feed asks for more reports in order to keep the link busy."""
+_LOSSY_FOR = 1.0
+"""Seconds after a repair in which another one is expected."""
 _JOIN_TIME = 0.03
 """Seconds that members get to join a new group, and switches to learn of it."""
 
@@ -87,8 +89,8 @@ class MulticastFeed:
     ) -> None:
         self.link, self._on_change, self._on_room = link, on_change, on_room
         self._traffic = traffic
-        self._sent = self._transmitted = 0
-        """The bytes in its datagrams so far, and those that have left this machine."""
+        self._sent = 0
+        """The bytes in its datagrams so far."""
         sealer = None
         if is_protected:
             from ..multicast.sealing import Sealer
@@ -121,6 +123,7 @@ class MulticastFeed:
         self._is_scheduled = self._is_closed = self._is_waited_for = self._must_move = False
         self._is_full = self._is_contended = self._is_loaded = self._is_queueing = self.is_leaving = False
         self._blocked_at = self._contended_at = self._moving_until = self._scarce_until = -inf
+        self._repaired_at = -inf
         self._overdraft = self._overdraft_since = 0
         """The weight of the `wait=True` messages admitted to a long queue, and the frame at which that count began."""
 
@@ -150,8 +153,7 @@ class MulticastFeed:
 
     def flow(self) -> Flow:
         """Return its traffic so far. As for a connection, what waits for the link does not count yet."""
-        self._transmitted = max(self._transmitted, self._sent - self._sockets.backlog)
-        return Flow(self._transmitted, len(self.slots))
+        return Flow(self._sent - self._sockets.backlog, len(self.slots))
 
     # -- members
 
@@ -280,17 +282,24 @@ class MulticastFeed:
         now = self._loop.time()
         if report.gaps and now < self._blocked_at + _FULL_FOR:
             self._is_contended, self._contended_at = True, now
+        # On a full link, its connection would skip messages too.
+        minds_gaps = slot.subscriber.latest and now >= self._scarce_until
+        if report.gaps and minds_gaps and self.sender.has_overtaken(report.gaps[0][0]):
+            slot.member.note_skip(self.sender.queue.published)
         is_unblocked = self.sender.handle_report(slot.member, report, is_link_busy=self._is_queueing)
         if slot.member.failure is not None:
             self.dismiss(slot)
         else:
             self._admit_if_ready(slot, now)
-        if is_unblocked:
-            self.send()  # The program may block the event loop before its next iteration.
-            return
         self.write_output()
+        # Repairs and datagrams leave at once, because the program may block the event loop before its next iteration.
+        if report.gaps:
+            self._repaired_at = now
+            slot.pipe.flush()
+        if is_unblocked:
+            self.send()
         # Reports come one by one, so an attempt to send after each would be a large part of the feed's cost.
-        if self._is_loaded or self._yields or self._timer is None or not self.sender.is_at_rest:
+        elif self._is_loaded or self._yields or self._timer is None or not self.sender.is_at_rest:
             self._send_soon()
 
     def write_output(self) -> None:
@@ -378,7 +387,8 @@ class MulticastFeed:
         self._idle_at = self._idle_at if is_link_busy else now
         self._is_queueing = now > self._idle_at + _QUEUEING_AFTER
         self._scarce_until = now + _SCARCE_FOR if self._is_queueing else self._scarce_until
-        if self._must_move and not self._sockets.current.is_blocked:
+        # While the feed yields, it floods nobody, and MOVE would wait behind the members' backlogs.
+        if self._must_move and not (self._yields or self._sockets.current.is_blocked):
             # A switch would go on flooding the port of a former member for seconds, or for as long as it is stopped.
             self._move(int.from_bytes(os.urandom(4)))
         sender.is_current = sender.queue.age(now) < _CURRENT_FOR and not self.is_postponed
@@ -412,7 +422,8 @@ class MulticastFeed:
         """Whether a new message would have to wait for earlier ones."""
         if self._sockets.current.is_blocked or self.sender.queue:
             return True
-        return self._sockets.backlog > max(CONGESTED_BYTES, self.rate * _MAX_SOCKET_DELAY)
+        # With less in its socket than a connection has, it would get a smaller share of the link.
+        return self._sockets.backlog > max(_TCP_BURST, self.rate * _MAX_SOCKET_DELAY)
 
     def _resume_pace(self, now: float, *, is_link_busy: bool) -> None:
         if (
@@ -462,7 +473,11 @@ class MulticastFeed:
             slot.pipe.flush()  # The program may block the event loop before its next iteration.
 
     def _tick(self, ticks: int) -> None:
-        self._timer, now, sender = None, self._loop.time(), self.sender
+        timer, self._timer, now, sender = self._timer, None, self._loop.time(), self.sender
+        due = now if timer is None else timer.when()
+        if now > due + MAX_TIMER_DELAY and due < self._repaired_at + _LOSSY_FOR:
+            # The next repairs would wait for the event loop too, whereas TCP's need only the kernel.
+            self.give_up(Failure.LOOP_BLOCKED)
         self._is_contended &= now < self._contended_at + _CONTENDED_FOR
         is_link_busy = self._is_loaded and self._sockets.is_busy
         is_link_full = is_link_busy or now < self._blocked_at + _FULL_FOR

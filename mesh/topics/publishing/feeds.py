@@ -20,7 +20,7 @@ from covey.transports.link import Message, message_size
 from ..host import TopicHost
 from ..multicast.grouping import group
 from ..multicast.member import Failure
-from ..multicast.pace import Flow
+from ..multicast.pace import MAX_TIMER_DELAY, Flow
 from ..properties import WAITED
 from .eligibility import Eligibility
 from .feed import MulticastFeed
@@ -32,9 +32,9 @@ from .topic import Topic
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
 _REVIEW_INTERVAL = 0.5
-_LOOP_CHECK_AFTER, _MAX_TIMER_DELAY = 0.01, 0.15
-"""Seconds from a write to a timer, and the delay of a timer that shows that the program blocks its event loop. Reviews
-alone would miss a program whose blocking calls end just when they are due."""
+_LOOP_CHECK_AFTER = 0.01
+"""Seconds from a write to a timer that shows whether the program blocks its event loop. Reviews alone would miss a
+program whose blocking calls end just when they are due."""
 _LOAD_DECAY = 0.8
 """The weight of earlier intervals in a topic's load."""
 _COST_OF_WRITE, _BUSY_LOAD = 2000, 20_000
@@ -222,7 +222,8 @@ class Feeds:
             if self._feeds and self._loop.time() < self._feeds[-1].opened_at + _NEW_FOR:
                 copies, is_repeated = self._first_copies, topic.name in self._first_copies
                 copies.setdefault(topic.name, size * len(topic.pipes))
-                if load > _HEAVY_WRITE:
+                # Copies for `latest` cannot pile up, so nothing is gained by a bet that multicast will work.
+                if load > _HEAVY_WRITE and len(topic.conflated) < len(topic.pipes):
                     self._admit_early(is_burst=is_repeated, is_large=sum(copies.values()) > _MAX_FIRST_COPIES)
             if size > _MAX_DUPLICATE:
                 self._admit_newcomers()
@@ -260,7 +261,7 @@ class Feeds:
             feed.note_loop_delay(self._loop.time() - due)
 
     def _check_loop(self, due: float) -> None:
-        if (now := self._loop.time()) > due + _MAX_TIMER_DELAY:
+        if (now := self._loop.time()) > due + MAX_TIMER_DELAY:
             if self._unblocked_at <= due < self._unblocked_at + _BLOCKED_AGAIN_WITHIN:
                 for feed in self._feeds.copy():
                     feed.give_up(Failure.LOOP_BLOCKED)

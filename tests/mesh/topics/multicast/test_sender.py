@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tracemalloc
+from itertools import pairwise
 
 import pytest
 
@@ -54,15 +55,42 @@ def test_frames_of_both_streams_keep_their_order_under_all_faults(seed):
     assert len(feed.sent) > 50
 
 
+def test_a_request_for_reports_goes_ahead_of_data_even_just_after_a_heartbeat():
+    feed = Simulation().start()
+    feed.stream(2)
+    feed.run_until(lambda: DATAGRAM.unpack_from(feed.sent[-1])[2] == HEARTBEAT)
+    feed.sender.request_reports()
+    feed.sender.write([feed.message(100_000)], 1, 0)
+    assert DATAGRAM.unpack_from(feed.sender.next_datagrams())[2] == HEARTBEAT
+
+
+def test_a_feed_with_a_queue_asks_for_reports_twice_per_window():
+    feed = Simulation(window=178).start()
+    feed.publish(1_000_000)
+    feed.finish()
+    asks = [DATAGRAM.unpack_from(split(data)[-1])[2] & ASK for data in feed.sent if len(data) > 60_000]
+    assert all(map(any, pairwise(asks)))
+
+
+def test_a_member_that_hears_no_probe_holds_up_the_others_on_a_busy_link_too():
+    feed = Simulation()
+    feed.subscribers[0].loss = 1
+    for subscriber in feed.subscribers:
+        feed.offer(subscriber, admit=True)
+    feed.stream(1, steps=4)
+    failed = [member for _ in range(8) for member in feed.sender.tick(is_link_busy=True)]
+    assert failed == [feed.subscribers[0].member]
+
+
 @pytest.mark.parametrize(("members", "loss", "limit"), [(12, 0, 1.2), (17, 0, 1.2), (12, 0.05, 2.0)])
 def test_one_copy_serves_all_members(members, loss, limit):
     feed = Simulation(members).start()
     for subscriber in feed.subscribers:
         subscriber.loss = loss
     feed.wire_bytes = 0
-    feed.stream(120)
+    feed.stream(400)
     feed.finish()
-    assert feed.wire_bytes < limit * 120 * 1024
+    assert feed.wire_bytes < limit * 400 * 1024
     assert len(feed.admitted) == members
 
 
