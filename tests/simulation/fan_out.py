@@ -83,6 +83,10 @@ class Subscriber:
         shifts = [0] if self.stall_every is None else [n * self.stall_every for n in range(_REPEATED_STALLS)]
         return [(self.stall[0] + shift, self.stall[1] + shift) for shift in shifts]
 
+    @property
+    def max_delay(self):
+        return MAX_DELAY_AFTER_CUT if self.cut else MAX_DELAY
+
     def running_time(self, now):
         """Return a clock that stands still during the stalls, which would otherwise magnify any small delay."""
         return now - sum(max(0.0, min(now, end) - begin) for begin, end in self.stalls)
@@ -373,49 +377,58 @@ def _faults(scenario, controls, tested):
         twins = [index for index, its_traits in enumerate(scenario.subscribers) if its_traits == traits]
         before = [[control.outcomes[twin] for twin in twins] for control in controls]
         after = {f"s{twin}": tested.outcomes[twin] for twin in twins}
-        faults += _faults_of(traits, scenario.streams, before, after)
+        faults += _disorder(traits, after)
+        faults += _losses(traits, scenario.streams, before, after)
+        faults += _delays(traits, before, after)
     return sorted(faults)
 
 
-def _faults_of(traits, streams, before, after):
-    """Compare subscribers with the same traits: their outcomes in each control, and by name in the tested run."""
+def _by_rank(before, after, figure, limit, loosest):
+    """Yield each subscriber's name and figure, and the loosest limit that a control sets for its rank.
 
-    def by_rank(figure, limit, loosest):
-        """Yield each subscriber's name and figure, and the loosest limit that a control sets for its rank."""
-        limits = map(loosest, zip(*(sorted(map(limit, twins)) for twins in before), strict=True))
-        for name, bound in zip(sorted(after, key=lambda name: figure(after[name])), limits, strict=True):
-            yield name, figure(after[name]), bound
+    `before` has the outcomes of subscribers with the same traits in each control, and `after` by name in the test.
+    """
+    limits = map(loosest, zip(*(sorted(map(limit, twins)) for twins in before), strict=True))
+    for name, bound in zip(sorted(after, key=lambda name: figure(after[name])), limits, strict=True):
+        yield name, figure(after[name]), bound
 
-    def count(one):
-        return len(one.updates(streams)) if traits.latest else one.received
 
-    def fewest(one):
-        if traits.latest:
-            return _fewest_updates(one.updates(streams), delay)
-        return one.received if traits.joins_at < 0 else _by_chance(one.received)
-
-    delay = MAX_DELAY_AFTER_CUT if traits.cut else MAX_DELAY
+def _disorder(traits, after):
     for name, one in after.items():
         if any(numbers != sorted(set(numbers)) for numbers in one.numbers.values()):
             yield f"{name} got messages twice or out of order"
         has_gaps = any(numbers[-1] - numbers[0] >= len(numbers) for numbers in one.numbers.values())
         if has_gaps and not (traits.latest or one.missed):
             yield f"{name} lacks messages that it was not told about"
-    for name, missed, most in by_rank(attrgetter("missed"), attrgetter("missed"), max):
+
+
+def _losses(traits, streams, before, after):
+    def count(one):
+        return len(one.updates(streams)) if traits.latest else one.received
+
+    def fewest(one):
+        if traits.latest:
+            return _fewest_updates(one.updates(streams), traits.max_delay)
+        return one.received if traits.joins_at < 0 else _by_chance(one.received)
+
+    for name, missed, most in _by_rank(before, after, attrgetter("missed"), attrgetter("missed"), max):
         if missed > most:
             yield f"{name} missed {missed} messages instead of {most}"
-    for name, received, least in by_rank(count, fewest, min):
+    for name, received, least in _by_rank(before, after, count, fewest, min):
         if received < least:
             yield f"{name} received {received} messages instead of at least {ceil(least)}"
+
+
+def _delays(traits, before, after):
     lateness = dict.fromkeys(after, (0.0, "", 0))
     for topic, numbers in before[0][0].numbers.items():
         for number in range(numbers[0], numbers[-1] + 1):
             arrival, limit = (methodcaller(method, topic, number) for method in ("arrival", "latest_arrival"))
-            for name, arrived, due in by_rank(arrival, limit, max):
+            for name, arrived, due in _by_rank(before, after, arrival, limit, max):
                 lateness[name] = max(lateness[name], (arrived - due, topic, number))
     for name, (late, topic, number) in lateness.items():
         # A subscriber that computes looks for messages only now and then, and the two runs are not in phase.
-        if late > delay + traits.work:
+        if late > traits.max_delay + traits.work:
             yield f"{name} got message {number} of {topic} {late:.2f} s later"
 
 

@@ -65,9 +65,8 @@ def test_a_latest_subscriber_enters_a_feed_only_when_multicast_has_reached_it(lo
 
 
 def test_a_new_feed_keeps_its_group_while_its_members_have_backlogs(log):
-    streams = Stream(size=65_536, interval=0.1, count=10), Stream("t/b", 500_000, count=1)
-    slow = Subscriber(port=5)
-    run(Scenario(streams, (Subscriber("t/a"), slow, *[FAST] * 3), uplink=20), multicast=True)
+    streams = Stream(size=65_536, interval=0.1, count=15), Stream("t/b", 500_000, count=1)
+    run(Scenario(streams, (*[Subscriber("t/a")] * 2, *[FAST] * 4), uplink=10), multicast=True)
     assert "multicast does not reach it" not in log.text
 
 
