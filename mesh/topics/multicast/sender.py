@@ -338,7 +338,7 @@ class FeedSender:
         """The datagrams between requests for reports. Asking only once per window leaves the link idle meanwhile."""
         window = self._window
         if not self.is_current:
-            return window // (2 * MAX_PIECES) * MAX_PIECES  # Only the end of a record can ask.
+            return window // 2
         is_large = self.queue.size > window * self.size
         return window - MAX_PIECES + 1 if is_large else min(window * 3 // 4, window - MAX_PIECES)
 

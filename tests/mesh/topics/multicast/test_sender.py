@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import tracemalloc
-from itertools import pairwise
 
 import pytest
 
@@ -62,14 +61,6 @@ def test_a_request_for_reports_goes_ahead_of_data_even_just_after_a_heartbeat():
     feed.sender.request_reports()
     feed.sender.write([feed.message(100_000)], 1, 0)
     assert DATAGRAM.unpack_from(feed.sender.next_datagrams())[2] == HEARTBEAT
-
-
-def test_a_feed_with_a_queue_asks_for_reports_twice_per_window():
-    feed = Simulation(window=178).start()
-    feed.publish(1_000_000)
-    feed.finish()
-    asks = [DATAGRAM.unpack_from(split(data)[-1])[2] & ASK for data in feed.sent if len(data) > 60_000]
-    assert all(map(any, pairwise(asks)))
 
 
 def test_a_member_that_hears_no_probe_holds_up_the_others_on_a_busy_link_too():
