@@ -216,7 +216,7 @@ class FeedSender:
         topics = (
             published_in(entry.frame)[0] for record in records for entry in record.entries if entry.messages
         )
-        return next(topics, None) in topics
+        return next(topics, b"") in topics
 
     def _repair(self, member: Member, begin: int, end: int) -> None:
         held, size = self._held, self.size
