@@ -99,8 +99,8 @@ class Dialing:
             self._retries.check_port.add(uuid, now)
             if target == MAILBOX and self._host.is_hub_of(uuid):
                 self._detector.monitor(record, now)
-        elif record.state is PeerState.SIGHTED and record.place is not None and record.speaks_covey:
-            self._table.enter(record, now)  # Its port check has only timed out, as it does on a slow path.
+        if record.state is PeerState.SIGHTED and record.place is not None and record.speaks_covey:
+            self._table.enter(record, now)  # It has proved its presence, and only its port check has failed.
         self._host.flush()
 
     def failed(self, uuid: UUID, error: OSError) -> None:
