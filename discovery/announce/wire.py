@@ -48,7 +48,7 @@ KIND_DIAL_BACK = 4
 KIND_REPORT = 5
 KIND_GOODBYE = 6
 KIND_MEMBER_QUERY = 7
-KIND_REFERRAL = 8
+KIND_MEMBER_HINT = 8
 
 WANTS_REPLY = 1
 """Flag: the sender wants its token echoed."""

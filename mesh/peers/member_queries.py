@@ -1,7 +1,7 @@
 """Finds the members that no seed reports, because they or this node cannot reach one (`docs/wire/announcement.md`).
 
-A query has a Bloom filter of the nodes that its sender knows. The receiver refers its other peers to the sender, and
-the sender to them, because NAT may let only one of the two make contact. A referral is treated like a gossip tuple.
+A query has a Bloom filter of the nodes that its sender knows. The receiver sends it a member hint for each other peer,
+and tells those about the sender, because NAT may let only one side make contact. A hint is treated like a gossip tuple.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from itertools import count, islice
 from uuid import UUID
 
 from covey.discovery.announce.announcer import Announcer
-from covey.discovery.announce.wire import KIND_MEMBER_QUERY, KIND_REFERRAL, Notice, checked_key
+from covey.discovery.announce.wire import KIND_MEMBER_HINT, KIND_MEMBER_QUERY, Notice, checked_key
 from covey.discovery.medium import SightingSink
 from covey.discovery.reach import is_reachable
 from covey.discovery.sighting import Sighting, udp_place
@@ -29,19 +29,19 @@ _BITS_PER_NODE = 32           # bits        of the filter, so that a query overl
 _MAX_BITS = 3800              # bits        that fit into a datagram with the largest certificate
 _EXTRA_BITS = 128             # bits        by which the size varies, so that the next query overlooks other nodes
 _REPEAT_AFTER = 30.0          # seconds     before a reported node that has not become a peer is asked for again
-_MAX_REFERRED = 16            # nodes       for one query
-_REFERRAL_LIMIT = (8.0, 64.0) # rate, burst of the nodes that this one refers, and of those that it accepts
+_MAX_HINTED = 16              # nodes       for one query
+_HINT_LIMIT = (8.0, 64.0)     # rate, burst of the pairs of hints that are sent, and of the hints that are accepted
 # fmt: on
 
 
 class MemberQueries:
-    """Sends and answers member queries, and passes referrals to `sink`."""
+    """Sends and answers member queries, and passes member hints to `sink`."""
 
     def __init__(self, table: PeerTable, announcer: Announcer, sink: SightingSink) -> None:
         self._table, self._announcer, self._sink = table, announcer, sink
         self._turns = count(table.own.int)  # Members that ask at the same time choose different peers.
-        self._send_limit, self._receive_limit = TokenBucket(*_REFERRAL_LIMIT), TokenBucket(*_REFERRAL_LIMIT)
-        announcer.handlers = {KIND_MEMBER_QUERY: self._handle_query, KIND_REFERRAL: self._handle_referral}
+        self._send_limit, self._receive_limit = TokenBucket(*_HINT_LIMIT), TokenBucket(*_HINT_LIMIT)
+        announcer.handlers = {KIND_MEMBER_QUERY: self._handle_query, KIND_MEMBER_HINT: self._handle_hint}
 
     def ask(self, now: float) -> None:
         """Ask the next peer for the members that this node lacks."""
@@ -78,24 +78,24 @@ class MemberQueries:
             and _is_routable(record.endpoint)
             if not (record.path.is_indirect and asker.path.is_indirect)  # Those two would need a common hub.
         )
-        for record in islice(missing, _MAX_REFERRED):
+        for record in islice(missing, _MAX_HINTED):
             if self._send_limit.take(now):
-                self._refer(record, asker, now)
-                self._refer(asker, record, now)
+                self._send_hint(record, asker, now)
+                self._send_hint(asker, record, now)
 
-    def _refer(self, record: PeerRecord, to: PeerRecord, now: float) -> None:
+    def _send_hint(self, record: PeerRecord, to: PeerRecord, now: float) -> None:
         endpoint = record.endpoint.encode()
         key = b"" if self._announcer.is_open else record.public_key or b""
         content = record.uuid.bytes + len(endpoint).to_bytes(1) + endpoint + key
-        self._announcer.send(to.uuid, KIND_REFERRAL, content, now)
+        self._announcer.send(to.uuid, KIND_MEMBER_HINT, content, now)
 
-    def _handle_referral(self, notice: Notice, now: float) -> None:
-        fields = Fields(notice.content, "a referral")
+    def _handle_hint(self, notice: Notice, now: float) -> None:
+        fields = Fields(notice.content, "a member hint")
         uuid, endpoint = UUID(bytes=fields.take(16)), fields.text()
         key = None if self._announcer.is_open else checked_key(fields.take(32))
         is_news = notice.uuid in self._table and uuid not in self._table and uuid != self._table.own
         if is_news and _is_routable(endpoint) and self._receive_limit.take(now):
-            _log.debug("%s: referred by %s at %s", uuid, notice.uuid, endpoint)
+            _log.debug("%s: member hint from %s at %s", uuid, notice.uuid, endpoint)
             self._table.retries.find.add(uuid, now)  # No tuple will report it again if this attempt fails.
             self._sink(Sighting(uuid, "gossip", endpoint, key))
 

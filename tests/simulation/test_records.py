@@ -10,7 +10,7 @@ import pytest
 
 import covey
 from covey.discovery.announce.announcer import Announcer
-from covey.discovery.announce.wire import KIND_MEMBER_QUERY, KIND_REFERRAL
+from covey.discovery.announce.wire import KIND_MEMBER_HINT, KIND_MEMBER_QUERY
 from covey.mesh.config import MEDIA
 from covey.security.secret import Successor
 from tests.simulation import simulated
@@ -156,7 +156,7 @@ async def test_a_newcomer_without_seeds_meets_a_member_that_has_lost_its_seed(wo
 
 @pytest.mark.parametrize("outage", [14, 25])
 @simulated
-async def test_a_referred_member_is_tried_again(world, outage):
+async def test_a_hinted_member_is_tried_again(world, outage):
     mesh, host = await Mesh(world, "routed").start(1), world.host("new", world.link(routed=True))
     member = await mesh.add(world.host("member", world.link(nat=True)))
     await asyncio.sleep(10)
@@ -177,7 +177,7 @@ async def test_member_queries_go_on_only_while_no_seed_is_connected(world, sent)
     mesh.seeds[0].kill()
     await asyncio.sleep(60)
     assert 0 < sent[KIND_MEMBER_QUERY] <= 4 * 31
-    assert not sent[KIND_REFERRAL]
+    assert not sent[KIND_MEMBER_HINT]
     await mesh.start_seed(mesh.seed_hosts[0])
     await asyncio.sleep(15)
     sent.clear()
@@ -196,20 +196,20 @@ async def test_the_members_of_a_star_are_seldom_referred_to_each_other(world, se
     await asyncio.sleep(5)
     mesh.seeds[0].kill()
     await asyncio.sleep(90)
-    assert 0 < sent[KIND_REFERRAL] <= 3 * 2 * 6  # Each of six directions asks at most every 30 s.
+    assert 0 < sent[KIND_MEMBER_HINT] <= 3 * 2 * 6  # Each of six directions asks at most every 30 s.
 
 
 @simulated
-async def test_invalid_queries_and_referrals_are_ignored(world, caplog):
+async def test_invalid_queries_and_hints_are_ignored(world, caplog):
     sender, receiver = (await Mesh(world, "routed").start(2)).members
     hosts = [b"127.0.0.1", b"224.0.0.1", b"0.0.0.0", b"name", b"[fe80::1%eth0]", b"\xff", b"10.99.0.1"]
     endpoints = {uuid4(): b"tcp://%b:4000" % host for host in hosts}
 
     async def send():
         announcer, now = sender.node._running.connections.announcer, asyncio.get_running_loop().time()
-        referrals = [uuid.bytes + bytes([len(text)]) + text for uuid, text in endpoints.items()]
-        for content in [b"", bytes(2), b"\xff\xff\x00", *referrals]:
-            for kind in KIND_MEMBER_QUERY, KIND_REFERRAL:
+        hints = [uuid.bytes + bytes([len(text)]) + text for uuid, text in endpoints.items()]
+        for content in [b"", bytes(2), b"\xff\xff\x00", *hints]:
+            for kind in KIND_MEMBER_QUERY, KIND_MEMBER_HINT:
                 announcer.send(receiver.node.uuid, kind, content, now)
         announcer.transmit()
 
