@@ -45,8 +45,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     zre.Goodbye: None,
     zre.IndirectProbe: None,
     zre.IndirectAck: None,  # it can delay the exit of a silent node for a minute at most
-    zre.Elect: None,
-    zre.Leader: None,
+    zre.Election: None,
     # Whispers: service and sealed-group messages have their own rules; the rest go to the application.
     zre.WhisperMessage: None,
     Whisper: Action.WHISPER,

@@ -47,6 +47,7 @@ SIGNATURE = 0xAAA1
 """First two bytes of every message, network order."""
 VERSION = 2
 """Byte after the message id. Zyre sends 2 even if its beacons have version 3."""
+ELECT, LEADER = 8, 9
 _HEADER = struct.Struct("!HBBH")
 _U32 = struct.Struct("!I")
 _SESSION = struct.Struct("!II")
@@ -121,20 +122,12 @@ class PingOk(Value):
     id: ClassVar[int] = 7
 
 
-class Elect(Value):
-    """Zyre's election of a group's leader; covey ignores it."""
+class Election(Value):
+    """ELECT or LEADER, with which Zyre elects a group's leader; covey ignores both."""
 
-    id: ClassVar[int] = 8
+    id: int
     group: str
-    challenger: str
-
-
-class Leader(Value):
-    """The outcome of an election."""
-
-    id: ClassVar[int] = 9
-    group: str
-    leader: str
+    candidate: str
 
 
 class Goodbye(Value):
@@ -167,8 +160,7 @@ Message: TypeAlias = (
     | Leave
     | Ping
     | PingOk
-    | Elect
-    | Leader
+    | Election
     | Goodbye
     | IndirectProbe
     | IndirectAck
@@ -210,7 +202,7 @@ def _encode_fields(message: Message) -> bytes:
             return _string(group)
         case Join(group=group, status=status) | Leave(group=group, status=status):
             return _string(group) + bytes((status,))
-        case Elect(group=group, challenger=uuid) | Leader(group=group, leader=uuid):
+        case Election(group=group, candidate=uuid):
             return _string(group) + _string(uuid)
         case Ping(has_no_subscriptions=flag) if flag is not None:
             return bytes((flag,))
@@ -252,8 +244,8 @@ _DECODERS: dict[int, Callable[[Fields, tuple[bytes, ...]], Message]] = {
     Leave.id: lambda fields, content: Leave(fields.text(), fields.number(1)),
     Ping.id: lambda fields, content: _decode_ping(fields),
     PingOk.id: lambda fields, content: PingOk(),
-    Elect.id: lambda fields, content: Elect(fields.text(), fields.text()),
-    Leader.id: lambda fields, content: Leader(fields.text(), fields.text()),
+    ELECT: lambda fields, content: Election(ELECT, fields.text(), fields.text()),
+    LEADER: lambda fields, content: Election(LEADER, fields.text(), fields.text()),
     Goodbye.id: lambda fields, content: Goodbye(),
     IndirectProbe.id: lambda fields, content: IndirectProbe(UUID(bytes=fields.take(16))),
     IndirectAck.id: lambda fields, content: IndirectAck(UUID(bytes=fields.take(16)), fields.number(4) / 1000),

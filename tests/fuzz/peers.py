@@ -90,7 +90,9 @@ def _zre_message(choose: _Choices) -> zre.Message:
             choose.number(3),
         ),
         lambda: choose.one_of((zre.Join("g", 1), zre.Leave("g", 2), zre.Ping(), zre.PingOk())),
-        lambda: choose.one_of((zre.Elect("g", "x"), zre.Leader("g", "x"), zre.Goodbye())),
+        lambda: choose.one_of(
+            (zre.Election(zre.ELECT, "g", "x"), zre.Election(zre.LEADER, "g", "x"), zre.Goodbye())
+        ),
         lambda: choose.one_of((zre.WhisperMessage(()), zre.WhisperMessage((b"a", b"b")))),
         lambda: choose.one_of((zre.ShoutMessage("g", ()), zre.ShoutMessage("z", (b"a",)))),
         lambda: choose.one_of((zre.IndirectProbe(uuid), zre.IndirectAck(uuid, 5.0))),

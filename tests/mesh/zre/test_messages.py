@@ -12,13 +12,12 @@ from covey.errors import ProtocolError
 from covey.mesh.config import is_short_string
 from covey.mesh.headers import MAX_GROUPS, MAX_HEADERS
 from covey.mesh.zre.messages import (
-    Elect,
+    Election,
     Goodbye,
     Hello,
     IndirectAck,
     IndirectProbe,
     Join,
-    Leader,
     Leave,
     Message,
     Ping,
@@ -39,8 +38,8 @@ EVERY_MESSAGE: list[Message] = [
     Leave("g" * 255, 255),
     Ping(),
     PingOk(),
-    Elect("g", "F" * 32),
-    Leader("g", "0" * 32),
+    Election(8, "g", "F" * 32),
+    Election(9, "g", "0" * 32),
     Goodbye(),
     IndirectProbe(UUID(int=7)),
     IndirectAck(UUID(int=7), 1.25),
