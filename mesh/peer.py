@@ -19,10 +19,6 @@ EXPIRED_AFTER = 30.0
 """Seconds of silence after which a peer is declared dead."""
 
 
-def _no_headers() -> Mapping[str, str]:
-    return MappingProxyType({})
-
-
 def _read_only(content: dict[object, object]) -> MappingProxyType[object, object]:
     return MappingProxyType(content)
 
@@ -71,7 +67,7 @@ class Peer(Value):
     """Chosen by the peer; several peers may have the same name."""
     endpoint: str
     """The endpoint that this node connects to, such as `tcp://10.0.0.1:49152`."""
-    headers: Mapping[str, str] = field(default_factory=_no_headers)
+    headers: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
     """Sent by the peer when it entered; read only."""
     groups: frozenset[str] = frozenset()
     via: str = "hello"

@@ -62,13 +62,8 @@ class Shutdown:
 
     async def say_goodbye(self, connections: Connections, farewell: Callable[[], float]) -> None:
         """Wait for subscribers and queued messages, then send GOODBYE. Reserve `farewell()` seconds for discovery."""
-        try:
-            if connections.is_open:
-                await self._finish_connections(connections, farewell)
-        finally:
-            await connections.leave_hubs()
-
-    async def _finish_connections(self, connections: Connections, farewell: Callable[[], float]) -> None:
+        if not connections.is_open:
+            return
         clock = self._loop.time
         if not self._is_cancelled:
             await self._wait_for_remote_peers(connections)
@@ -89,7 +84,8 @@ class Shutdown:
                 await connections.topics.drain()
                 self._deadline += clock() - started_at
         finally:
-            connections.say_goodbye()
+            connections.core.say_goodbye()
+            connections.process_actions()
 
     async def _wait_for_remote_peers(self, connections: Connections) -> None:
         """Wait for nodes that are not reached yet, and for peers behind routers, on top of the usual limit."""

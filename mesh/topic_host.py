@@ -11,7 +11,6 @@ from uuid import UUID
 
 from covey.discovery.relay.wire import Target
 
-from .config import NodeConfig
 from .connections.manager import Connections
 from .peer import Peer
 from .topics.host import NodeCounters, ServiceCounters, TopicHost
@@ -30,9 +29,7 @@ class NodeTopicHost(TopicHost):
     """The `TopicHost` of a running node; the base class documents the methods.
 
     Args:
-        config: the node's options.
-        connections: its peers and connections.
-        port: the port of its mailbox.
+        connections: the node's options, ports, peers and connections.
         entered_at: returns when the node entered the mesh.
         wait_for_discovery: waits until a new node has found its peers.
         service_counters: returns the counters of the node's services.
@@ -41,30 +38,27 @@ class NodeTopicHost(TopicHost):
 
     def __init__(
         self,
-        config: NodeConfig,
         connections: Connections,
-        port: int,
         *,
         entered_at: Callable[[], float],
         wait_for_discovery: Callable[[], Awaitable[None]],
         service_counters: Callable[[], list[ServiceCounters]],
         on_tampering: Callable[[str, str], None],
     ) -> None:
-        super().__init__(config.uuid)
-        self._config = config
+        super().__init__(connections.config.uuid)
         self._connections = connections
-        self._loopback = f"tcp://127.0.0.1:{port}"
+        self._loopback = f"tcp://127.0.0.1:{connections.ports.port}"
         self._entered_at = entered_at
         self._wait_for_discovery = wait_for_discovery
         self._service_counters = service_counters
         self._on_tampering = on_tampering
-        self.multicast = config.multicast
-        self.is_protected = config.trust is not None
+        self.multicast = connections.config.multicast
+        self.is_protected = connections.config.trust is not None
 
     # ruff: noqa: D102
 
     def as_peer(self) -> Peer:
-        config, groups = self._config, frozenset(self._connections.groups)
+        config, groups = self._connections.config, frozenset(self._connections.groups)
         return Peer(self.uuid, config.name, self._loopback, config.headers, groups, "self", time.time())
 
     def entered_at(self) -> float:
@@ -97,7 +91,7 @@ class NodeTopicHost(TopicHost):
         self._connections.publishers.watch_all(enabled=enabled)
 
     def client_security(self, public_key: bytes | None) -> Security | None:
-        return self._config.client_security(public_key)
+        return self._connections.config.client_security(public_key)
 
     def local_address(self, endpoint: str) -> str:
         return self._connections.core.outbound.own.source_address(endpoint)

@@ -67,9 +67,7 @@ class RelayClient:
         hubs: an entry for each gossip connection to a hub, and for each hub that this node runs.
     """
 
-    def __init__(
-        self, own: RelayMember, port: int, answers: Answers, retries: RetrySchedule | None = None
-    ) -> None:
+    def __init__(self, own: RelayMember, port: int, answers: Answers, retries: RetrySchedule) -> None:
         self.own = own
         self.datagrams = own.datagrams
         self.hubs: list[Hub] = []
@@ -77,7 +75,7 @@ class RelayClient:
         self._answers = answers
         self._replay = ReplayWindow(_MAX_HUBS)
         self._own_hubs: list[RelayHub] = []
-        self._direct_answers = (retries or RetrySchedule()).direct_answer
+        self._direct_answers = retries.direct_answer
         self._answering: dict[tuple[SocketAddress, bytes], asyncio.Task[None]] = {}
 
     # -- hubs of this node

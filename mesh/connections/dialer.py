@@ -1,4 +1,11 @@
-"""Makes the dials and probes that `peers/dialing.py` plans. A connection gets the same options whichever route wins."""
+"""Makes the dials and probes that `peers/dialing.py` plans. A connection gets the same options whichever route wins.
+
+A dial-back by datagram needs only working datagrams, and a caller whose mailbox the callee can reach. If neither side
+can connect, a hub must relay::
+
+    caller ── datagram: ticket, mailbox or topics ──► callee
+    caller ◄── new connection: ticket ──────────────── callee      from here on as if the caller had connected
+"""
 
 from __future__ import annotations
 
@@ -13,15 +20,15 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.discovery.relay.sockets import abandon, first_connected
-from covey.discovery.relay.wire import Target
+from covey.discovery.relay.sockets import abandon, connect, first_connected
+from covey.discovery.relay.wire import Target, encode
 from covey.endpoint import parse_tcp
+from covey.transports.lookup import lookup
 from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport
 from covey.transports.transport import ListeningSocket, StreamOptions, StreamTransport
 
 from ..peers.actions import Evidence
 from ..peers.path import Relay
-from .dial_back import DIAL_BACK_TIMEOUT
 from .port_owner import has_other_owner
 
 if TYPE_CHECKING:
@@ -30,20 +37,22 @@ if TYPE_CHECKING:
     from ..peers.record import PeerRecord
     from .driver import PeerDriver
 
+_DIAL_BACK_TIMEOUT = 2.0
+"""Seconds for a dial-back by datagram, both to wait for the connection and to make it."""
 _POLL_INTERVAL = 0.3
 """Seconds until a dial-back is considered again, after it was held back or the peer has not answered its hub."""
 
 
 class Dialer:
-    """Connects to nodes by any route; only directly unless `may_relay` is set.
+    """Connects to nodes by any route; only directly if relaying is disabled.
 
     Attributes:
         on_relayed: called with the member that relays a new connection.
     """
 
-    def __init__(self, driver: PeerDriver, *, may_relay: bool) -> None:
+    def __init__(self, driver: PeerDriver) -> None:
         self.on_relayed: Callable[[UUID], None] = lambda _hub: None
-        self.driver, self._dialing, self._may_relay = driver, driver.membership.dialing, may_relay
+        self.driver, self._dialing = driver, driver.membership.dialing
 
     def transport(self, uuid: UUID, target: Target, direct: StreamTransport) -> StreamTransport:
         """Return a transport that connects to a peer by `direct`, or by a dial-back."""
@@ -53,7 +62,7 @@ class Dialer:
         self,
         uuid: UUID,
         target: Target,
-        timeout: float = DIAL_BACK_TIMEOUT,
+        timeout: float = _DIAL_BACK_TIMEOUT,
         notified: Callable[[], None] = lambda: None,
         *,
         asks_peers: bool = True,
@@ -62,7 +71,7 @@ class Dialer:
 
         The other arguments, the result and the errors are those of `RelayClient.call`.
         """
-        if not self._may_relay:
+        if not self.driver.config.relay:
             raise ConnectionRefusedError("relaying is forbidden")
         if (client := self.driver.relays) is None:
             return await self._ask_by_datagram(uuid, target, timeout)
@@ -79,6 +88,14 @@ class Dialer:
                 raise ConnectionRefusedError("no datagram reaches the peer")
             async with asyncio.timeout(timeout):
                 return await answered, None
+
+    async def answer(self, caller: str, ticket: bytes, target: int) -> None:
+        """Connect to the mailbox of a caller that has asked by datagram, given its endpoint."""
+        address = parse_tcp(caller, for_bind=False)
+        with suppress(OSError):
+            async with asyncio.timeout(_DIAL_BACK_TIMEOUT):
+                sock = await connect((await lookup(address.host, address.port))[0], encode(ticket))
+            self.driver.adopt(sock, target, str(address))
 
     async def is_at_hub(self, uuid: UUID, *, asks_peers: bool, timeout: float | None = None) -> bool:
         """Whether a node is registered at a hub, even if it does not answer now. `timeout` applies only to the hubs."""

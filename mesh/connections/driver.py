@@ -63,7 +63,7 @@ class PeerDriver(MembershipHost, ABC):
         new_announcer: NewAnnouncer,
         on_event: Callable[[AnyEvent], None],
     ) -> None:
-        self._config, self._ports, self._on_event = config, ports, on_event
+        self.config, self.ports, self._on_event = config, ports, on_event
         self.clock = asyncio.get_running_loop().time
         self.is_protected = config.trust is not None
         self.is_open = self._is_stopped = self._is_reporting = False
@@ -178,7 +178,7 @@ class PeerDriver(MembershipHost, ABC):
         with contained("actions for peers"):
             self.process_actions()
         if self.timer.handle is None:
-            self.timer.set(max(self._next_timeout(), now + self._config.timings.late))
+            self.timer.set(max(self._next_timeout(), now + self.config.timings.late))
 
     # -- hubs
 
@@ -191,15 +191,15 @@ class PeerDriver(MembershipHost, ABC):
 
     def use_relays(self) -> RelayClient | None:
         """Return the relay client, creating it on first use; None if relaying is disabled."""
-        if self.relays is None and self._config.relay:
+        if self.relays is None and self.config.relay:
             from covey.discovery.relay.client import RelayClient
             from covey.discovery.relay.hub import RelayMember
             from covey.discovery.relay.wire import Unsealed
 
-            sealing = Unsealed() if self._config.trust is None else self._config.trust.requests()
+            sealing = Unsealed() if self.config.trust is None else self.config.trust.requests()
             datagrams = self.membership.use_hubs().datagrams
-            own = RelayMember(self._config.uuid, sealing, self.adopt, self.table.__contains__, datagrams)
-            self.relays = RelayClient(own, self._ports.port, self.answers, self.announcer.retries)
+            own = RelayMember(self.config.uuid, sealing, self.adopt, self.table.__contains__, datagrams)
+            self.relays = RelayClient(own, self.ports.port, self.answers, self.announcer.retries)
         return self.relays
 
     async def leave_hubs(self) -> None:
@@ -228,7 +228,7 @@ class PeerDriver(MembershipHost, ABC):
         return time.time() - self.clock()  # It changes with each suspend, and each step of the clock.
 
     def admits(self, uuid: UUID, public_key: bytes | None) -> bool:
-        if (trust := self._config.trust) is None:
+        if (trust := self.config.trust) is None:
             return True
         if public_key is None or (self.is_open and not self.core.may_claim(uuid, public_key)):
             return False

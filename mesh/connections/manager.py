@@ -119,17 +119,17 @@ class Connections(PeerDriver):
             from .zre_io import ZreIo
 
             self.listener, self.topics, own = self._prepare()
-            self.zre_io = zre_io = ZreIo(self._config, self._tasks, self, own, self.listener, self.topics)
+            self.zre_io = zre_io = ZreIo(self._tasks, self, own, self.listener, self.topics)
             self.core, self.outgoing, self.dialer = zre_io.core, zre_io.outgoing, zre_io.dialer
             self.is_open = True
             try:
                 self._on_open()
-                reading = keep_running("the mailbox", partial(self.zre_io.read_mailbox, self._ports))
-                self._reading = self._tasks.create_task(reading, name=f"mailbox of {self._config.name}")
+                reading = keep_running("the mailbox", zre_io.read_mailbox)
+                self._reading = self._tasks.create_task(reading, name=f"mailbox of {self.config.name}")
             except BaseException:
                 self.is_open = False
                 raise
-            self._ports.stop_accepting()
+            self.ports.stop_accepting()
             self.restart_settling()  # give peers that entered during loading the usual time to subscribe
             self.publishers.start(self.topics)
         return self
@@ -141,7 +141,7 @@ class Connections(PeerDriver):
 
     def restart_settling(self) -> None:
         """Restart the `settle` period, in which new peers may still connect, subscribe or offer services."""
-        self._settled_at = self.clock() + self._config.settle
+        self._settled_at = self.clock() + self.config.settle
         if self.is_open:
             self.topics.restart_settling()
 
@@ -166,7 +166,7 @@ class Connections(PeerDriver):
         """Adopt a peer's connection that was accepted before `open`, or that came through a hub."""
         from .port_owner import answer_owner_query
 
-        if not self.is_open and answer_owner_query(sock, self._config.uuid):
+        if not self.is_open and answer_owner_query(sock, self.config.uuid):
             return
         listener = self.open().listener
         (listener.publisher if target else listener.router).adopt(sock, address)
@@ -231,11 +231,6 @@ class Connections(PeerDriver):
             raise OptionError("group", f"a node can be in at most {MAX_GROUPS} groups")
         if (self.core.change_group if self.is_open else own.change)(group, is_member=is_member):
             self.announce(groups=tuple(sorted(own.groups)), status=own.status)
-        self.process_actions()
-
-    def say_goodbye(self) -> None:
-        """Say goodbye to connected peers."""
-        self.core.say_goodbye()
         self.process_actions()
 
     # -- current peers
@@ -348,10 +343,8 @@ class Connections(PeerDriver):
             self.zre_io.reroute(record)
 
     def dial_back(self, endpoint: str, ticket: bytes, target: int) -> None:
-        if self._config.relay:
-            from .dial_back import answer
-
-            answering = partial(answer, endpoint, ticket, target, self.open().adopt)
+        if self.config.relay:
+            answering = partial(self.open().dialer.answer, endpoint, ticket, target)
             self._spawn("a reverse connection", ticket, answering, _MAX_DIAL_BACKS)
 
     def ask_hubs(self, uuid: UUID, on_found: Callable[[], None], *, asks_peers: bool) -> None:

@@ -57,13 +57,13 @@ class ZreIo:
 
     def __init__(
         self,
-        config: NodeConfig,
         tasks: asyncio.TaskGroup,
         driver: PeerDriver,
         own: OwnNode,
         listener: PeerListener,
         topics: Topics,
     ) -> None:
+        config = driver.config
         self._driver, self._table, self._listener, self._topics = driver, driver.table, listener, topics
         self._has_backlog = False
         self.core = core = ZreCore(own, config.timings, self._table, driver.membership.own_groups)
@@ -78,7 +78,7 @@ class ZreIo:
         )
         core.post = self._post
         core.outbound.set_subscribing(subscribes=False)
-        self.dialer = Dialer(driver, may_relay=config.relay)
+        self.dialer = Dialer(driver)
         outgoing.transport_for = lambda uuid, direct: self.dialer.transport(uuid, Target.MAILBOX, direct)
         outgoing.silent_for = self._silent_for
         listener.router.shares_port = MAGIC, self._accept_relay_message
@@ -87,10 +87,10 @@ class ZreIo:
         if not answer_owner_query(sock, self._table.own):
             self._driver.answers.accept(sock)
 
-    async def read_mailbox(self, ports: Ports) -> None:
+    async def read_mailbox(self) -> None:
         """Listen on the node's ports, and feed the messages of peers to the core until cancelled."""
         router = self._listener.router
-        await self._listener.open(ports)
+        await self._listener.open(self._driver.ports)
         self._has_backlog, router.intercept = router.can_receive, self._intercept
         try:
             while True:

@@ -22,6 +22,8 @@ from .departures import FINAL_REASONS
 _log = logging.getLogger(__name__)
 _MAX_CHANGES = 10_000
 """Maximum changes queued per reader; beyond that, the oldest are dropped."""
+_NAMESAKE_AFTER = 4.0
+"""Seconds before a duplicate name is reported, because a restarted node's old process may not be declared dead yet."""
 _MIN_SWEEP = 1.0
 """Minimum seconds between sweeps for long-silent nodes."""
 
@@ -61,15 +63,9 @@ class Known(Value):
 
 
 class PeerDirectory:
-    """Maintains a node's directory from sightings and peer events.
+    """Maintains a node's directory from sightings and peer events."""
 
-    Args:
-        namesake_after: seconds before a duplicate name is reported. A restarted node shares its name with its
-            previous process until that is declared dead.
-    """
-
-    def __init__(self, *, namesake_after: float = 4.0) -> None:
-        self._namesake_after = namesake_after
+    def __init__(self) -> None:
         self.directory = Directory()
         self._readers: list[ChangeStream] = []
         self._namesakes: dict[UUID, asyncio.TimerHandle] = {}
@@ -130,7 +126,7 @@ class PeerDirectory:
                 _log.warning("two nodes claim the uuid %s; the second one is ignored", change.record.uuid)
             elif change.kind is ChangeKind.NAMESAKE:
                 if (uuid := change.record.uuid) not in self._namesakes:
-                    self._namesakes[uuid] = self._loop.call_later(self._namesake_after, self._confirm, uuid)
+                    self._namesakes[uuid] = self._loop.call_later(_NAMESAKE_AFTER, self._confirm, uuid)
                 continue
             self._emit(change)
 

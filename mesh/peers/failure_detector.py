@@ -122,7 +122,7 @@ class FailureDetector:
         self.hubs: Hubs | None = None
         self.ring = Ring(own)
         self._peers, self._timings, self._rtt = peers, timings, rtt
-        self.schedule = PingSchedule(own, self.ring, timings, intervals, rtt)
+        self.schedule = PingSchedule(own, self.ring, timings, intervals)
         self._reporter = FailureReporter(self.ring, self.schedule, peers.records, peers.actions)
         self._pinger = Pinger(self.ring, self.schedule, peers.records, peers.actions)
         self._mass_failure = MassFailure()
@@ -539,7 +539,7 @@ class FailureDetector:
 
     def handle_timeout(self, now: float) -> None:
         """Check the peers that are due. Time in which this process was asleep or stopped does not count."""
-        self.schedule.update_delay(now)
+        self.schedule.delay = self._rtt.delay(now)
         if (late := now - self.wake_at) > _PAUSED:
             for record in self._peers.records.values():
                 record.silence.deadline += min(late, now - record.health.suspected_at)

@@ -117,9 +117,8 @@ class Finder:
         if (record is None or record.is_connected) and not self._query_by_datagram(sighting, now):
             self._host.greet(sighting)
             if is_retry and announces(uuid) and (place := udp_place(sighting.endpoint)):
-                self._announcer.query(
-                    uuid, place, now, sighting.public_key
-                )  # Behind NAT, only this can succeed.
+                # Behind NAT, only this can succeed.
+                self._announcer.query(uuid, place, now, sighting.public_key)
 
     def _query_by_datagram(self, sighting: Sighting, now: float) -> bool:
         """Query a reported node by datagram; return False if it needs a connection instead, or already has one."""
@@ -154,9 +153,8 @@ class Finder:
     ) -> None:
         if place is not None:
             owner = path.uuid if asks_owner else None
-            self._host.check_port(
-                place, _PORT_TIMEOUT + 2 * (path.fastest if path.is_indirect else path.rtt), owner, then
-            )
+            rtt = path.fastest if path.is_indirect else path.rtt
+            self._host.check_port(place, _PORT_TIMEOUT + 2 * rtt, owner, then)
 
     def _check_unproven(self, sighting: Sighting, place: Place | None, *, asks_owner: bool = True) -> None:
         if place is not None and sighting.uuid not in self._checking:
@@ -199,9 +197,8 @@ class Finder:
             self._new_node_checked(record.uuid, None)
         else:
             is_translated = (self._announcer.direct_place(record.uuid) or place).port != place.port
-            self._check_port(
-                path, place, partial(self._new_node_checked, record.uuid), asks_owner=is_translated
-            )
+            then = partial(self._new_node_checked, record.uuid)
+            self._check_port(path, place, then, asks_owner=is_translated)
 
     def _new_node_checked(self, uuid: UUID, failure: OSError | None) -> None:
         record = self._table.records.get(uuid)

@@ -200,16 +200,11 @@ class Membership(AnnouncementListener):
         elif partial:
             self._host.greet(where)
         else:
-            if (
-                hub is None
-                and record is None
-                and (former := table.record_at(place.endpoint(advertisement.port)))
-            ):
+            endpoint = address.endpoint(advertisement.port)
+            if hub is None and record is None and (former := table.record_at(endpoint)):
                 # A machine and its containers share an address and may share a port, but never a source port.
-                source = self.announcer.direct_place(former.uuid)
-                table.departures.replace(
-                    former, unless_up=True, is_proven=(source or place).port == place.port
-                )
+                source = self.announcer.direct_place(former.uuid) or place
+                table.departures.replace(former, unless_up=True, is_proven=source.port == place.port)
             is_reached = hub is None and not place.is_remote and self._host.is_local(address.host)
             record = table.met(uuid, advertisement, address, now, where.via, is_reached=is_reached)
             is_pending = not record.is_ready

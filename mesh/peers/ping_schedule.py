@@ -19,7 +19,6 @@ from uuid import UUID
 from msgspec import Struct
 
 from covey.discovery.beacon.pace import phase_of
-from covey.rtt import RttEstimator
 
 from ..peer import Timings
 from .record import ConnectionState, PeerRecord, PeerState
@@ -57,24 +56,17 @@ class PingSchedule:
     """Computes the times for one node's failure detector. All times are monotonic seconds.
 
     Attributes:
-        delay: the extra seconds that replies currently get because round trips are slow.
+        delay: the extra seconds that replies currently get because round trips are slow; set by the detector.
     """
 
-    def __init__(
-        self, own: UUID, ring: Ring, timings: Timings, intervals: OwnIntervals, rtt: RttEstimator
-    ) -> None:
+    def __init__(self, own: UUID, ring: Ring, timings: Timings, intervals: OwnIntervals) -> None:
         self.delay = 0.0
         self._phase = phase_of(own)
         self._ring = ring
         self._timings = timings
         self._own = intervals
-        self._rtt = rtt
         self._scale = min(1.0, timings.evasive / SUSPECT_AFTER)
         """A short `evasive` scales all intervals down."""
-
-    def update_delay(self, now: float) -> None:
-        """Adapt to the current round-trip time."""
-        self.delay = self._rtt.delay(now)
 
     def interval(self, record: PeerRecord) -> float:
         """Return the interval in which the steps from silence to a verdict are measured for a peer."""

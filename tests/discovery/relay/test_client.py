@@ -10,6 +10,7 @@ from uuid import UUID
 
 import pytest
 
+from covey.discovery.announce.retry_schedule import RetrySchedule
 from covey.discovery.relay import client, switchboard
 from covey.discovery.relay.answers import Answers
 from covey.discovery.relay.client import Hub, RelayClient
@@ -63,7 +64,7 @@ class Network:
         self.ports += [port, answers]
         number_of_port = port.number if is_open else 1
         own = RelayMember(UUID(int=number), Unsealed(), lambda *call: self.taken.put_nowait(call))
-        member = RelayClient(own, number_of_port, answers)
+        member = RelayClient(own, number_of_port, answers, RetrySchedule())
         self.members[name := b"%d" % number] = member
         hub = member.add_hub(self.place, self.relay.nonce)
         self.relay.handle_message(name, member.registration(hub), f"127.0.0.1:{number}")

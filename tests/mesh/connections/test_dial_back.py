@@ -12,7 +12,6 @@ import pytest
 
 from covey.discovery.relay.answers import Answers
 from covey.discovery.relay.wire import Target, encode
-from covey.mesh.connections.dial_back import answer
 from covey.mesh.connections.dialer import Dialer
 
 CALLEE = UUID(int=2)
@@ -21,7 +20,7 @@ CALLEE = UUID(int=2)
 def dialer(send_request: Callable[..., bool], answers: Answers) -> Dialer:
     """Return the dialer of a node without hubs."""
     announcer = Mock(request_dial_back=send_request)
-    return Dialer(Mock(announcer=announcer, answers=answers, relays=None), may_relay=True)
+    return Dialer(Mock(announcer=announcer, answers=answers, relays=None))
 
 
 async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
@@ -36,7 +35,7 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
 
         def ask(uuid: UUID, ticket: bytes, target: int, _now: float) -> bool:
             endpoint = f"tcp://127.0.0.1:{mailbox.getsockname()[1]}"
-            answering.append(asyncio.create_task(answer(endpoint, ticket, target, adopt)))
+            answering.append(asyncio.create_task(Dialer(Mock(adopt=adopt)).answer(endpoint, ticket, target)))
             return uuid == CALLEE
 
         caller = dialer(ask, answers := Answers())

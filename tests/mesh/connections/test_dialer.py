@@ -20,7 +20,8 @@ def probe_with_peer(client):
     host = Host()
     host.relays, host.table = client, host.membership.table
     host.answers, host.announcer = Answers(), MagicMock(request_dial_back=lambda *_: False)
-    return Dialer(host, may_relay=True), host.table, host.record
+    host.config = MagicMock(relay=True)
+    return Dialer(host), host.table, host.record
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import deque
-from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
@@ -25,7 +24,7 @@ OWN, HUB, PEER = (UUID(int=number) for number in range(1, 4))
 @pytest.mark.parametrize("delay", [0.0, 0.45, 0.59, 3.0])
 def test_a_hub_is_asked_about_its_report_before_the_verdict_however_slow_replies_are(delay):
     ring, actions = Ring(OWN), deque()
-    schedule = PingSchedule(OWN, ring, Timings(), OwnIntervals(), Mock())
+    schedule = PingSchedule(OWN, ring, Timings(), OwnIntervals())
     schedule.delay = delay
     record = PeerRecord(PEER, "tcp://192.168.1.2:7000", 0.0)
     record.state, record.health.probe_interval = PeerState.EVASIVE, 1.0
