@@ -42,6 +42,7 @@ class Hub(Struct, eq=False):
         nonce: the value that it expects in requests.
         sees: the `host:port` at which it sees this node; empty until it has confirmed the registration.
         send: sends a frame on the gossip connection; None unless the hub forwards datagrams.
+        rtt: the seconds from `added_at` until it confirmed the registration.
     """
 
     address: SocketAddress
@@ -49,6 +50,8 @@ class Hub(Struct, eq=False):
     uuid: UUID | None = None
     sees: str = ""
     send: Callable[[bytes], None] | None = None
+    added_at: float = 0.0
+    rtt: float = 0.0
 
     @property
     def host(self) -> str:
@@ -94,7 +97,7 @@ class RelayClient:
         self, address: SocketAddress, nonce: bytes, send: Callable[[bytes], None] | None = None
     ) -> Hub:
         """Add and return the entry for a new gossip connection."""
-        self.hubs.append(hub := Hub(address, nonce, send=send))
+        self.hubs.append(hub := Hub(address, nonce, send=send, added_at=asyncio.get_running_loop().time()))
         return hub
 
     def remove_hub(self, hub: Hub) -> None:
@@ -123,6 +126,7 @@ class RelayClient:
         is_busy = len(self._answering) >= _MAX_ANSWERS
         if isinstance(message, Seen):
             hub.uuid, hub.sees = message.uuid, message.place
+            hub.rtt = hub.rtt or asyncio.get_running_loop().time() - hub.added_at
             if hub.send is not None:
                 self.datagrams.add_hub(hub.uuid, hub.send)
         elif (key := (hub.address, message.ticket)) not in self._answering and not is_busy:

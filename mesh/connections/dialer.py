@@ -134,10 +134,12 @@ class Dialer:
             return Evidence.SILENT
         if (plan := self._dialing.plan_probe(record)).at_port:
             found, plan = await at_port(), self._dialing.plan_probe(record)
-            asks_hubs = found is Evidence.REFUSED and plan.asks_hubs
-            if asks_hubs and await self.is_at_hub(
-                uuid, asks_peers=plan.asks_peers, timeout=self._dialing.lookup_timeout()
-            ):
+            if found is not Evidence.REFUSED or not plan.asks_hubs:
+                return found
+            # The hub of another mesh is no peer, so only the relay client knows how distant it is.
+            hubs = self.driver.relays.hubs if self.driver.relays else ()
+            limit = self._dialing.lookup_timeout(record, [hub.rtt for hub in hubs if hub.send is None])
+            if await self.is_at_hub(uuid, asks_peers=plan.asks_peers, timeout=limit):
                 self._dialing.found_at_hub(record)
                 return Evidence.ACCEPTS
             return found

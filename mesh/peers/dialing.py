@@ -135,10 +135,10 @@ class Dialing:
         # Any other peer was met through this node's own hubs, and a partition can make dozens of them suspect.
         return ProbePlan(at_port=False, asks_peers=record.is_connected or is_client, is_silent=is_silent)
 
-    def lookup_timeout(self) -> float:
+    def lookup_timeout(self, record: PeerRecord, foreign_rtts: list[float]) -> float:
         """Return how long a closed port may await the word of the hubs, which may be stopped or out of reach."""
-        hubs = (record for record in self._table.peers.values() if HEADER_HUB in record.headers)
-        return _LOOKUP_TIMEOUT + 4 * max((hub.path.rtt for hub in hubs), default=0.0)
+        rtts = [hub.path.rtt for hub in self._table.peers.values() if HEADER_HUB in hub.headers]
+        return _LOOKUP_TIMEOUT + 4 * max([record.path.rtt, *rtts, *foreign_rtts])
 
     def found_at_hub(self, record: PeerRecord) -> None:
         """Handle a peer whose port is closed although a hub knows it. A firewall may have begun to reject this node."""

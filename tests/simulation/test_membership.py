@@ -8,8 +8,9 @@ import pytest
 
 import covey
 from covey.mesh.config import MEDIA
-from tests.simulation import UDP, simulated
+from tests.simulation import TCP, UDP, Packet, simulated
 from tests.simulation.meshes import LAYOUTS, Mesh, peer_of
+from tests.simulation.world.tcp import RESET, Segment
 
 pytestmark = pytest.mark.integration
 both_states = pytest.mark.parametrize("connected", [False, True], ids=["idle", "connected"])
@@ -324,6 +325,32 @@ async def test_random_faults_remove_only_unreachable_peers_and_the_mesh_heals(wo
         assert [
             one for one in mesh.exits_among_members() if may_exit not in (one.observer, one.peer)
         ] == [], fault
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("distant", ["m2", "seed0"], ids=["peer", "seed of another mesh"])
+@simulated
+async def test_a_rejecting_firewall_causes_no_exit_if_the_lookup_takes_long(world, distant, seed):
+    mesh = Mesh(world, "routed")
+    world.delay(0.3, lambda packet, host: distant in (host.name, packet.sender.name))
+    options = {"mesh": "other"} if distant == "seed0" else {}
+    await mesh.seed_hosts[0].start_node(gossip_bind="tcp://*:5670", **options)
+    first, second, _ = [await mesh.add() for _ in range(3)]
+    await asyncio.sleep(40)
+    await mesh.call_each_other()
+
+    def rejects(packet, host):
+        is_between = {packet.sender, host} == {first.host, second.host}
+        if is_between and packet.protocol == TCP:
+            if packet.header.kind is RESET:
+                return False
+            reset = Packet(TCP, packet.destination, packet.source, b"", None, Segment(RESET, 0, 0, 0))
+            asyncio.get_running_loop().call_soon(host.network.send, host, reset)
+        return is_between
+
+    world.drop(rejects)
+    await asyncio.sleep(20)
+    assert not mesh.exits
 
 
 # -- a dead peer exits in time
