@@ -484,8 +484,12 @@ class Announcer:
         if place.relay is not None and may_move:
             # Its link no longer carries its datagrams, for example with client isolation.
             known.is_off_link = True
+        # Other pairs may ping through a hub just as often. Once they have settled there, a UDP datagram is a new try.
+        may_move |= known.place.relay is not None and now > known.forwarded_at + _HANDSHAKE_TIME
         if known.is_at(place):
             known.seen_at = now
+            if place.relay is not None and known.place.relay is None:
+                known.forwarded_at = now
             if is_proven if place.relay is None else now > known.moved_at + _MOVED:
                 self._reroute(known, place)
             elif known.is_off_link and place.port not in (0, known.place.port) and notice.flags & WANTS_REPLY:

@@ -92,6 +92,7 @@ class ProvenNode:
     Attributes:
         place: where datagrams to it are sent, which may be a hub.
         direct: its last proven UDP address; None if it has only been heard through hubs.
+        forwarded_at: when it was met, or last moved from UDP to a hub.
         moved_at: when it proved a new address. Datagrams that were still on their way through a hub do not undo that.
         acked_version: the newest version of our advertisement that it has acknowledged.
     """
@@ -100,7 +101,7 @@ class ProvenNode:
         self.uuid = uuid
         self.place = place
         self.direct = place if place.relay is None else None
-        self.met_at = self.seen_at = now
+        self.met_at = self.seen_at = self.forwarded_at = now
         self.moved_at = -inf
         self.is_off_link = False
         self.highest = self.last_report = highest

@@ -11,6 +11,7 @@ from covey.mesh.config import MEDIA
 from tests.simulation import TCP, UDP, Packet, simulated
 from tests.simulation.meshes import LAYOUTS, Mesh, peer_of
 from tests.simulation.world.tcp import RESET, Segment
+from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 both_states = pytest.mark.parametrize("connected", [False, True], ids=["idle", "connected"])
@@ -81,6 +82,19 @@ async def test_datagrams_leave_a_slow_seed_although_a_late_one_moves_them_back(w
     world.delay(0.5, lambda packet, _: packet.sender in mesh.seed_hosts)
     with world.cut(first.host, second.host):
         await asyncio.sleep(15)
+    await asyncio.sleep(20)
+    assert peer_of(first, second).path == peer_of(second, first).path == "udp/direct"
+
+
+@pytest.mark.parametrize("seed", range(4))
+@simulated
+async def test_datagrams_leave_the_seed_after_each_of_two_cuts(world, seed):
+    mesh = await Mesh(world, "routed").start(2)
+    first, second = mesh.members
+    for _ in range(2):
+        with world.cut(first.host, second.host):
+            await asyncio.sleep(15)
+        await until(lambda: peer_of(first, second).path.startswith("udp"), interval=0.02, timeout=20)
     await asyncio.sleep(20)
     assert peer_of(first, second).path == peer_of(second, first).path == "udp/direct"
 
