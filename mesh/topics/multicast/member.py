@@ -88,7 +88,7 @@ class Member:
         received, heard: the values from its latest report.
         after: the frame count in the last AFTER frame on its connection.
         holding: ticks during which it held up the others, minus ticks during which it did not.
-        is_congested: whether its connection or the link has a backlog. The owner updates this before each tick.
+        is_congested: whether its connection or the link has a backlog. The owner updates this if `is_near_timeout`.
         was_full: whether the feed has waited for its window in this round.
         failure: set when it must leave the feed.
     """
@@ -110,12 +110,18 @@ class Member:
     @property
     def limit(self) -> int:
         """The number of the first datagram that it has no room for."""
-        return min(self.heard + self.window, self.received + MAX_AHEAD)
+        in_socket, in_memory = self.heard + self.window, self.received + MAX_AHEAD
+        return in_socket if in_socket < in_memory else in_memory
 
     @property
     def is_overdue(self) -> bool:
         """Whether it should have answered the last request for a report, which may have been lost."""
         return 1 < self._unheard_ticks < _POLL_LATE
+
+    @property
+    def is_near_timeout(self) -> bool:
+        """Whether the next tick may depend on `is_congested`, which takes system calls to find out."""
+        return self._unheard_ticks + 1 >= _POLL_AFTER or self._stalled_ticks >= _MAX_STALLED
 
     @property
     def seems_unreached(self) -> bool:
@@ -162,6 +168,21 @@ class Member:
                 self._repaired_until = end
         self._adjust_window(is_prompt=age <= _PROMPT and not self.holding)
         return ranges
+
+    def handle_complete(self, report: Report, sent: int) -> bool:
+        """Fast path of `handle_report`: it has everything, and its window cannot change. Return whether it applied."""
+        _, status, received, heard, _, gaps = report
+        if status or gaps or self._lost or self.failure is not None or not self.is_started:
+            return False
+        if not (
+            self.heard < heard == sent == received > self.received and 0 < self.window == self._max_window
+        ):
+            return False
+        self.heard = self.received = sent
+        self._unheard_ticks, self._stalled_ticks, self._is_polled = 0, 0, False
+        if (count := sent - self._round_start) >= _MIN_ROUND and count >= self.window // 2:
+            self._round_start, self._lossy_rounds, self.was_full = sent, 0, False
+        return True
 
     def _handle_progress(self, report: Report) -> None:
         if not self.is_reached:

@@ -182,22 +182,29 @@ class FeedSender:
         Acknowledged records are released later, once per round of reports. If `is_link_busy`, datagrams also wait in
         the publisher's own interface, so a member's delay is counted from the fastest one's report.
         """
+        self._has_new_reports = True
+        is_complete = member.handle_complete(report, self._next)
+        shows_progress = is_complete or self._examine(member, report, is_link_busy=is_link_busy)
+        if shows_progress and (not self._first_heard or self._first_heard[-1][0] < report.heard):
+            self._first_heard.append((report.heard, self._ticks))
+        if member not in self._full or member.limit < self._wanted_end:
+            return False
+        self._full.remove(member)
+        return not self._full
+
+    def _examine(self, member: Member, report: Report, *, is_link_busy: bool) -> bool:
+        """Handle the gaps and the lag in a report, and return whether it shows the progress of a working member."""
         had_joined, lag = member.has_joined, self._lag_at(report.heard)
         age = lag if is_link_busy else self._age_of(report.heard - 1)
         for begin, end in member.handle_report(report, self._next, age):
             self._repair(member, begin, end)
         self._wants_probe |= not (had_joined or member.is_reached)
-        self._has_new_reports = True
-        if member.is_started and member.failure is None and report.heard and report.status is Status.OK:
-            if lag:
-                # A repair has to wait in the same queue again.
-                member.check_lag(self._lag_at(member.heard) * (2 if report.gaps else 1))
-            if not self._first_heard or self._first_heard[-1][0] < report.heard:
-                self._first_heard.append((report.heard, self._ticks))
-        if member not in self._full or member.limit < self._wanted_end:
+        if not (member.is_started and member.failure is None and report.heard and report.status is Status.OK):
             return False
-        self._full.remove(member)
-        return not self._full
+        if lag:
+            # A repair has to wait in the same queue again.
+            member.check_lag(self._lag_at(member.heard) * (2 if report.gaps else 1))
+        return True
 
     def _lag_at(self, heard: int) -> int:
         """Return the ticks since a member first reported more than `heard`."""

@@ -404,7 +404,8 @@ class MulticastFeed:
         self.conflator.set_paused(is_paused=self._yields or is_backed_up)
         if not sender.queue:
             self.pace.share.reset()
-        self._is_loaded = is_link_busy or sent > (sender.size if sender.queue else CONGESTED_BYTES)
+        is_heavy = sent > (sender.size if sender.queue else CONGESTED_BYTES)
+        self._is_loaded = is_link_busy or (is_heavy and (socket.is_blocked or self._sockets.is_busy))
         if self.pace.is_too_slow and sender.queue:
             self.give_up(self._cause_of_delay)
         self.pace.suspend(self._loop.time(), sent, is_waiting=bool(sender.queue))
@@ -482,7 +483,8 @@ class MulticastFeed:
         is_link_busy = self._is_loaded and self._sockets.is_busy
         is_link_full = is_link_busy or now < self._blocked_at + _FULL_FOR
         for member in sender.lagging():
-            member.is_congested = is_link_full or self.slots[member].is_congested
+            if member.is_near_timeout:
+                member.is_congested = is_link_full or self.slots[member].is_congested
         # Connections that skip messages would not have fallen behind.
         is_ahead = self.pace.is_ahead and not any(slot.subscriber.latest for slot in self.slots.values())
         blame = _LEAVING_BLAME if self.is_leaving else _AHEAD_BLAME if is_ahead else 1.0

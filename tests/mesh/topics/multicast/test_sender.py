@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import tracemalloc
+from copy import copy
+from random import Random
 
 import pytest
 
-from covey.mesh.topics.multicast.member import Failure
+from covey.mesh.topics.multicast.member import Failure, Member
 from covey.mesh.topics.multicast.wire import (
     ASK,
     DATAGRAM,
@@ -188,6 +190,24 @@ def test_a_current_feed_asks_for_few_reports_with_small_socket_buffers(size, cou
     assert sum(bool(flag & ASK) for flag in flags) <= most
     assert not any(flag & HEARTBEAT for flag in flags)
     feed.finish()
+
+
+@pytest.mark.parametrize("window", [MIN_WINDOW, 178, 400])
+def test_the_fast_path_for_reports_has_the_effect_of_the_general_one(window):
+    member, choose, sent, applied = Member(1), Random(window).choice, 1, 0
+    member.start(sent)
+    for _ in range(1000):
+        sent += choose((0, 1, 44, 176))
+        member.was_full = choose((False, True))
+        member.tick(sent, holds_others=0)
+        gaps = choose([[], [], [], [(sent - 1, 1)]])
+        report = Report(1, Status.OK, sent - choose((0, 0, 1)), sent, window, gaps)
+        fast = copy(member)
+        member.handle_report(report, sent)
+        if fast.handle_complete(report, sent):
+            applied += 1
+            assert vars(fast) == vars(member)
+    assert applied > 100
 
 
 def test_a_member_with_heavy_loss_returns_to_its_connection():
