@@ -298,6 +298,19 @@ async def test_a_killed_publisher_leaves_a_count_of_the_gap_and_its_last_words(w
 
 
 @simulated
+async def test_repairs_do_not_count_as_skips_if_only_another_topic_has_latest(world, log):
+    studio = await Studio().start(world)
+    viewer = studio.viewers[0]
+    await viewer.enter(viewer.call(viewer.node.subscribe, "battery", latest=True))
+    world.drop(
+        lambda packet, host: host is viewer.host and packet.is_multicast and studio.published % 10 == 0
+    )
+    await asyncio.sleep(3)
+    assert "it loses too many datagrams" not in log.text
+    assert studio.publisher.node.statistics().multicast_subscribers == 4
+
+
+@simulated
 async def test_a_feed_continues_while_the_secret_is_rotated(world, tmp_path):
     security = SharedSecret(tmp_path)
 

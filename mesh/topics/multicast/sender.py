@@ -217,13 +217,13 @@ class FeedSender:
         is_held = index < len(self._held) and self._held[index].first <= number
         return self._ticks - self._held[index].tick if is_held else 0
 
-    def has_overtaken(self, number: int) -> bool:
-        """Return whether the message in a datagram is followed by another one of its topic that was sent in full."""
+    def has_overtaken(self, number: int, skips: Callable[[bytes], bool]) -> bool:
+        """Return whether a lost datagram holds up a message and its successor, on the first topic that `skips`."""
         records = self._held[bisect_right(self._held, number, key=_END_OF) :]
         topics = (
             published_in(entry.frame)[0] for record in records for entry in record.entries if entry.messages
         )
-        return next(topics, b"") in topics
+        return next(filter(skips, topics), b"") in topics
 
     def _repair(self, member: Member, begin: int, end: int) -> None:
         held, size = self._held, self.size

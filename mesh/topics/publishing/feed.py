@@ -283,8 +283,8 @@ class MulticastFeed:
         if report.gaps and now < self._blocked_at + _FULL_FOR:
             self._is_contended, self._contended_at = True, now
         # On a full link, its connection would skip messages too.
-        minds_gaps = slot.subscriber.latest and now >= self._scarce_until
-        if report.gaps and minds_gaps and self.sender.has_overtaken(report.gaps[0][0]):
+        minds_gaps = report.gaps and slot.subscriber.latest and now >= self._scarce_until
+        if minds_gaps and self.sender.has_overtaken(report.gaps[0][0], cache(slot.subscriber.conflates)):
             slot.member.note_skip(self.sender.queue.published)
         is_unblocked = self.sender.handle_report(slot.member, report, is_link_busy=self._is_queueing)
         if slot.member.failure is not None:
