@@ -25,6 +25,7 @@ from ..events import AnyEvent, Entered, Whisper, is_application_message
 from ..peers.actions import Action, Probe, SendIndirectProbe, SendPing, SendReport
 from ..peers.host import MembershipHost, PortReport
 from ..peers.membership import Membership
+from ..publishers import Publishers
 from .addresses import is_local_address
 from .arrivals import Arrivals
 from .ports import Ports
@@ -51,6 +52,7 @@ class PeerDriver(MembershipHost, ABC):
         is_open: whether the node has its connection machinery, and with it `core`.
         core: the ZRE protocol, which wraps the table's actions and timeouts.
         arrivals: the nodes that are announced, but not reached yet.
+        publishers: the peers whose topics are read.
         relays: reaches peers through hubs; None until a hub is used.
     """
 
@@ -72,6 +74,7 @@ class PeerDriver(MembershipHost, ABC):
         self.timer = EarliestTimer(self._on_timer, config.timings.late)
         self.membership = Membership(config.uuid, config.mesh, config.timings, self, new_announcer)
         self.table, self.announcer = self.membership.table, self.membership.announcer
+        self.publishers = Publishers(self.table)
         self._background: dict[str, dict[object, asyncio.Task[None]]] = {}
         self._port_checks = asyncio.Semaphore(_MAX_PORT_CHECKS)
 

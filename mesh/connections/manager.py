@@ -31,7 +31,6 @@ from ..peer import ExitReason, Peer
 from ..peers.actions import Action, Evidence, Introduce, Probe
 from ..peers.ping_schedule import OwnIntervals
 from ..peers.table import entry_events
-from ..publishers import Publishers
 from ..wifi import wifi_headers
 from .driver import NewAnnouncer, PeerDriver
 from .ports import Ports
@@ -65,7 +64,6 @@ class Connections(PeerDriver):
         introduce: called with a newly connected peer, to send it what announcements do not carry.
 
     Attributes:
-        publishers: the peers whose topics are read.
         shouts_dropped: the number of shouts that skipped a peer because its queue was full.
     """
 
@@ -97,7 +95,6 @@ class Connections(PeerDriver):
         self._settled_at = 0.0
         self._prober: Prober | None = None
         self.shouts_dropped = 0
-        self.publishers = Publishers(self.table)
         advertisement = Advertisement(
             config.name,
             ports.port,

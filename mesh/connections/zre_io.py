@@ -150,6 +150,8 @@ class ZreIo:
     def _on_change(self, uuid: UUID, is_up: bool) -> None:  # noqa: FBT001 - the callback's signature
         if is_up and uuid in self._table.records:
             self._driver.arrivals.progressed(uuid)
+        if is_up and (peer := self._table.peer(uuid)) is not None:
+            self._driver.publishers.connect(peer)  # Without UDP, only this shows a new endpoint.
         handle = self.core.connector.established if is_up else self.core.connector.lost
         handle(uuid, self._driver.clock())
         self._driver.process_actions()

@@ -100,6 +100,16 @@ async def test_datagrams_leave_the_seed_after_each_of_two_cuts(world, seed):
 
 
 @simulated
+async def test_topics_follow_a_publisher_that_moves_where_no_udp_passes(world):
+    world.drop(lambda packet, _: packet.protocol is UDP)
+    mesh = await Mesh(world, "routed", relay=False, expired=60).start(2)
+    received = await subscribe(mesh, *mesh.members)
+    mesh.members[0].host.interface.change_address()
+    await asyncio.sleep(30)
+    await keeps_flowing(received)
+
+
+@simulated
 async def test_two_halves_that_reach_only_the_seed_stay_together(world):
     mesh = await Mesh(world, "routed").start(12)
     hosts = [member.host for member in mesh.members]
