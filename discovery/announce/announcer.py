@@ -46,7 +46,7 @@ _UNANSWERED = 10.0
 """Seconds during which an unresponsive node is queried again only if it announces itself."""
 _FOREIGN = 30.0
 """Seconds for which a node of another open mesh is ignored."""
-_HANDSHAKE_TIME = 5.0
+_HANDSHAKE_TIME, _HUB_HANDSHAKE_TIME = 5.0, 30.0
 """Seconds after meeting a node in which its challenges may be retries, rather than a sign that it dropped us."""
 _REJOIN_LIMIT = (0.1, 1.0)
 """Rate per second and burst of `AnnouncementListener.rejoined`."""
@@ -388,7 +388,10 @@ class Announcer:
                 known.acked_version = max(known.acked_version, self._tokens.version_of(notice.echo))
                 self.census.handle_census(notice, self.link_of(uuid), now)
             self._follow(known, notice, place, now, is_proven=is_proven)
-            if is_proven and notice.flags & WANTS_REPLY and now > known.met_at + _HANDSHAKE_TIME:
+            is_settled = now > known.met_at + (
+                _HANDSHAKE_TIME if place.relay is None else _HUB_HANDSHAKE_TIME
+            )
+            if is_proven and notice.flags & WANTS_REPLY and is_settled:
                 self._challenged_again(uuid, now)
             self._handle_known(known, notice, now)
         elif notice.kind == wire.KIND_ADVERTISEMENT and not self._departed.is_ignored(uuid, now):

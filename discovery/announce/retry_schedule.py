@@ -127,6 +127,11 @@ class Retries:
         if (entry := self._entries.get(uuid)) is not None:
             entry.due, self.wake_at = min(entry.due, due), min(self.wake_at, due)
 
+    def postpone(self, uuid: UUID, seconds: float) -> None:
+        """Make a planned attempt this much later."""
+        if (entry := self._entries.get(uuid)) is not None:
+            entry.due += seconds
+
     def plan(self, uuid: UUID, due: float) -> None:
         """Make the next attempt at `due`, in place of a planned one. Its subject is the node."""
         self._entries[uuid] = _Entry(inf, inf, uuid)

@@ -161,6 +161,7 @@ class FailureDetector:
 
     def rerouted(self, record: PeerRecord, now: float) -> None:
         """Handle a peer whose datagrams now travel through a hub, or directly again."""
+        record.health.steadiness = 0
         if record.health.is_on_ring:
             self.ring.remove(record)
             self.ring.add(record)
@@ -199,9 +200,9 @@ class FailureDetector:
     def heard(self, record: PeerRecord, now: float) -> None:
         """Handle a packet that provably came from a peer just now."""
         health = record.health
-        # A peer that is being moved to a hub will stop pinging, and answer each of our pings through that hub.
-        is_moving = record.path.is_indirect and record.uuid in self._peers.retries.meet
-        is_pinging = record.is_off_link and not record.is_connected and not is_moving
+        # A hub monitors the peers that it forwards for, and one that is being moved there will stop pinging.
+        is_forwarded = record.path.hub is not None or record.uuid in self._peers.retries.meet
+        is_pinging = record.is_off_link and not record.is_connected and not is_forwarded
         health.steadiness = self.schedule.steadiness(record, now) if is_pinging else 0
         self._reporter.heard_any_at = health.heard_at = health.silent_since = now
         # The packet may be older than the break of its connection, so another one has to follow.

@@ -221,17 +221,19 @@ class Finder:
         if self.forwarding is None or not self.forwarding.can_forward_to(uuid):
             return False
         if uuid not in self.retries.meet:
-            self.retries.meet.add(uuid, now, self.retries.meet.first + self._announcer.rtt.delay(now))
+            self.retries.meet.add(uuid, now)
             self._query_through_hub(uuid, 0, now)
         return True
 
     def _query_through_hub(self, uuid: UUID, number: int, now: float) -> None:
-        path = self._table.paths.get(uuid)
-        if self.forwarding is None or number == _MAX_QUERIES or not self.forwarding.datagrams.hubs:
-            self.not_met(uuid)
-        else:
+        # Retries add to the queue of an overloaded hub, and the connections that follow them would swamp it.
+        path, delay = self._table.paths.get(uuid), self._announcer.rtt.delay(now)
+        self.retries.meet.postpone(uuid, min(number + 1, 2) * delay)
+        if self.forwarding is not None and self.forwarding.datagrams.hubs and number < _MAX_QUERIES:
             key = path.sightings[0].public_key if path and path.sightings else None
             self.forwarding.query(uuid, key, now)
+        elif delay < self.retries.meet.first:
+            self.not_met(uuid)
 
     def _use_hub(self, record: PeerRecord) -> bool:
         """Handle a node that has answered, but whose port is unreachable; return False if it needs a connection."""
