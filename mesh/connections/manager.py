@@ -359,9 +359,10 @@ class Connections(PeerDriver):
             self.publishers.mark_publishing(record.uuid)
 
     def moved(self, uuid: UUID, endpoint: str) -> None:
-        if self.is_open and (peer := self.table.peer(uuid)):
+        if self.is_open:
             self.core.connector.moved(uuid, endpoint, self.clock())
             self.process_actions()
+        if (peer := self.table.peer(uuid)) is not None:
             self.publishers.connect(replace(peer, endpoint=endpoint))
 
     def relocated(self) -> None:

@@ -121,7 +121,7 @@ class Connector:
     def moved(self, uuid: UUID, endpoint: str, now: float) -> None:
         """Handle proof that a peer has an address other than its connection's; both may work."""
         record = self._table.records.get(uuid)
-        if record is not None and record.is_ready and record.is_connected:
+        if record is not None and record.is_connected and (record.is_ready or record.speaks_covey):
             record.connection.moved_to = endpoint
             if record.connection.state is ConnectionState.UP:
                 self._check(record, now, _PING_TIMEOUT)

@@ -89,3 +89,15 @@ async def test_members_without_udp_meet_soon_after_one_can_connect_back(world, s
     await mesh.call_each_other()
     await asyncio.sleep(20)
     assert not mesh.exits
+
+
+@simulated
+async def test_a_member_that_moves_before_its_port_is_reached_still_enters(world):
+    mesh = await Mesh(world, "link", relay=False).start(1)
+    host = world.host("moving", mesh.new_link())
+    with world.drop(lambda packet, to: packet.protocol is TCP and packet.header.kind is SYN and to is host):
+        await mesh.add(host)
+        await asyncio.sleep(2)
+        host.interface.change_address()
+    await mesh.heals()
+    await mesh.call_each_other()
