@@ -31,6 +31,7 @@ _EXTRA_BITS = 128             # bits        by which the size varies, so that th
 _REPEAT_AFTER = 30.0          # seconds     before a reported node that has not become a peer is asked for again
 _MAX_HINTED = 16              # nodes       for one query
 _HINT_LIMIT = (8.0, 64.0)     # rate, burst of the pairs of hints that are sent, and of the hints that are accepted
+_LOST_TURNS = 16              # queries     of which one asks for lost nodes; more would slow a healing partition
 # fmt: on
 
 
@@ -49,7 +50,7 @@ class MemberQueries:
         if not (peers := self._candidates(is_selective=turn % 2 == 0)):
             return
         reported = (uuid for uuid, path in table.paths.items() if now < path.reported_at + _REPEAT_AFTER)
-        known = {table.own, *table.peers, *reported}
+        known = {table.own, *table.peers, *reported, *(table.retries.find if turn % _LOST_TURNS else ())}
         size = min(_BITS_PER_NODE * len(known), _MAX_BITS) + turn % _EXTRA_BITS
         bits = sum({1 << uuid.int % size for uuid in known})
         content = size.to_bytes(2) + bits.to_bytes((size + 7) // 8)
