@@ -179,7 +179,7 @@ class BeaconService:
         interfaces = (route.interface for route in (*self._routes, *self._bridge_routes()))
         return {interface.name for interface in interfaces if interface.has(Flag.RUNNING | Flag.LOOPBACK)}
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, kind: object, error: object, trace: object) -> None:
         if self._watch is not None:
             self._watch.stop()
         if self._announcer is not None:
