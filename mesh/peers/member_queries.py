@@ -31,7 +31,7 @@ _EXTRA_BITS = 128             # bits        by which the size varies, so that th
 _REPEAT_AFTER = 30.0          # seconds     before a reported node that has not become a peer is asked for again
 _MAX_HINTED = 16              # nodes       for one query
 _HINT_LIMIT = (8.0, 64.0)     # rate, burst of the pairs of hints that are sent, and of the hints that are accepted
-_LOST_TURNS = 16              # queries     of which one asks for lost nodes; more would slow a healing partition
+_LOST_TURNS = 17              # queries     of which one asks for lost nodes; a prime, so that it goes to each peer
 # fmt: on
 
 
@@ -71,15 +71,11 @@ class MemberQueries:
         bits = fields.number((size + 7) // 8)
         if not size or (asker := self._table.peers.get(notice.uuid)) is None:
             return
-        missing = (
-            record
-            for record in reversed(self._table.peers.values())
-            if not bits >> record.uuid.int % size & 1
-            and not record.is_suspect
-            and _is_routable(record.endpoint)
-            if not (record.path.is_indirect and asker.path.is_indirect)  # Those two would need a common hub.
-        )
-        for record in islice(missing, _MAX_HINTED):
+        missing = [one for one in reversed(self._table.peers.values()) if not bits >> one.uuid.int % size & 1]
+        # Two nodes that both need a hub from here seldom reach each other, so they come last.
+        missing.sort(key=lambda one: one.path.is_indirect and asker.path.is_indirect)
+        usable = (one for one in missing if not one.is_suspect and _is_routable(one.endpoint))
+        for record in islice(usable, _MAX_HINTED):
             if self._send_limit.take(now):
                 self._send_hint(record, asker, now)
                 self._send_hint(asker, record, now)

@@ -154,6 +154,19 @@ async def test_a_newcomer_without_seeds_meets_a_member_that_has_lost_its_seed(wo
     await mesh.heals()
 
 
+@simulated
+async def test_a_peer_introduces_two_members_although_it_can_connect_to_neither(world):
+    mesh, host = await Mesh(world, "routed").start(1), world.host("new", world.link(routed=True))
+    common = mesh.members[0].host
+    member = await mesh.add(world.host("member", world.link(nat=True)))
+    await asyncio.sleep(10)
+    world.cut(member.host, mesh.seed_hosts)
+    await asyncio.sleep(70)
+    world.cut(common, host)
+    await mesh.add(host)
+    await mesh.heals()
+
+
 @pytest.mark.parametrize("outage", [14, 25])
 @simulated
 async def test_a_hinted_member_is_tried_again(world, outage):
