@@ -54,7 +54,9 @@ def play(seed, options):
     signal.setitimer(signal.ITIMER_PROF, _MAX_CPU_TIME)
     with tempfile.TemporaryDirectory(prefix="covey-simulation-") as folder:
         os.environ.update(HOME=folder, XDG_CONFIG_HOME=folder, COVEY_STATE_DIR=folder)
-        scenario = Scenario(world, timeline, Path(folder), options.nodes, options.faults)
+        scenario = Scenario(
+            world, timeline, Path(folder), options.nodes, options.faults, is_brief=options.brief
+        )
         try:
             world.run(lambda _: scenario.play(), cleans_up=False)
         except (Exception, KeyboardInterrupt) as error:
@@ -93,6 +95,7 @@ def parse_arguments():
         metavar="FIX",
         help=f"undo these of {', '.join(OLD_BUGS)}",
     )
+    add("--brief", help="test only that small meshes heal after a few faults, which is much faster")
     add("--first", help="stop at the first seed that breaks a promise")
     add("--all", help="also list the seeds that pass")
     add("--timeline", help="print what happens; this is the default for a single seed")

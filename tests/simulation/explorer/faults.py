@@ -69,7 +69,7 @@ class Faults:
     async def run(self, seconds):
         """Start faults for this long, and return when all have ended."""
         random, deadline = self._random, self._world.now + seconds
-        interval = random.choice((1.5, 3, 6))
+        interval = random.choice((0.7, 1.5) if self._scenario.is_brief else (1.5, 3, 6))
         async with asyncio.TaskGroup() as group:
             group.create_task(self._change_keys(seconds))
             while self._world.now < deadline:
@@ -113,7 +113,8 @@ class Faults:
     async def _strike(self, member):
         random = self._random
         [kind] = random.choices(self._kinds, [_WEIGHTS[kind] for kind in self._kinds])
-        await self._apply(kind, member, random.choice(_DURATIONS) * random.uniform(0.7, 1.2))
+        durations = _DURATIONS[:5] if self._scenario.is_brief else _DURATIONS
+        await self._apply(kind, member, random.choice(durations) * random.uniform(0.7, 1.2))
 
     async def _apply(self, kind, member, seconds):
         is_for_process = kind in ("stop", "block", "slow_down", "kill", "crash", "restart")

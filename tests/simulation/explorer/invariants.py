@@ -250,8 +250,16 @@ class Invariants:
             except covey.CoveyError as error:
                 self._fail("calls", f"{run.name} cannot call {other.name}: {error!r}")
 
+    def check_liveness(self):
+        runs = {member.run.uuid: member.run for member in self._scenario.members if member.revoked_at == inf}
+        for run in runs.values():
+            for peer in run.node.peers():
+                if peer.uuid in runs and peer.liveness != "alive":
+                    self._fail("views", f"{run.name} still has {peer.name} as {peer.liveness}")
+
     async def check_recovery(self):
         self._checked_at = self._scenario.now
+        self.check_liveness()
         runs = [member.run for member in self._scenario.members if member.revoked_at == inf]
         for run in runs:
             self._check_view(run, runs)

@@ -10,6 +10,7 @@ from ..world.network import UDP
 from ..world.patching import Patches
 
 KINDS = ("link", "link", "link", "two links", "routed", "no udp", "firewalls", "nat", "nat", "nat")
+BRIEF_KINDS = ("two links", "routed", "routed", "no udp", "no udp", "firewalls", "nat", "nat")
 
 
 class Layout:
@@ -20,8 +21,8 @@ class Layout:
         hosts: the host of each member. Two members may share one.
     """
 
-    def __init__(self, world, random, size):
-        self.kind = random.choice(KINDS)
+    def __init__(self, world, random, size, kinds=KINDS):
+        self.kind = random.choice(kinds)
         if size == 2 and self.kind != "two links":  # There is no room for a seed.
             self.kind = "link"
         self.is_local = self.kind in ("link", "two links")

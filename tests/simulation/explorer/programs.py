@@ -217,6 +217,12 @@ async def change_groups(run):
         await run.pause(4)
 
 
+def choose_brief_programs(random, count):
+    """Return programs that cost little, but make some of the members connect."""
+    optional = call, whisper, change_groups
+    return [[watch, echo, *(one for one in optional if random.random() < 0.25)] for _ in range(count)]
+
+
 def choose_programs(random, count):
     """Return the programs of each of `count` members. The first two always publish and subscribe."""
     chosen = [[watch, echo] for _ in range(count)]

@@ -11,12 +11,12 @@ from ..world.network import TCP
 from . import programs
 from .faults import PATIENT_TIMEOUTS, Faults
 from .invariants import Invariants
-from .layouts import Layout, limits
+from .layouts import BRIEF_KINDS, Layout, limits
 from .members import Member
 from .security import MODES
 
 _MODES = ("open", "secret", "pinned", "authority", "open", "secret", "open")
-_FAULT_TIME = 30.0
+_FAULT_TIME, _BRIEF_HEALING_TIME = 30.0, 15.0
 _LONG_OUTAGE, _LONG_OUTAGE_EVERY = 3600.0, 100
 """Every hundredth seed has an outage of an hour, in a small mesh."""
 
@@ -26,17 +26,22 @@ class Scenario:
 
     Attributes:
         runs: every process so far, by its name, which is also its node's.
+        is_brief: whether it only tests that a mesh without topics heals after a few overlapping faults.
         is_healed: whether all faults have ended.
         dozing_until: the end of a long outage, during which programs do little.
         tcp_delay: the seconds by which all TCP segments are delayed while members depart.
     """
 
-    def __init__(self, world, timeline, folder, size=None, faults=None):
+    def __init__(self, world, timeline, folder, size=None, faults=None, *, is_brief=False):
         self.world, self.timeline, self.folder, self.seed = world, timeline, folder, world.seed
         self.random = random.Random(f"scenario {self.seed}")
-        self.has_long_outage = self.seed % _LONG_OUTAGE_EVERY == 0
+        self.is_brief = is_brief
+        self.has_long_outage = self.seed % _LONG_OUTAGE_EVERY == 0 and not is_brief
         usual_size = self.random.choice((2, 3) if self.has_long_outage else (2, 2, 3, 3, 3, 4, 6))
-        self.layout = Layout(world, self.random, size or usual_size)
+        if is_brief:
+            self.layout = Layout(world, self.random, size or self.random.choice((3, 4)), BRIEF_KINDS)
+        else:
+            self.layout = Layout(world, self.random, size or usual_size)
         self.mode = _MODES[self.seed % len(_MODES)]
         self.has_tight_limits = self.random.random() < 0.5
         self.faults = Faults(self, random.Random(f"faults {self.seed}"), faults)
@@ -60,7 +65,7 @@ class Scenario:
 
     @property
     def publishers(self):
-        return [member for member in self.members if programs.publish in member.programs]
+        return [member for member in self.members if programs.publish in member.programs] or self.members
 
     def signal(self, moment, run):
         """Tell the faults that wait for a moment that a run has reached it."""
@@ -79,11 +84,15 @@ class Scenario:
                 await asyncio.sleep(self.random.expovariate(50))
             watching = asyncio.create_task(self.invariants.watch_views())
             await asyncio.sleep(self.random.choice((0, 0.01, 3, 3)))
-            await self.faults.run(_FAULT_TIME / 3 if self.has_long_outage else _FAULT_TIME)
+            await self.faults.run(_FAULT_TIME / (6 if self.is_brief else 3 if self.has_long_outage else 1))
             if self.has_long_outage:
                 await self.faults.long_outage(_LONG_OUTAGE)
             self.is_healed = True
             self.timeline.note("HEALED")
+            if self.is_brief:
+                await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(_BRIEF_HEALING_TIME))
+                self.invariants.check_liveness()
+                return
             await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(self.invariants.HEALING_TIME))
             watching.cancel()
             self.timeline.note("CHECK")
@@ -102,7 +111,8 @@ class Scenario:
             }
             self.members.append(Member(self, host.name, host, [programs.watch, programs.echo], seed_options))
         options["seeds"] = [host.address for host in layout.seeds]
-        chosen = programs.choose_programs(self.random, len(layout.hosts))
+        choose = programs.choose_brief_programs if self.is_brief else programs.choose_programs
+        chosen = choose(self.random, len(layout.hosts))
         for name, host, its_programs in zip("abcdefgh", layout.hosts, chosen, strict=False):
             is_restricted = self.security.can_restrict and self.random.random() < 0.4
             # With different timeouts, an outage often removes a peer on one side only.
