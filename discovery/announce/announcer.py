@@ -568,7 +568,8 @@ class Announcer:
             return
         is_retried = challenge.retry(now, self._retry_delay(challenge.place, now))
         self.retries.challenge.plan(uuid, challenge.due if is_retried else now + _UNANSWERED)
-        if is_retried and self._query_limit.take(now):
+        limit = self._query_limit if challenge.place.relay is None else self.retries.meet.budget
+        if is_retried and limit.take(now):
             if not challenge.is_promising:
                 # The address may be forged, and a census would amplify the retries.
                 self.census.drop_request(uuid)

@@ -93,7 +93,8 @@ class Referrals:
             # that this one is alive. If it misses a second round, too, it is not just busy: UDP is blocked.
             may_live = referral.open_at is not None or not self._announcer.has_met(uuid)
             may_answer = may_live and (rounds == 1 or not self._announcer.has_met(uuid))
-            if is_known or not may_answer or not self._query(referral, now):
+            is_at_hub = uuid in self._announcer.retries.meet  # Connections would swamp a hub that is slow.
+            if is_known or not may_answer or not (self._query(referral, now) or is_at_hub):
                 self._queried.cancel(uuid)
                 if may_live and not is_known:
                     silent.append(referral.sighting)

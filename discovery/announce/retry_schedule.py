@@ -34,8 +34,8 @@ class RetrySchedule:
         """Query a lost node. After a partition, any one that answers shows that it has healed."""
         self.find_all = Retries(1.0)
         """Query all lost nodes once no more return on the link. Until then, their announcements are cheaper."""
-        self.meet = Retries(4.0)
-        """Repeat a query through a hub. It travels over TCP, so it is far more often late than lost."""
+        self.meet = Retries(4.0, budget=(0.5, 4.0))
+        """Repeat a query through a hub. TCP seldom loses one, so many unanswered ones mean an overloaded hub."""
         self.check_port = Retries(5.0, budget=(0.2, 1.0))
         """Check whether a peer's port is still unreachable. The peers take turns, which keeps idle traffic constant."""
         self.query_udp = Retries(1.0, 5.0, backoff=5.0, budget=(0.4, 8.0))
@@ -126,11 +126,6 @@ class Retries:
         """Make a planned attempt no later than `due`."""
         if (entry := self._entries.get(uuid)) is not None:
             entry.due, self.wake_at = min(entry.due, due), min(self.wake_at, due)
-
-    def postpone(self, uuid: UUID, seconds: float) -> None:
-        """Make a planned attempt this much later."""
-        if (entry := self._entries.get(uuid)) is not None:
-            entry.due += seconds
 
     def plan(self, uuid: UUID, due: float) -> None:
         """Make the next attempt at `due`, in place of a planned one. Its subject is the node."""

@@ -362,7 +362,8 @@ class Connections(PeerDriver):
         if self.is_open:
             self.core.connector.moved(uuid, endpoint, self.clock())
             self.process_actions()
-        if (peer := self.table.peer(uuid)) is not None:
+        # Only datagrams prove an address. Without them, topics follow once the mailbox's connection has moved.
+        if (peer := self.table.peer(uuid)) is not None and self.announcer.is_present(uuid):
             self.publishers.connect(replace(peer, endpoint=endpoint))
 
     def relocated(self) -> None:

@@ -101,6 +101,8 @@ class Finder:
             self._reported_at = now
             self.retries.dial_back.cancel(sighting.uuid)  # It may be back after an outage.
             self.retries.find.hasten(sighting.uuid, now + _URGENT_RETRY)
+            if (record := self._table.peers.get(sighting.uuid)) and record.health.interval is None:
+                self.look_elsewhere(record, now)
         self._seek(sighting, now, is_retry=False)
 
     def _seek(self, sighting: Sighting, now: float, *, is_retry: bool) -> None:
@@ -226,13 +228,11 @@ class Finder:
         return True
 
     def _query_through_hub(self, uuid: UUID, number: int, now: float) -> None:
-        # Retries add to the queue of an overloaded hub, and the connections that follow them would swamp it.
-        path, delay = self._table.paths.get(uuid), self._announcer.rtt.delay(now)
-        self.retries.meet.postpone(uuid, min(number + 1, 2) * delay)
+        path = self._table.paths.get(uuid)
         if self.forwarding is not None and self.forwarding.datagrams.hubs and number < _MAX_QUERIES:
             key = path.sightings[0].public_key if path and path.sightings else None
             self.forwarding.query(uuid, key, now)
-        elif delay < self.retries.meet.first:
+        else:
             self.not_met(uuid)
 
     def _use_hub(self, record: PeerRecord) -> bool:
@@ -358,6 +358,18 @@ class Finder:
         else:
             self.retries.query_udp.cancel(uuid)
 
+    def look_elsewhere(self, record: PeerRecord, now: float) -> None:
+        """Try a peer's newly reported address. It cannot tell us itself if we have moved too, or without UDP."""
+        path, place = record.path, self.reported_place(record.uuid)
+        if place is None or (endpoint := path.sightings[0].endpoint or "") == record.endpoint:
+            return
+        if self._announcer.is_present(record.uuid):
+            self._announcer.query(record.uuid, place, now)
+        if record.is_connected and record.speaks_covey:
+            self._check_port(
+                path, place, lambda fail: None if fail else self._host.moved(path.uuid, endpoint)
+            )
+
     # -- lost nodes
 
     def entered(self, record: PeerRecord, now: float) -> None:
@@ -468,8 +480,9 @@ class Finder:
             with contained("a referred node"):
                 self._host.greet(sighting)
 
-    def _retry_port(self, uuid: UUID, _number: int, _now: float) -> None:
+    def _retry_port(self, uuid: UUID, _number: int, now: float) -> None:
         if (record := self._table.records.get(uuid)) and (record.path.is_indirect or record.path.relays):
+            self.look_elsewhere(record, now)
             self._recheck(record)
         else:
             self.retries.check_port.cancel(uuid)

@@ -19,7 +19,7 @@ from covey.rate_limits import TokenBucket
 from covey.unexpected import contained
 
 from ..peer import ExitReason, Peer, Timings
-from .actions import Action, SendIndirectProbe, SendPing, SendReport
+from .actions import Action, Evidence, SendIndirectProbe, SendPing, SendReport
 from .departures import FINAL_REASONS
 from .dialing import Dialing
 from .finder import Finder
@@ -177,6 +177,8 @@ class Membership(AnnouncementListener):
         record = self.table.records.get(uuid)
         if record is not None and record.is_evasive and record.silence.greetings > 1:
             self._host.reach(uuid)
+        elif record is not None and record.silence.evidence is Evidence.SILENT:
+            self.finder.look_elsewhere(record, self._clock())
         self._host.flush()
 
     # -- from the announcer

@@ -119,10 +119,12 @@ class Connector:
         self._outbound.ping(record)
 
     def moved(self, uuid: UUID, endpoint: str, now: float) -> None:
-        """Handle proof that a peer has an address other than its connection's; both may work."""
+        """Handle a peer that has answered at an address other than its connection's; both may work."""
         record = self._table.records.get(uuid)
         if record is not None and record.is_connected and (record.is_ready or record.speaks_covey):
             record.connection.moved_to = endpoint
+            if record.path.is_indirect:  # The old one is unreachable, even if the connection works.
+                record.endpoints.use(endpoint)
             if record.connection.state is ConnectionState.UP:
                 self._check(record, now, _PING_TIMEOUT)
             else:

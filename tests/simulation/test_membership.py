@@ -109,6 +109,28 @@ async def test_topics_follow_a_publisher_that_moves_where_no_udp_passes(world):
     await keeps_flowing(received)
 
 
+@pytest.mark.parametrize("has_udp", [True, False], ids=["udp", "no udp"])
+@pytest.mark.parametrize("relay", [True, False], ids=["relay", "no relay"])
+@pytest.mark.parametrize("is_connected", [True, False], ids=["connected", "idle"])
+@pytest.mark.parametrize("outage", [0, 1.5])
+@simulated
+async def test_two_members_that_move_at_once_find_each_other(world, has_udp, relay, is_connected, outage):
+    world.drop(lambda packet, _: packet.protocol is UDP and not has_udp)
+    mesh = await Mesh(world, "routed", relay=relay).start(3)
+    first, second, _ = mesh.members
+    if is_connected:
+        await mesh.call_each_other()
+    with world.cut([first.host, second.host], mesh.seed_hosts):
+        first.host.interface.change_address()
+        second.host.interface.change_address()
+        await asyncio.sleep(outage)
+    await asyncio.sleep(10)
+    assert not mesh.missing()
+    await mesh.call_each_other()
+    await asyncio.sleep(20)
+    assert peer_of(first, second).path.endswith("direct")
+
+
 @simulated
 async def test_two_halves_that_reach_only_the_seed_stay_together(world):
     mesh = await Mesh(world, "routed").start(12)

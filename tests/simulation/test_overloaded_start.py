@@ -8,6 +8,7 @@ import pytest
 
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.precautions import Challenge
+from covey.discovery.relay.datagrams import DatagramSwitch
 from covey.security.trust import signed_seal
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.simulation import TCP, UDP, simulated
@@ -73,6 +74,24 @@ async def test_members_ask_who_owns_a_newcomers_port_only_if_it_stays_silent(
     await mesh.heals(within=3.0)
     await asyncio.sleep(1)
     assert askers & members == (members if is_asked else set())
+
+
+@simulated
+async def test_members_behind_nat_do_not_swamp_a_slow_seed(world, monkeypatch):
+    mesh, forward, due = await Mesh(world, "nat").start(0), DatagramSwitch.handle_forward, [0.0]
+
+    def forward_slowly(switch, place, message, now):
+        if message.datagram:
+            due.append(max(due[-1], now) + 0.025)
+            asyncio.get_running_loop().call_at(due[-1], forward, switch, place, message, due[-1])
+        else:
+            forward(switch, place, message, now)
+
+    monkeypatch.setattr(DatagramSwitch, "handle_forward", forward_slowly)
+    for _ in range(20):
+        await mesh.add()
+    await mesh.heals(within=60)
+    assert {peer.path for peer in mesh.members[-1].node.peers() if "seed" not in peer.name} == {"hub/blocked"}
 
 
 @simulated
