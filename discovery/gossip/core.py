@@ -7,15 +7,7 @@ with the remaining TTL. Only the owner ever extends a TTL, and a hub forwards a 
 extended, so tuples cannot circulate forever in a ring of hubs.
 
 Forwarding every refresh to every client would make a hub's traffic quadratic. Clients therefore state their interest,
-and a refresh goes only to:
-
-- this node's own hubs;
-- clients that have clients themselves, and so need all tuples for newcomers;
-- clients that watch this key, because they have not reached its node;
-- two of the clients that are connected to another hub, which bridge it to that hub;
-- clients that have stated no interest.
-
-All other clients let the tuple expire. They get the full table again when they gain a client or become a bridge.
+and let the tuples expire whose refreshes they do not need ("Refreshes" in `docs/wire/gossip.md`).
 """
 
 from __future__ import annotations

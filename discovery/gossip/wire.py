@@ -1,14 +1,4 @@
-"""Messages of the gossip protocol, one frame each between a client's DEALER and a hub's ROUTER, and their tuples.
-
-::
-
-    0           2    3         4
-    | AA A0     | id | version |                         id: 1 HELLO 2 PUBLISH 3 PING 4 PONG 5 INVALID
-    PUBLISH:    | key length (1) key | value length (4) value | ttl in ms (4) |
-
-Integers are in network byte order, and text is UTF-8. Source: czmq, zgossip_msg.bnf. INTEREST (id 128) is covey's
-extension; docs/wire/gossip.md describes it.
-"""
+"""Gossip messages and their tuples (`docs/wire/gossip.md`). Source: czmq, zgossip_msg.bnf; INTEREST is covey's own."""
 
 from __future__ import annotations
 
@@ -132,11 +122,7 @@ _UUID = re.compile("[0-9A-Fa-f]{32}")
 
 
 class OpenTuples:
-    """Tuples as in Zyre's gossip mode.
-
-    The key is the UUID in upper-case hex. The value is `tcp://10.0.0.1:49152`, followed by `|` and the Z85
-    public key in keyed meshes.
-    """
+    """Tuples as in Zyre's gossip mode: a UUID, and its endpoint with an optional public key."""
 
     def encode(self, announcement: Announcement, host: str) -> tuple[str, str]:
         """Return key and value."""
@@ -164,14 +150,7 @@ class OpenTuples:
 
 
 class SealedTuples:
-    """Tuples of a secret mesh.
-
-    The key is `covey-` and random digits (with further ones, for other nodes that this one publishes), the value
-    `BASE64|host` with one sealed beacon.
-
-    Args:
-        tag: random digits in place of the uuid; new for each process.
-    """
+    """Tuples that hold a sealed beacon. Their keys have the random `tag`, new for each process, in place of a uuid."""
 
     def __init__(self, beacons: BeaconCodec, tag: str) -> None:
         self._beacons = beacons

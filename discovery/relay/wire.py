@@ -1,24 +1,8 @@
 """The relay protocol, by which members that cannot connect talk through a common hub (`docs/wire/relay.md`).
 
-::
-
-    | "CVL" 01 | kind (1) | length (2) | content |
-
-    callee → hub, on its gossip connection          WAIT
-    hub → callee, there                             SEEN    address:port                    how the hub sees it
-    caller → hub, on a new connection               CALL    callee (16) target (1) ticket (16) port (2)
-    hub → callee, on its gossip connection          NOTIFY  ticket (16) target (1) caller (16) port (2) address
-    member → hub, on a new connection               INVITE  number (1)
-    callee → caller or hub, on a new connection     ANSWER  ticket (16)
-    new machine → hub, on a new connection          JOIN    number (1)
-    member ↔ hub, on its gossip connection          FORWARD recipient (8) attempt (1) returned (1) datagram
-
-All but the last three begin with the uuid (16) and sequence (8) of their sender, and are sealed. Requests (WAIT, CALL
-and INVITE) end with their kind (1) and the hub's nonce (16), so that they cannot be replayed as another kind or at
-another hub. Older members omit this trailer, and older hubs ignore it. No content of one kind is valid as another.
-
-Numbers are in network order. `port` is the caller's own mailbox, at the address where the hub sees it. The hub answers
-CALL, ANSWER, INVITE and JOIN with one byte (`CallAnswer`). After 1, all that follows belongs to the two ends.
+Requests (WAIT, CALL and INVITE) end with their kind and the hub's nonce, so that they cannot be replayed as another
+kind or at another hub. Older members omit this trailer, and older hubs ignore it. No content of one kind is valid as
+another.
 """
 
 from __future__ import annotations

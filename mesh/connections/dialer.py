@@ -1,10 +1,7 @@
 """Makes the dials and probes that `peers/dialing.py` plans. A connection gets the same options whichever route wins.
 
 A dial-back by datagram needs only working datagrams, and a caller whose mailbox the callee can reach. If neither side
-can connect, a hub must relay::
-
-    caller ── datagram: ticket, mailbox or topics ──► callee
-    caller ◄── new connection: ticket ──────────────── callee      from here on as if the caller had connected
+can connect, a hub must relay (`docs/wire/relay.md`).
 """
 
 from __future__ import annotations
