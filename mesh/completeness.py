@@ -67,11 +67,7 @@ class _Gap(Value):
 
 
 class Completeness:
-    """The progress of one node's discovery.
-
-    Args:
-        settle: seconds for which neighbours are waited for if none sends a census.
-    """
+    """The progress of one node's discovery. If no neighbour sends a census, they are waited for `settle` seconds."""
 
     def __init__(self, connections: Connections, sources: Sources, settle: float) -> None:
         self._connections = connections

@@ -26,15 +26,7 @@ _UNKNOWN_SUBSCRIBER_GRACE = 1.0
 
 
 class NodeTopicHost(TopicHost):
-    """The `TopicHost` of a running node; the base class documents the methods.
-
-    Args:
-        connections: the node's options, ports, peers and connections.
-        entered_at: returns when the node entered the mesh.
-        wait_for_discovery: waits until a new node has found its peers.
-        service_counters: returns the counters of the node's services.
-        on_tampering: called with the source and a description of forged traffic.
-    """
+    """The `TopicHost` of a running node; the base class documents the methods."""
 
     def __init__(
         self,
@@ -52,6 +44,7 @@ class NodeTopicHost(TopicHost):
         self._wait_for_discovery = wait_for_discovery
         self._service_counters = service_counters
         self._on_tampering = on_tampering
+        """Called with the source and a description of forged traffic."""
         self.multicast = connections.config.multicast
         self.is_protected = connections.config.trust is not None
 

@@ -81,7 +81,6 @@ class UdpSocket:
     Args:
         port: destination port of beacons.
         own: bind this port instead, or another one if it is taken, to send and to receive answers.
-        options: (level, name) of additional options to enable.
     """
 
     def __init__(

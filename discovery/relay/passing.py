@@ -30,7 +30,6 @@ class WorkShare:
     All connections of a hub share one, as they run in one thread.
 
     Attributes:
-        buffer: the shared receive buffer.
         forwarded: bytes that all splices have forwarded.
     """
 

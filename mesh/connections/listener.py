@@ -54,13 +54,7 @@ class Mailbox(Router):
 
 
 class PeerListener:
-    """The two sockets of a node that others connect to. The owner must close it.
-
-    Args:
-        uuid: the node's UUID.
-        security: protects the ROUTER; None in an open mesh.
-        publisher: the socket of the node's topics.
-    """
+    """The two sockets of a node that others connect to. The owner must close it. `security` is the ROUTER's."""
 
     def __init__(self, uuid: UUID, security: Security | None, publisher: Socket) -> None:
         self._uuid = uuid
@@ -87,11 +81,7 @@ class PeerListener:
                 await self.publisher.bind(nearby_name(self._uuid))
 
     async def listen_in_cluster(self, endpoints: ClusterEndpoints) -> str:
-        """Also listen in a TIPC cluster, and return the resolved endpoint of the mailbox.
-
-        Raises:
-            ResourceError: the kernel refuses to bind.
-        """
+        """Also listen in a TIPC cluster; return the mailbox's resolved endpoint. Raises ResourceError if refused."""
         await self.publisher.bind(endpoints.topics)
         return await self.router.bind(endpoints.mailbox)
 

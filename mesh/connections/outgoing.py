@@ -130,11 +130,7 @@ class OutgoingConnection:
             await self._writable.wait()
 
     def post(self, frames: list[bytes], *, at_once: bool = False) -> bool:
-        """Queue a message; return False if the peer must be removed because it reads nothing.
-
-        Args:
-            at_once: whether to write it now, instead of with the other messages of this iteration of the event loop.
-        """
+        """Queue a message as `Connections.send` asks; return False if the peer must exit because it reads nothing."""
         size = sum(map(len, frames))
         if len(frames) > 1:  # single frames are protocol messages
             self.messages += 1
@@ -312,8 +308,6 @@ class OutgoingConnections:
     """The outgoing connections to all peers, each run by a task.
 
     Args:
-        tasks: the group for these tasks.
-        routing_id: this node's routing ID.
         security_for: returns the security of a connection for a peer's key.
         on_change: called with uuid, and whether the connection works, after each change.
         on_stuck: called with a peer that has stopped reading.

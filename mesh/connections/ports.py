@@ -37,9 +37,6 @@ class Ports:
         addresses: the current addresses; empty for all.
         range: where the node takes its ports from.
         port: the mailbox's port.
-        topics_port: the topics' port.
-        mailbox: the mailbox's sockets.
-        topics: the topics' sockets.
     """
 
     def __init__(self, addresses: Sequence[str], ports: PortRange | None = None) -> None:

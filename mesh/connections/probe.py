@@ -187,14 +187,7 @@ ProbeRoute = Callable[
 
 
 class Prober:
-    """Probes a limited number of peers concurrently, and queues the rest.
-
-    Args:
-        report: called with each result; a probe may report interim results before its final one.
-
-    Attributes:
-        route: probes a peer; by default at its port.
-    """
+    """Probes a limited number of peers concurrently, and queues the rest. It also reports interim results."""
 
     def __init__(self, tasks: asyncio.TaskGroup, report: Callable[[UUID, Evidence], None]) -> None:
         self.route: ProbeRoute = lambda _uuid, probe_port, _timeout, _interim: probe_port()

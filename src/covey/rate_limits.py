@@ -8,12 +8,7 @@ from covey.bounded import BoundedTable
 
 
 class TokenBucket:
-    """A token bucket that starts full.
-
-    Args:
-        rate: tokens per second.
-        burst: the most tokens that it holds. If both are infinite, there is no limit.
-    """
+    """Starts with `burst` tokens, and refills at `rate` per second. If both are infinite, there is no limit."""
 
     __slots__ = ("_at", "_burst", "_rate", "_tokens")
 
@@ -46,14 +41,7 @@ class TokenBucket:
 
 
 class RateLimits:
-    """A token bucket per address, with LRU eviction.
-
-    Args:
-        rate: tokens per second for each address.
-        burst: the burst size for each address.
-        max_addresses: the number of addresses tracked.
-        global_limit: the global (rate, burst) for all addresses.
-    """
+    """A token bucket per address, with LRU eviction. `global_limit` is the rate and burst of all addresses together."""
 
     def __init__(
         self, rate: float, burst: float, max_addresses: int, global_limit: tuple[float, float] = (inf, inf)
