@@ -43,7 +43,7 @@ def test_addresses_are_bounded() -> None:
     limits = RateLimits(10.0, 20.0, 4)
     for number in range(1000):
         limits.take(str(number), 100.0)
-    assert len(limits) == 4
+    assert len(limits._buckets) == 4
 
 
 def test_all_addresses_share_a_global_limit() -> None:

@@ -184,11 +184,20 @@ class BeaconCore:
             if self._replay.age(beacon.uuid, beacon.sequence) > _MAX_REORDERING:
                 self.on_replay(place.host)
             return None
-        if beacon.sequence is None and self._is_rate_limited(beacon.uuid, place.host, now):
+        is_sealed = beacon.sequence is not None  # Only then is its key proven.
+        if not is_sealed and self._is_rate_limited(beacon.uuid, place.host, now):
             self._counts["rationed"] += 1
             return None
         self._record_sender(beacon, now, mode)
-        return _sighting(beacon, place)
+        return Sighting(
+            uuid=beacon.uuid,
+            via="beacon",
+            endpoint=place.endpoint(beacon.port) if beacon.port else None,
+            public_key=beacon.public_key if is_sealed else None,
+            claimed_key=None if is_sealed else beacon.public_key,
+            interface=place.interface,
+            source=place.host,
+        )
 
     def _is_rate_limited(self, uuid: UUID, source: str, now: float) -> bool:
         """Whether an address has exceeded its rate limit for unknown nodes in open beacons."""
@@ -206,11 +215,9 @@ class BeaconCore:
         return BeaconStatistics(known=self.node_count, interval=self._pace.interval, **self._counts)
 
     def _introduce(self, routes: Iterable[Route], now: float) -> None:
-        announcer = self._announcer
-        if announcer is None or announcer.advertisement is None:
-            return
-        self._advertise_intervals()
-        self._outgoing += [(route, announcer.announcement(now)) for route in routes]
+        if self._announcer is not None and self._announcer.advertisement is not None:
+            self._advertise_intervals()
+            self._outgoing += [(route, self._announcer.announcement(now)) for route in routes]
 
     def _advertise_intervals(self) -> None:
         if (announcer := self._announcer) is not None and (current := announcer.advertisement) is not None:
@@ -271,17 +278,3 @@ class BeaconCore:
             met += len(self._announcer.being_verified())
         audience = self._audience
         self._pace.nodes_known(audience.regular + met, audience.total + met, on_ring=self.is_all_on_ring)
-
-
-def _sighting(beacon: Beacon, place: Place) -> Sighting:
-    """Return the sighting; its key counts as proven only if the beacon was sealed."""
-    is_sealed = beacon.sequence is not None
-    return Sighting(
-        uuid=beacon.uuid,
-        via="beacon",
-        endpoint=place.endpoint(beacon.port) if beacon.port else None,
-        public_key=beacon.public_key if is_sealed else None,
-        claimed_key=None if is_sealed else beacon.public_key,
-        interface=place.interface,
-        source=place.host,
-    )

@@ -31,6 +31,7 @@ _PROGRAM = struct.Struct("@HP")
 _INSTRUCTION = 8
 """Size of a BPF instruction, in bytes."""
 _IP_PKTINFO = 8
+_REPORT_INTERFACE = {4: (socket.IPPROTO_IP, _IP_PKTINFO), 6: (socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO)}
 _PKTINFO = struct.Struct("@i4s4s")
 _PKTINFO6 = struct.Struct("@16sI")
 _ANCILLARY = socket.CMSG_SPACE(_PKTINFO6.size) + socket.CMSG_SPACE(_OVERRUN.size)
@@ -59,12 +60,7 @@ class LinuxSocket(UdpSocket):
     """A `UdpSocket` that reports the receiving interface, and sends from the address of a route."""
 
     def __init__(self, family: int, port: int, own: int | None = None) -> None:
-        reports_interface = (
-            (socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO)
-            if family == 6
-            else (socket.IPPROTO_IP, _IP_PKTINFO)
-        )
-        super().__init__(family, port, own, [(socket.SOL_SOCKET, _SO_RXQ_OVFL), reports_interface])
+        super().__init__(family, port, own, [(socket.SOL_SOCKET, _SO_RXQ_OVFL), _REPORT_INTERFACE[family]])
         if family == 4:
             receive_only_joined(self._socket)
         self._read_ancillary([])

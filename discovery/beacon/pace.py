@@ -222,10 +222,8 @@ class Audience:
 
     def forget_silent(self, now: float, timeout: float) -> None:
         """Drop nodes that have been silent for more than `timeout` seconds."""
-        for nodes, limit in (
-            (self._regular, max(timeout, _TRANSIENT_LIFETIME)),
-            (self._once, _TRANSIENT_LIFETIME),
-        ):
+        timeout = max(timeout, _TRANSIENT_LIFETIME)
+        for nodes, limit in ((self._regular, timeout), (self._once, _TRANSIENT_LIFETIME)):
             while nodes and now - next(iter(nodes.values())) > limit:
                 nodes.popitem(last=False)
 

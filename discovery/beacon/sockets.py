@@ -98,7 +98,8 @@ class BeaconSockets:
 
     def use(self, routes: tuple[Route, ...], heard: tuple[Route, ...] = ()) -> None:
         """Use these routes from now on, `heard` only to receive and answer. Raises ResourceError if a port is taken."""
-        families = dict.fromkeys(_family(route) for route in (*routes, *heard))
+        interfaces = [route.interface for route in (*routes, *heard)]
+        families = dict.fromkeys(interface.family for interface in interfaces)
         for family in families:
             if family not in self._shared:
                 self._shared[family] = self._read(_open(family, self._port))
@@ -107,7 +108,7 @@ class BeaconSockets:
             for family in {4: None, **families}:
                 if family not in self._own:
                     self._own[family] = self._read(_open(family, self._port, self._own_port))
-        self._interfaces = interfaces = [route.interface for route in (*routes, *heard)]
+        self._interfaces = interfaces
         self._send_indexes.clear()
         self._names = {interface.index: interface.name for interface in interfaces}
         self._addresses = {interface.address: (interface.name, interface.index) for interface in interfaces}
@@ -134,7 +135,7 @@ class BeaconSockets:
         """Send, and return whether the kernel accepted it; repeated refusals are logged once."""
         key = (route.interface.name, route.mode)
         try:
-            (self._own or self._shared)[_family(route)].send(datagram, route)
+            (self._own or self._shared)[route.interface.family].send(datagram, route)
         except OSError as error:
             reason = error.strerror or str(error)
             if key not in self.refusals:
@@ -272,7 +273,3 @@ def _open(family: int, port: int, own: int | None = None) -> UdpSocket:
 
         return LinuxSocket(family, port, own)
     return UdpSocket(family, port, own)
-
-
-def _family(route: Route) -> int:
-    return 6 if route.mode is Mode.MULTICAST_V6 else 4

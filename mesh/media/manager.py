@@ -8,12 +8,13 @@ import os
 import sys
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Self
 from uuid import UUID
 
 from covey.discovery.beacon.service import BeaconService
-from covey.discovery.medium import Announcement, DiscoverySource, SightingSink
+from covey.discovery.medium import Announcement, SightingSink
 from covey.errors import InterfaceError, ResourceError
 from covey.unexpected import contained, stop_task
 
@@ -165,7 +166,7 @@ async def configured_media(discover: Discover, context: DiscoveryContext) -> tup
     """Return the configured backends that this machine supports. Raises ResourceError if it lacks the only one."""
     media: list[Medium] = []
     if "beacon" in discover.media:
-        media.append(beacons(context, is_only_backend=not discover.uses_servers))
+        media.append(partial(_beacons, discover, context))
     if "tipc" in discover.media:
         media += await _tipc_media(discover, context)
     if discover.seeds or discover.gossip_bind or discover.gossip_connect:
@@ -178,7 +179,7 @@ async def configured_media(discover: Discover, context: DiscoveryContext) -> tup
         given = (context.interfaces, context.sealing, context.mesh)
         media.append(etcd(discover.etcd, *given, replayed=context.replayed))
     if "mdns" in discover.media:
-        media.append(lambda announcement, sink: DelayedMdns(announcement, sink, context))
+        media.append(partial(DelayedMdns, context=context))
     return tuple(media)
 
 
@@ -277,17 +278,13 @@ def knows_tipc() -> bool:
     return content.startswith(b"TIPC ") or b"\nTIPC " in content
 
 
-def beacons(context: DiscoveryContext, *, is_only_backend: bool = True) -> Medium:
+def _beacons(
+    discover: Discover, context: DiscoveryContext, own: Announcement, sink: SightingSink
+) -> BeaconService:
     """Return the UDP beacon backend: ZRE's own beacons, or sealed ones in a protected mesh."""
-
-    def make(announcement: Announcement, sink: SightingSink) -> DiscoverySource:
-        codec = context.sealing.beacons() if context.sealing is not None else None
-        service = BeaconService(
-            announcement, sink, codec=codec, interfaces=context.interfaces, port=context.port
-        )
-        service.replayed = context.replayed
-        service.overheard = context.overheard
-        service.is_only_backend = is_only_backend
-        return service
-
-    return make
+    codec = context.sealing.beacons() if context.sealing is not None else None
+    service = BeaconService(own, sink, codec=codec, interfaces=context.interfaces, port=context.port)
+    service.replayed = context.replayed
+    service.overheard = context.overheard
+    service.is_only_backend = not discover.uses_servers
+    return service

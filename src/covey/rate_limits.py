@@ -51,10 +51,6 @@ class RateLimits:
         self._global_bucket = TokenBucket(*global_limit)
         self._buckets: BoundedTable[str, TokenBucket] = BoundedTable(max_addresses)
 
-    def __len__(self) -> int:
-        """Return the number of stored addresses."""
-        return len(self._buckets)
-
     def take(self, source: str, now: float) -> bool:
         """Take a token for this address; return whether one was available."""
         bucket = self._buckets.get(source)
