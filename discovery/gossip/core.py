@@ -94,7 +94,11 @@ class GossipCore:
         if message is ControlMessage.HELLO:
             self._add_client(client, now)
         elif is_known and message is ControlMessage.PING:
-            self._answer_ping(client)
+            # A client takes its first PONG to mean that it has received all tuples.
+            if self._catch_up_deadline < inf:
+                self._delayed_pongs[client] = None
+            else:
+                self._enqueue(client, [_PONG])
         elif is_known and isinstance(message, Publish):
             self._accept(message, client, now)
         elif is_known and isinstance(message, Interest):
@@ -122,13 +126,6 @@ class GossipCore:
             self._delayed_syncs.pop(client, None)
             self._synced_at[client] = now
             self._enqueue(client, self.store.frames(now))
-
-    def _answer_ping(self, client: bytes) -> None:
-        # A client takes its first PONG to mean that it has received all tuples.
-        if self._catch_up_deadline < inf:
-            self._delayed_pongs[client] = None
-        else:
-            self._enqueue(client, [_PONG])
 
     def _end_catch_up(self) -> None:
         self._catch_up_deadline = inf

@@ -12,7 +12,6 @@ import logging
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from itertools import count
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -136,11 +135,16 @@ class _Client:
         self.process: bytes | None = None
         """The ID of the hub's process, empty if it has none; None while disconnected."""
         self.dealer: Dealer
+        self.subtasks: asyncio.TaskGroup
         self.task: asyncio.Task[None]
         self.is_syncing = False
         """Whether the hub is still sending the tuples that it had when this node connected."""
         self.relay: tuple[Hub, asyncio.Task[None]] | None = None
         """The hub's relay, and the task that registers this node there."""
+
+    def try_send(self, frame: bytes) -> None:
+        with suppress(CoveyError):  # The connection has just ended, and the next one starts over.
+            self.dealer.send_nowait(frame)
 
 
 class HubConnections:
@@ -281,12 +285,12 @@ class HubConnections:
             with self._contained:
                 async with (
                     Dealer(**_CLIENT_OPTIONS, **CONNECTION_OPTIONS) as client.dealer,
-                    asyncio.TaskGroup() as tasks,
+                    asyncio.TaskGroup() as client.subtasks,
                 ):
                     client.dealer.warns_of_unsent = False  # The next session repeats all gossip.
                     self._clients[client.number] = client
-                    listener = tasks.create_task(self._listen(client))
-                    watcher = tasks.create_task(self._watch(client, choice, tasks))
+                    listener = client.subtasks.create_task(self._listen(client))
+                    watcher = client.subtasks.create_task(self._watch(client, choice))
                     await client.dealer.connect(f"tcp://{TcpAddress(f'{host}{zone}', int(str(port)))}")
                     await watcher
                     listener.cancel()
@@ -315,7 +319,7 @@ class HubConnections:
                     self._core.remote_message(client.number, frames[0], asyncio.get_running_loop().time())
                     self._flush()
 
-    async def _watch(self, client: _Client, choice: HubChoice, tasks: asyncio.TaskGroup) -> None:
+    async def _watch(self, client: _Client, choice: HubChoice) -> None:
         """Watch one connection; return when it is no longer needed."""
         async for event in client.dealer.events():
             if isinstance(event, HandshakeSucceeded):
@@ -327,7 +331,7 @@ class HubConnections:
                         self._attempt_failed(choice)
                         self._wake_waiters()
                     return
-                self._start_session(client, event.peer.metadata, tasks)
+                self._start_session(client, event.peer.metadata)
                 if client.is_visit:
                     await asyncio.sleep(_VISIT_TIME)
                     return
@@ -344,31 +348,23 @@ class HubConnections:
             elif isinstance(event, Retried):
                 self._attempt_failed(choice)
 
-    def _start_session(
-        self, client: _Client, metadata: Mapping[str, bytes], tasks: asyncio.TaskGroup
-    ) -> None:
+    def _start_session(self, client: _Client, metadata: Mapping[str, bytes]) -> None:
         client.process = metadata.get(PROCESS, b"")
         if self._relays is not None and RELAY in metadata:
             # This comes first, so that the node can be called as soon as others learn of it.
-            self._use_relay(client, self._relays, metadata, tasks)
+            self._use_relay(client, self._relays, metadata)
         self._hub_connected()
         now = asyncio.get_running_loop().time()
         self._core.remote_connected(client.number, now, client.process, accepts_interest=UPSTREAM in metadata)
         self._flush()
         client.is_syncing = True
-        self._try_send(client, _PING)  # Its answer follows the hub's tuples.
+        client.try_send(_PING)  # Its answer follows the hub's tuples.
 
-    def _try_send(self, client: _Client, frame: bytes) -> None:
-        with suppress(CoveyError):  # The connection has just ended, and the next one starts over.
-            client.dealer.send_nowait(frame)
-
-    def _use_relay(
-        self, client: _Client, relays: RelayClient, metadata: Mapping[str, bytes], tasks: asyncio.TaskGroup
-    ) -> None:
+    def _use_relay(self, client: _Client, relays: RelayClient, metadata: Mapping[str, bytes]) -> None:
         """Register this node at a hub's relay, and again for as long as the hub does not know it as a member."""
 
         def register() -> None:
-            self._try_send(client, relays.registration(hub))
+            client.try_send(relays.registration(hub))
             if hub.send is not None:  # Other members may query this node before it has read the reply.
                 relays.datagrams.opt_in(hub.send)
 
@@ -384,8 +380,8 @@ class HubConnections:
         nonce = metadata[RELAY] if len(metadata[RELAY]) == NONCE_SIZE else UNKNOWN_NONCE
         # The hub of another open mesh relays connections, but it cannot monitor nodes that are not its peers.
         forwards = metadata.get(FORWARDS) == relays.datagrams.listener.mesh_name
-        hub = relays.add_hub(client.address, nonce, partial(self._try_send, client) if forwards else None)
-        client.relay = hub, tasks.create_task(repeat())
+        hub = relays.add_hub(client.address, nonce, client.try_send if forwards else None)
+        client.relay = hub, client.subtasks.create_task(repeat())
         register()
 
     def _forget_relay(self, client: _Client) -> None:

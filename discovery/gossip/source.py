@@ -181,9 +181,8 @@ class GossipSource:
                 if left > _TAKE_OVER_AT or (not left and now < since + _TTL / 2):
                     return False
         self._guarded.pop(uuid, None)
-        if self._shared.get(uuid) != (node, host) and (
-            uuid in self._shared or len(self._shared) < _MAX_SHARED
-        ):
+        has_room = uuid in self._shared or len(self._shared) < _MAX_SHARED
+        if has_room and self._shared.get(uuid) != (node, host):
             self._shared[uuid] = node, host
             self._publish(node, host)
             self._transmit()
@@ -249,8 +248,7 @@ class GossipSource:
         """Watch for changes to our addresses; connections from a lost address are dead."""
         changed = asyncio.Event()
         async with InterfaceWatch(changed.set):
-            while True:
-                await changed.wait()
+            while await changed.wait():
                 changed.clear()
                 with self._contained:
                     self.hubs.network_changed()
@@ -303,28 +301,25 @@ class GossipSource:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._watch_clients(self._router.events()), name="gossip clients")
             async for client, *frames in self._router:
-                if frames == [b""]:
-                    self._core.clients.remove(client)
-                elif self._relay is not None and frames[0].startswith(RELAYED):
-                    with self._contained:
-                        self._handle_request(self._router, self._relay, client, frames[0])
-                elif frames[0].startswith(hubs.ECHO):
-                    self._echo(client, frames[0])
-                elif len(frames) == 1:
-                    with self._contained:
-                        self._core.client_message(client, frames[0], self._now())
-                        self._flush()
+                self._handle_message(self._router, client, frames)
 
-    def _echo(self, client: bytes, frame: bytes) -> None:
-        if client not in self._echoed and len(frame) <= hubs.MAX_ECHO:
-            self._echoed[client] = None
-            self._send(client, frame)
-
-    def _handle_request(self, router: Router, relay: RelayHub, client: bytes, data: bytes) -> None:
-        try:
-            relay.handle_message(client, data, router.peer_address(client))
-        except CoveyError as error:  # It is invalid, or the client has disconnected since.
-            _logger.debug("gossip: %s", error)
+    def _handle_message(self, router: Router, client: bytes, frames: list[bytes]) -> None:
+        if frames == [b""]:
+            self._core.clients.remove(client)
+        elif self._relay is not None and frames[0].startswith(RELAYED):
+            with self._contained:
+                try:
+                    self._relay.handle_message(client, frames[0], router.peer_address(client))
+                except CoveyError as error:  # It is invalid, or the client has disconnected since.
+                    _logger.debug("gossip: %s", error)
+        elif frames[0].startswith(hubs.ECHO):
+            if client not in self._echoed and len(frames[0]) <= hubs.MAX_ECHO:
+                self._echoed[client] = None
+                self._send(client, frames[0])
+        elif len(frames) == 1:
+            with self._contained:
+                self._core.client_message(client, frames[0], self._now())
+                self._flush()
 
     async def _watch_clients(self, events: EventStream) -> None:
         """Record at which of our addresses clients reach us."""
@@ -352,7 +347,7 @@ class GossipSource:
     def _synced(self) -> None:
         """Handle a new connection to a hub: the network may work again for the nodes that were lost."""
         if self.synced.done():
-            self.reporter.report_missing(self._core.store, self._now())
+            self.reporter.report_missing(self._core.store.entries, self._now())
         else:
             self.synced.set_result(None)
 

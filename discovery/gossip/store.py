@@ -45,54 +45,48 @@ class TupleStore:
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._entries: OrderedDict[str, _Tuple] = OrderedDict()
+        self.entries: OrderedDict[str, _Tuple] = OrderedDict()
         self._bytes = 0
         self.displaced = 0
         """The number of tuples that were dropped because the store was full."""
-
-    def __len__(self) -> int:
-        return len(self._entries)
-
-    def __contains__(self, key: object) -> bool:
-        return key in self._entries
 
     def accept(self, received: Publish, now: float) -> TupleChange:
         """Handle a received tuple; return how it differs from the stored one."""
         ttl = received.ttl / 1000
         expires = now + ttl if ttl else inf
-        entry = self._entries.get(received.key)
+        entry = self.entries.get(received.key)
         if entry is not None and entry.value == received.value:
             if expires - entry.expires <= ttl * _MIN_GAIN or entry.expires == inf:
                 return TupleChange.KNOWN
             # `frames` omits tuples that are about to expire, so some clients may never have received this one.
             was_omitted = entry.is_withheld or entry.expires <= now + 2 * _FRAME_CACHE_TIME
             entry.expires, entry.framed_for, entry.is_withheld = expires, -1.0, False
-            self._entries.move_to_end(received.key)
+            self.entries.move_to_end(received.key)
             return TupleChange.NEW if was_omitted else TupleChange.REFRESHED
         if entry is not None and expires < entry.expires < inf:
             # This value is outdated, because the owner always publishes a new one with the full TTL.
             return TupleChange.KNOWN
         if entry is not None:
             self._forget(received.key)
-        self._entries[received.key] = _Tuple(received.value, expires)
+        self.entries[received.key] = _Tuple(received.value, expires)
         self._bytes += len(received.key) + len(received.value)
-        while len(self._entries) > self._limit or self._bytes > MAX_BYTES:
-            self._forget(next(iter(self._entries)))
+        while len(self.entries) > self._limit or self._bytes > MAX_BYTES:
+            self._forget(next(iter(self.entries)))
             self.displaced += 1
         return TupleChange.NEW
 
     def time_left(self, key: str, now: float) -> float:
         """Return the seconds until a tuple expires; 0 if it is unknown."""
-        return max(0.0, self._entries[key].expires - now) if key in self._entries else 0.0
+        return max(0.0, self.entries[key].expires - now) if key in self.entries else 0.0
 
     def withhold(self, key: str) -> None:
         """Omit a tuple from `frames` until it is refreshed or released, unless it is permanent."""
-        if (entry := self._entries.get(key)) is not None and entry.expires < inf:
+        if (entry := self.entries.get(key)) is not None and entry.expires < inf:
             entry.is_withheld = True
 
     def release(self, key: str, now: float) -> Publish | None:
         """Undo `withhold`; return the tuple with its remaining time to live, if it was withheld and has any."""
-        entry = self._entries.get(key)
+        entry = self.entries.get(key)
         if entry is None or not entry.is_withheld:
             return None
         entry.is_withheld = False
@@ -100,17 +94,17 @@ class TupleStore:
         return Publish(key, entry.value, left) if left > 0 else None
 
     def _forget(self, key: str) -> None:
-        self._bytes -= len(key) + len(self._entries.pop(key).value)
+        self._bytes -= len(key) + len(self.entries.pop(key).value)
 
     def forget_expired(self, now: float) -> None:
         """Drop expired tuples."""
-        for key in [key for key, entry in self._entries.items() if entry.expires <= now]:
+        for key in [key for key, entry in self.entries.items() if entry.expires <= now]:
             self._forget(key)
 
     def frames(self, now: float) -> Iterator[bytes]:
         """Yield a frame for each tuple, with its remaining time to live or slightly less."""
         soon = ceil(now / _FRAME_CACHE_TIME) * _FRAME_CACHE_TIME
-        for key, entry in self._entries.items():
+        for key, entry in self.entries.items():
             is_permanent = entry.expires == inf
             moment = 0.0 if is_permanent else soon
             if entry.framed_for != moment:

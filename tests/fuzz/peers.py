@@ -237,7 +237,7 @@ def peers_that_gossip(data: bytes) -> None:
         now += choose.one_of((0.0, 0.5, 30.0))
         core.handle_timeout(now)
         core.frames_to_send()
-        assert len(core.store) <= 10
+        assert len(core.store.entries) <= 10
         while core.next_news() is not None:
             pass
 

@@ -50,7 +50,7 @@ def test_another_value_replaces_the_first() -> None:
     core.remote_message(0, encode(Publish("k", "v")), 1.0)
     core.remote_message(0, encode(Publish("k", "w")), 1.0)
     assert news(core) == [("k", "v"), ("k", "w")]
-    assert len(core.store) == 1
+    assert len(core.store.entries) == 1
 
 
 def test_a_stale_value_that_arrives_late_is_ignored() -> None:
@@ -174,7 +174,7 @@ def test_own_tuples_are_refreshed_and_others_expire() -> None:
     sent(core)
     for step in range(1, 7):
         core.handle_timeout(step * 5.0)
-    assert len(core.store) == 1
+    assert len(core.store.entries) == 1
     assert (ANN, Publish("me", "v", 60_000)) in sent(core)
 
 
@@ -204,7 +204,7 @@ def test_refreshes_do_not_loop_in_a_ring_of_hubs() -> None:
                 else:
                     ring[number - 1].remote_message(0, frame, now)
     assert frames <= 24
-    assert all(len(core.store) == 1 for core in ring)
+    assert all(len(core.store.entries) == 1 for core in ring)
 
 
 def test_memory_is_bounded_under_a_flood() -> None:
@@ -215,7 +215,7 @@ def test_memory_is_bounded_under_a_flood() -> None:
         core.client_message(client, encode(Publish(f"k{number}", "v")), 0.0)
         core.frames_to_send()
         news(core)
-    assert (len(core.store), len(core.clients)) == (50, 10)
+    assert (len(core.store.entries), len(core.clients)) == (50, 10)
 
 
 def test_the_longest_tuples_take_no_more_memory_than_many() -> None:
@@ -223,7 +223,7 @@ def test_the_longest_tuples_take_no_more_memory_than_many() -> None:
     for number in range(4000):
         core.client_message(ANN, encode(Publish(f"k{number}", "v" * 4000)), 0.0)
         core.frames_to_send()
-    assert len(core.store) == MAX_BYTES // (len("k3999") + 4000)
+    assert len(core.store.entries) == MAX_BYTES // (len("k3999") + 4000)
 
 
 def test_clients_that_do_not_read_share_what_waits_for_them() -> None:

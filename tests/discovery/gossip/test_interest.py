@@ -51,7 +51,7 @@ def test_clients_bridge_the_tuples_that_only_one_seed_receives() -> None:
     for bridge in bridges[:3]:
         network.kill(bridge)
         network.run(40)
-        assert str(only_left) in network.cores[right].store
+        assert str(only_left) in network.cores[right].store.entries
     network.run(25)
     assert network.found_through(right) == set(network.cores)
 

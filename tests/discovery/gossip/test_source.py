@@ -237,7 +237,7 @@ async def test_members_of_a_secret_mesh_read_each_other_alone() -> None:
             assert (await logs[one].about(uuids[other])).public_key == KEY
             assert {seen.uuid for seen in logs[one].heard} == {uuids[other]}
         assert hub_log.heard == []
-        assert len(hub._core.store) == 1 + len(uuids)
+        assert len(hub._core.store.entries) == 1 + len(uuids)
 
 
 async def test_one_contact_shares_the_nodes_that_it_has_verified() -> None:
