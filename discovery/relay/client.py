@@ -136,7 +136,7 @@ class RelayClient:
 
     def is_hub_of(self, member: UUID) -> bool:
         """Whether a member is registered at a hub that this node runs."""
-        return any(relay.is_registered(member) for relay in self._own_hubs)
+        return any(relay.board.clients_of(member) for relay in self._own_hubs)
 
     def own_hub_of(self, member: UUID) -> RelayHub | None:
         """Return the hub that this node runs and that forwards datagrams to a member."""
@@ -177,11 +177,10 @@ class RelayClient:
         if self.is_out_of_reach(notification.caller):
             return False
         is_on_hub = notification.address.startswith("127.") or notification.address == "::1"
+        host = hub.host if is_on_hub else notification.address
         try:
             async with asyncio.timeout(_DIAL_BACK_TIMEOUT):
-                sock = await connect(
-                    (await lookup(hub.host if is_on_hub else notification.address, notification.port))[0]
-                )
+                sock = await connect((await lookup(host, notification.port))[0])
         except OSError:
             self._direct_answers.back_off(notification.caller, asyncio.get_running_loop().time())
             return False

@@ -90,16 +90,12 @@ class RelayHub(Reception):
         self._answer_timeout = answer_timeout
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
-        self._board = Switchboard(self.nonce)
+        self.board = Switchboard(self.nonce)
         self.share = WorkShare()
         self._pending: dict[bytes, tuple[CallMember, str, _Partner]] = {}
         """The calls that wait for their callee by ticket, with the caller's address."""
         self._invitations: Invitations[_Partner] = Invitations()
         self._verified_at: BoundedTable[UUID, float] = BoundedTable(MAX_PAIRS)
-
-    def is_registered(self, member: UUID) -> bool:
-        """Whether a member can be called here."""
-        return bool(self._board.clients_of(member))
 
     async def probe(self, member: UUID, timeout: float) -> bool:
         """Return whether the kernel of a member that accepts datagrams acknowledges an empty one in time.
@@ -115,7 +111,7 @@ class RelayHub(Reception):
         while waited < timeout:
             await asyncio.sleep(min(_ACK_POLL_INTERVAL, timeout - waited))
             waited = self._loop.time() - sent_at
-            if any(self._silence(client) < waited for client in self._board.clients_of(member)):
+            if any(self._silence(client) < waited for client in self.board.clients_of(member)):
                 return True
         return False
 
@@ -131,7 +127,7 @@ class RelayHub(Reception):
         if isinstance(request, wire.Forward):
             self.datagrams.handle_forward(place, request, self._loop.time())
         elif isinstance(request, Wait) and self._admits(request):
-            self._board.register(request.uuid, client, place)
+            self.board.register(request.uuid, client, place)
             if request.nonce is not None:  # Anyone can replay a request without one.
                 is_member = partial(self._may_forward, request.uuid, message[HEAD_SIZE:])
                 self.datagrams.register(request.uuid, client, place, is_member)
@@ -141,7 +137,7 @@ class RelayHub(Reception):
 
     def handle_disconnect(self, place: str) -> None:
         """Handle the end of the gossip connection from `place`."""
-        for member in self._board.unregister(place):
+        for member in self.board.unregister(place):
             self._notify_again(member)
         self.datagrams.unregister(place)
 
@@ -163,7 +159,7 @@ class RelayHub(Reception):
 
     def _admits(self, request: wire.Request) -> bool:
         started_at = time.time() - (self._loop.time() - self._started)
-        return self._board.admit(request, started_at, is_peer=self._own.is_peer(request.uuid))
+        return self.board.admit(request, started_at, is_peer=self._own.is_peer(request.uuid))
 
     def _notify_again(self, member: UUID) -> None:
         """Notify a member again after its connections have changed: the last NOTIFY may have gone to a dead one."""
@@ -173,7 +169,7 @@ class RelayHub(Reception):
 
     def _notify(self, call: CallMember, address: str, partner: _Partner) -> None:
         is_notified = False
-        for client in self._board.clients_of(call.callee):
+        for client in self.board.clients_of(call.callee):
             notification = wire.Notification(
                 self._own.uuid, self._own.sequence(), call.ticket, call.target, call.uuid, call.port, address
             )
@@ -209,7 +205,7 @@ class RelayHub(Reception):
         elif isinstance(request, CallMember) and request.callee == self._own.uuid:
             await self._loop.sock_sendall(sock, bytes((CallAnswer.JOINED,)))
             self._own.adopt(sock, request.target, _address_of(sock))
-        elif not self._board.reserve(request.uuid):
+        elif not self.board.reserve(request.uuid):
             await _refuse(sock, CallAnswer.BUSY)
         else:
             try:
@@ -218,7 +214,7 @@ class RelayHub(Reception):
                 else:
                     await self._invite(sock, request, proof)
             finally:
-                self._board.release(request.uuid)
+                self.board.release(request.uuid)
 
     async def _call(self, sock: socket.socket, call: CallMember, proof: bytes) -> None:
         if len(self._pending) >= MAX_PENDING_CALLS or call.ticket in self._pending:

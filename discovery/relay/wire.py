@@ -232,12 +232,8 @@ def decode(data: bytes, sealing: HubSealing) -> Message:
 
 
 def _read_call(fields: Fields) -> CallMember:
-    sender, callee, target = (
-        _sender(fields),
-        UUID(bytes=fields.take(16)),
-        Target(fields.count(1, max(Target))),
-    )
-    ticket, port = fields.take(TICKET_SIZE), fields.number(2)
+    sender, callee = _sender(fields), UUID(bytes=fields.take(16))
+    target, ticket, port = Target(fields.count(1, max(Target))), fields.take(TICKET_SIZE), fields.number(2)
     return CallMember(*sender, callee, target, ticket, port, _nonce(fields, HubMessage.CALL))
 
 
