@@ -62,11 +62,8 @@ class NodeTopicHost(TopicHost):
 
     def subscribing_peers(self) -> Collection[UUID]:
         table, cutoff = self._connections.table, asyncio.get_running_loop().time() - _UNKNOWN_SUBSCRIBER_GRACE
-        peers = [
-            subscriber
-            for subscriber in table.subscribers()
-            if table.records[subscriber].subscriptions_unknown_since > cutoff
-        ]
+        records = (table.records[uuid] for uuid in table.subscribers())
+        peers = [record.uuid for record in records if record.subscriptions_unknown_since > cutoff]
         # Nodes that are not reached yet may subscribe, too.
         return [*peers, *self._connections.arrivals.expected()]
 

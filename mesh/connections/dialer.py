@@ -22,7 +22,7 @@ from covey.discovery.relay.wire import Target, encode
 from covey.endpoint import parse_tcp
 from covey.transports.lookup import lookup
 from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport
-from covey.transports.transport import ListeningSocket, StreamOptions, StreamTransport
+from covey.transports.transport import StreamOptions, StreamTransport
 
 from ..peers.actions import Evidence
 from ..peers.path import Relay
@@ -187,8 +187,8 @@ def _lift(limit: asyncio.Timeout) -> None:
         limit.reschedule(None)
 
 
-class _PeerTransport:
-    """Dials one connection to a peer, and again after each loss. Implements `StreamTransport`."""
+class _PeerTransport(TcpTransport):
+    """Dials one connection to a peer, and again after each loss. It never listens."""
 
     def __init__(self, dialer: Dialer, uuid: UUID, target: Target, direct: StreamTransport) -> None:
         self._dialer, self._driver, self._dialing = dialer, dialer.driver, dialer.driver.membership.dialing
@@ -196,14 +196,8 @@ class _PeerTransport:
         self._direct_at = -inf
         """When the last direct connection was made."""
 
-    async def listen(self, endpoint: str, options: StreamOptions) -> list[ListeningSocket]:
-        return await self._direct.listen(endpoint, options)
-
     def check(self, endpoint: str, *, for_bind: bool) -> str:
         return self._direct.check(endpoint, for_bind=for_bind)
-
-    def prepare(self, sock: socket.socket, options: StreamOptions) -> None:
-        self._direct.prepare(sock, options)
 
     def peer_address(self, sock: socket.socket) -> str:
         return self._direct.peer_address(sock)
@@ -230,7 +224,7 @@ class _PeerTransport:
             options = replace(options, **WATCHED_PATH, tcp_maxrt=min(options.tcp_maxrt, WATCHED_MAXRT))
         if sock.family in (socket.AF_INET, socket.AF_INET6):
             try:
-                TcpTransport().prepare(sock, options)
+                self.prepare(sock, options)
             except OSError:
                 sock.close()
                 raise

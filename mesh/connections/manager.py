@@ -152,7 +152,9 @@ class Connections(PeerDriver):
         """Send the last messages, for at most `timeout` seconds, and close all connections."""
         if self.is_open:
             self._reading.cancel()
-            await self.zre_io.close(timeout)
+            self.answers.close()
+            await self.topics.close()
+            await asyncio.gather(self.outgoing.close(timeout), self.listener.close(timeout))
 
     @property
     def seen_at(self) -> tuple[str, ...]:
@@ -186,7 +188,8 @@ class Connections(PeerDriver):
     async def wait_for_room(self, uuid: UUID) -> None:
         """Connect to a peer if necessary, and wait until its queue has room, or it is gone."""
         self.reach(uuid)
-        await self.outgoing.wait_for_room(uuid)
+        if (connection := self.outgoing.get(uuid)) is not None:
+            await connection.wait_for_room()
 
     def send(self, uuid: UUID, content: Sequence[bytes], *, at_once: bool = False) -> bool:
         """Send or queue a message to a peer; return False if it is not a peer.

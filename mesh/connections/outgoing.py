@@ -26,7 +26,6 @@ from ..events import is_application_message
 from ..peers.actions import Action, Connect, Disconnect, Redial, Send
 from ..topics.host import CONNECT_TIMEOUT
 
-OnEvent = Callable[[SocketEvent], None]
 QUEUE_LIMIT = 3000
 """Queue length at which whispers to a peer wait and shouts skip it (RFC 36: 100 per second of expiry time).
 Once connected, the DEALER may queue as many again."""
@@ -335,7 +334,7 @@ class OutgoingConnections:
         self._on_stuck = on_stuck
         self.undelivered = 0
         self.at_once = False
-        self.on_event: OnEvent | None = None
+        self.on_event: Callable[[SocketEvent], None] | None = None
         self.transport_for: Callable[[UUID, StreamTransport], StreamTransport] = lambda _, usual: usual
         self.silent_for: Callable[[UUID], float] = lambda _uuid: 0.0
         self._connections: dict[UUID, OutgoingConnection] = {}
@@ -401,12 +400,6 @@ class OutgoingConnections:
         """Whether the kernel has yet to accept some messages for a peer."""
         connection = self._connections.get(uuid)
         return connection is not None and connection.has_unsent
-
-    async def wait_for_room(self, uuid: UUID) -> None:
-        """Wait until a peer's queue has room, or the peer is gone."""
-        connection = self._connections.get(uuid)
-        if connection is not None:
-            await connection.wait_for_room()
 
     async def wait_reached(self, is_alive: Callable[[UUID], bool]) -> None:
         """Wait for the connections to current peers that have whispers or shouts queued."""

@@ -21,9 +21,8 @@ import asyncio
 import errno
 import socket
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
-from typing import Self
 from uuid import UUID
 
 from covey.endpoint import parse_tcp
@@ -79,7 +78,7 @@ async def probe(
         return Evidence.SILENT
     for pause in (0.0, *_RECHECKS):
         await asyncio.sleep(pause)
-        with _Attempts(family, where) as attempts:
+        with closing(_Attempts(family, where)) as attempts:
             found = await attempts.make(timeout)
             for _ in range(_MAX_REPEATS):
                 if found is not Evidence.SILENT or not is_repeated():
@@ -120,7 +119,7 @@ async def _wait_for_greeting(sock: socket.socket) -> Evidence | None:
 
 
 class _Attempts:
-    """Staggered connection attempts to one address; the first to succeed wins. All are closed on exit."""
+    """Staggered connection attempts to one address; the first to succeed wins."""
 
     def __init__(self, family: int, where: tuple[object, ...]) -> None:
         self._family = family
@@ -129,10 +128,7 @@ class _Attempts:
         self._found: Evidence | socket.socket | None = None
         self._finished = asyncio.Event()
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
+    def close(self) -> None:
         while self._open:
             self._close(self._open[-1])
 

@@ -70,11 +70,7 @@ class ZreIo:
         if config.trust is not None:
             config.trust.may_claim = core.may_claim
         self.outgoing = outgoing = OutgoingConnections(
-            tasks,
-            own.routing_id,
-            config.client_security,
-            self._on_change,
-            self._table.departures.abandon,
+            tasks, own.routing_id, config.client_security, self._on_change, self._table.departures.abandon
         )
         core.post = self._post
         core.outbound.set_subscribing(subscribes=False)
@@ -169,9 +165,3 @@ class ZreIo:
             self.outgoing.perform(Redial(uuid, record.endpoint))
         elif Target.MAILBOX in path.relays and (connection := self.outgoing.get(uuid)):
             connection.redial(connection.endpoint)
-
-    async def close(self, timeout: float) -> None:
-        """Send the queued messages, for at most `timeout` seconds, and close all connections."""
-        self._driver.answers.close()
-        await self._topics.close()
-        await asyncio.gather(self.outgoing.close(timeout), self._listener.close(timeout))

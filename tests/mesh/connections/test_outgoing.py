@@ -226,12 +226,14 @@ async def test_connects_sends_redirects_and_disconnects() -> None:
         assert await router.recv_multipart() == [b"\x01me", b"x"]
         assert await changes.get()
         assert outgoing.has_room(PEER)
-        await outgoing.wait_for_room(PEER)
+        connection = outgoing.get(PEER)
+        assert connection is not None
+        await connection.wait_for_room()
         outgoing.perform(Disconnect(PEER))
         outgoing.perform(Disconnect(PEER))
         outgoing.perform(Send(PEER, [b"to nobody"]))
         assert not outgoing.has_room(PEER)
-        await outgoing.wait_for_room(PEER)
+        await connection.wait_for_room()
         await outgoing.close()
     assert changes.empty()
 
