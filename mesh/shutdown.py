@@ -25,12 +25,12 @@ _POLL_INTERVAL = 0.02
 class Shutdown:
     """Limits shutdown to `timeout` seconds, plus the time for remote subscribers and `wait=True` messages."""
 
-    def __init__(self, timeout: float) -> None:
+    def __init__(self, timeout: float, has_all_peers: Callable[[], bool]) -> None:
         self._timeout = timeout
+        self._has_all_peers = has_all_peers
+        """Returns whether established members have confirmed that no further peer is about to enter."""
         self._loop = asyncio.get_running_loop()
         self._last_peer_at = 0.0
-        self.has_all_peers: Callable[[], bool] = bool
-        """Returns whether established members have confirmed that no further peer is about to enter."""
         self._is_cancelled = False
         self._deadline = inf
 
@@ -64,38 +64,34 @@ class Shutdown:
         """Wait for subscribers and queued messages, then send GOODBYE. Reserve `farewell()` seconds for discovery."""
         if not connections.is_open:
             return
-        clock = self._loop.time
         if not self._is_cancelled:
             await self._wait_for_remote_peers(connections)
         with suppress(TimeoutError):
             async with asyncio.timeout_at(self._deadline - _FLUSH_RESERVE - farewell()):
-                await connections.topics.wait_for_newcomers(
-                    lambda: (
-                        (not self._last_peer_at or clock() < self._last_peer_at + _QUIET_PERIOD)
-                        and not self.has_all_peers()
-                    )
-                )
+                await connections.topics.wait_for_newcomers(self._expects_peers)
                 await connections.outgoing.wait_reached(connections.table.is_alive)
         if connections.topics.counters().published and connections.topics.lacks_subscribers():
             _log.warning("peers that subscribe to topics did not connect in time, and miss the last messages")
-        started_at = clock()
+        started_at = self._loop.time()
         try:
             if not self._is_cancelled:
                 await connections.topics.drain()
-                self._deadline += clock() - started_at
+                self._deadline += self._loop.time() - started_at
         finally:
             connections.core.say_goodbye()
             connections.process_actions()
+
+    def _expects_peers(self) -> bool:
+        is_quiet = self._last_peer_at and self._loop.time() >= self._last_peer_at + _QUIET_PERIOD
+        return not is_quiet and not self._has_all_peers()
 
     async def _wait_for_remote_peers(self, connections: Connections) -> None:
         """Wait for nodes that are not reached yet, and for peers behind routers, on top of the usual limit."""
         started_at, has_published = self._loop.time(), connections.topics.counters().published
         if has_published:
             await connections.arrivals.wait()
-        if any(
-            record.connection.is_remote or record.path.is_indirect or record.path.hub
-            for record in connections.table.peers.values()
-        ):
+        peers = connections.table.peers.values()
+        if any(record.connection.is_remote or record.path.is_indirect or record.path.hub for record in peers):
             if has_published:
                 await connections.topics.wait_for_newcomers(lambda: False)
             with suppress(TimeoutError):
