@@ -1,16 +1,8 @@
 """The sans-I/O announcer: discovers nodes, which prove their presence by echoing a token.
 
-::
-
-    newcomer                                          member
-      │ broadcast: advert, token N ─────────────────────► │   unknown: query it
-      │ ◄───────── advert, token M, echo N, "answer me"   │
-      │   the echo is ours: the member is there           │
-      │ advert, token, echo M ──────────────────────────► │   the echo is ours: the newcomer is there
-
-A node counts as present only after it has echoed a recent token. No datagram is accepted twice: sequence
-numbers increase, and those of departed nodes are remembered, so a replayed announcement has no effect. The
-work spent on unknown nodes is bounded: queries are rate-limited, and so is the number outstanding.
+A node counts as present only after it has echoed a recent token ("Proof of presence" in `docs/wire/announcement.md`).
+No datagram is accepted twice: sequence numbers increase, and those of departed nodes are remembered, so a replay has
+no effect. The work spent on unknown nodes is bounded: queries are rate-limited, and so is the number outstanding.
 
 `receive` decodes a datagram and `_handle_notice` dispatches it: `_challenge` queries an unknown node, `_meet`
 reports a verified one to the `AnnouncementListener`, and `_handle_known` handles a known one.
@@ -212,9 +204,8 @@ class Announcer:
 
     def announcement(self, now: float) -> bytes:
         """Return the next datagram to broadcast."""
-        return self._sealing.seal(
-            self._body(wire.KIND_ADVERTISEMENT, self._flags, NO_TOKEN, self._content, now)
-        )
+        body = self._body(wire.KIND_ADVERTISEMENT, self._flags, NO_TOKEN, self._content, now)
+        return self._sealing.seal(body)
 
     def ping(self, uuid: UUID, now: float) -> None:
         """Ping a known node."""
@@ -388,10 +379,8 @@ class Announcer:
                 known.acked_version = max(known.acked_version, self._tokens.version_of(notice.echo))
                 self.census.handle_census(notice, self.link_of(uuid), now)
             self._follow(known, notice, place, now, is_proven=is_proven)
-            is_settled = now > known.met_at + (
-                _HANDSHAKE_TIME if place.relay is None else _HUB_HANDSHAKE_TIME
-            )
-            if is_proven and notice.flags & WANTS_REPLY and is_settled:
+            handshake_time = _HANDSHAKE_TIME if place.relay is None else _HUB_HANDSHAKE_TIME
+            if is_proven and notice.flags & WANTS_REPLY and now > known.met_at + handshake_time:
                 self._challenged_again(uuid, now)
             self._handle_known(known, notice, now)
         elif notice.kind == wire.KIND_ADVERTISEMENT and not self._departed.is_ignored(uuid, now):

@@ -1,18 +1,6 @@
 """The announcer for members with long-term keys, which reveal their identity only to other members.
 
-::
-
-    newcomer                                          member
-      │ to all: brief advert, token N, signed ──────────► │   unknown: query it
-      │ ◄── to it: certificate, token M, echo N, "answer" │
-      │   the echo is ours, the certificate is good       │
-      │ to it: certificate, whole advert, echo M, answer► │   so is this one: the newcomer is there
-      │ ◄───────────────── to it: whole advert, echo N    │
-      │   the member is there                             │
-
-A brief advertisement holds the key, the ports and a checksum of the full one; a member that sees the checksum
-change requests the full one. With pinned keys there is no certificate to wait for, so the first reply is
-already full.
+"Members with long-term keys" in `docs/wire/announcement.md` describes the exchange, and the brief advertisement.
 """
 
 from __future__ import annotations

@@ -1,17 +1,4 @@
-"""The content of an announcement, and its datagram in open meshes (`docs/wire/announcement.md`).
-
-::
-
-    0      1      2          18         26        34       42
-    | kind | flags | uuid (16) | sequence | token  | echo   | content ...      integers in network order
-
-    content of an advertisement:
-    0      2        4          8        12              44
-    | port | topics | interval | status | public key    | name | mesh | headers | groups | services
-
-Strings are length-prefixed UTF-8, with a one-byte length for names and groups and two bytes for header
-values.
-"""
+"""The content of an announcement, and its datagram in open meshes (`docs/wire/announcement.md`)."""
 
 from __future__ import annotations
 
@@ -70,7 +57,7 @@ BEHIND = 1 << 8
 
 UUID_AT, SEQUENCE_AT, TOKEN_AT, ECHO_AT = slice(2, 18), slice(18, 26), slice(26, 34), slice(34, 42)
 CONTENT_AT = 42
-"""Offsets in the body (see the top of this file)."""
+"""Offsets in the body."""
 
 QUERY_LIMIT = (500.0, 600.0)
 """Rate per second and burst, for queries to unknown nodes and for replies to known ones."""

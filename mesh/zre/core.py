@@ -225,11 +225,7 @@ class ZreCore:
     # -- HELLO
 
     def _handle_hello(self, uuid: UUID, hello: Hello, now: float, size: int) -> None:
-        """Handle a HELLO of `size` bytes.
-
-        Raises:
-            ProtocolError: its endpoint is unusable, or it carries another node's key.
-        """
+        """Handle a HELLO of `size` bytes. Raises ProtocolError for an unusable endpoint, or another node's key."""
         key, record = self._proven_key(uuid, hello), self.table.records.get(uuid)
         if is_link_local(hello.endpoint) and record is not None and record.is_ready:
             hello = replace(hello, endpoint=record.endpoint)

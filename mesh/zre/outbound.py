@@ -116,11 +116,8 @@ class Outbound:
         """Whether a HELLO of `size` bytes fits into the memory budget that all peers share."""
         if size <= SMALL_HELLO:
             return True
-        records = self.table.records.values()
-        others = sum(
-            record.hello_size for record in records if record.hello_size > SMALL_HELLO and record.uuid != uuid
-        )
-        return others + size <= HELLO_BUDGET
+        others = (record.hello_size for record in self.table.records.values() if record.uuid != uuid)
+        return size + sum(other for other in others if other > SMALL_HELLO) <= HELLO_BUDGET
 
     def is_stale_hello(self, uuid: UUID, number: int) -> bool:
         """Whether a HELLO predates the node's latest one; an abandoned connection may deliver it late."""
