@@ -6,13 +6,14 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from itertools import cycle
 from math import inf
 from typing import Self
 
 from covey.errors import CoveyError, PeerRefused
 from covey.system.interface_watch import InterfaceWatch
+from covey.timers import wait_event
 from covey.unexpected import contained, keep_running, run_until_one_ends, stop_task
 
 from ..medium import Announcement, SightingSink
@@ -241,9 +242,7 @@ class EtcdSource:
                 self._log_failure(gateway.url, error, ", so others do not find this node there")
                 delay = _backoff(refusals, _MAX_REGISTER_DELAY, delay)
                 refusals += 1
-            with suppress(TimeoutError):
-                async with asyncio.timeout(delay):
-                    await self._interfaces_changed.wait()
+            await wait_event(self._interfaces_changed, delay)
 
     async def _register(self, gateway: Gateway) -> None:
         """Renew the lease, or get a new one, and write this node's record unless it is up to date."""

@@ -20,6 +20,7 @@ from covey.endpoint import TcpAddress
 from covey.errors import CoveyError
 from covey.messaging.dealer_router import Dealer
 from covey.messaging.events import Disconnected, HandshakeSucceeded, Retried
+from covey.timers import wait_event
 from covey.transports.connector import Backoff
 from covey.transports.lookup import SocketAddress, lookup
 from covey.transports.tcp import WATCHED_PATH
@@ -261,9 +262,7 @@ class HubConnections:
                 visit_at, visit_delay = inf, visits.next_delay()
             delay = _LOOKUP_INTERVAL if choice.connected else backoff.next_delay()
             delay = min(delay, max(min(choice.next_timeout(now), visit_at) - now, 0.1))
-            with suppress(TimeoutError):
-                async with asyncio.timeout(delay):
-                    await self._changed.wait()
+            await wait_event(self._changed, delay)
 
     def _connect(self, address: SocketAddress, choice: HubChoice, *, is_visit: bool = False) -> _Client:
         client = _Client(next(self._numbers), address, is_visit=is_visit)

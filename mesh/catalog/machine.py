@@ -17,6 +17,7 @@ from covey.system.interface import Flag
 from covey.system.interface_watch import InterfaceWatch
 from covey.system.interfaces import interface_addresses
 from covey.system.ip_state import forwards_packets, unsettled_addresses
+from covey.timers import wait_event
 from covey.unexpected import contained, keep_running
 from covey.values import Value
 
@@ -196,9 +197,7 @@ class OwnMachine:
         loop, changed, scan_at = asyncio.get_running_loop(), asyncio.Event(), 0.0
         async with InterfaceWatch(changed.set):
             while True:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(_POLL_INTERVAL):
-                        await changed.wait()
+                await wait_event(changed, _POLL_INTERVAL)
                 if changed.is_set() or loop.time() >= scan_at:
                     changed.clear()
                     scan_at = 0.0

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from covey.discovery.relay.sockets import abandon, connect, first_connected
 from covey.discovery.relay.wire import Target, encode
 from covey.endpoint import parse_tcp
+from covey.timers import wait_event
 from covey.transports.lookup import lookup
 from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport
 from covey.transports.transport import StreamOptions, StreamTransport
@@ -252,9 +253,7 @@ class _PeerTransport(TcpTransport):
         self, head_start: float, direct_failed: asyncio.Event
     ) -> tuple[socket.socket, tuple[bool, Hub | None]]:
         if head_start:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(head_start):
-                    await direct_failed.wait()
+            await wait_event(direct_failed, head_start)
         while not self._dialing.may_dial_back(self._uuid):  # noqa: ASYNC110 - many events end the backoff
             await asyncio.sleep(_POLL_INTERVAL)
         try:

@@ -7,7 +7,6 @@ import socket
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import cached_property
 from math import inf
 from typing import TYPE_CHECKING
@@ -17,7 +16,7 @@ from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.sighting import Place
 from covey.system.port_check import check_port
-from covey.timers import EarliestTimer
+from covey.timers import EarliestTimer, wait_event
 from covey.unexpected import contained, note
 
 from ..config import NodeConfig
@@ -210,9 +209,7 @@ class PeerDriver(MembershipHost, ABC):
         if (forwarding := self.membership.forwarding) is not None and forwarding.close():
             confirmed = asyncio.Event()
             forwarding.await_confirmations(confirmed.set)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_GOODBYE_TIMEOUT):
-                    await confirmed.wait()
+            await wait_event(confirmed, _GOODBYE_TIMEOUT)
 
     # -- `MembershipHost`, which documents these methods
     # ruff: noqa: D102

@@ -21,7 +21,7 @@ import asyncio
 import errno
 import socket
 from collections.abc import Awaitable, Callable
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from uuid import UUID
 
@@ -29,6 +29,7 @@ from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
 from covey.system.readers import socket_watcher, wait_ready
 from covey.system.sockets import keep_alive, open_socket, set_user_timeout
+from covey.timers import wait_event
 from covey.transports.lookup import lookup
 from covey.unexpected import contained
 
@@ -139,9 +140,7 @@ class _Attempts:
                 self._close(sock)
         for _ in range(_ATTEMPTS):
             self._try()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout / _ATTEMPTS):
-                    await self._finished.wait()
+            await wait_event(self._finished, timeout / _ATTEMPTS)
             # The loop polls sockets before it runs timers, so a stall in this process loses no result.
             if self._found is not None:
                 return self._found

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cached_property
 from math import inf
 
@@ -67,3 +68,10 @@ class EarliestTimer:
         self._note_if_late()
         self.handle = None
         self._callback()
+
+
+async def wait_event(event: asyncio.Event, timeout: float | None) -> None:
+    """Wait until an event is set, or `timeout` seconds have passed."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout):
+            await event.wait()

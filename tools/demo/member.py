@@ -22,6 +22,7 @@ from typing import Any
 from covey.errors import CoveyError
 from covey.mesh.node import Node
 from covey.mesh.trust.choice import TrustOptions
+from covey.timers import wait_event
 from covey.tools.advice import one_line
 from covey.tools.input import lines_from
 from covey.tools.nodes import open_node
@@ -140,9 +141,7 @@ class DemoNode:
 
     async def _is_stopped_by(self, due: float) -> bool:
         """Wait until `due` (monotonic seconds) or a stop command; return whether the command came."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(max(0.0, due - time.monotonic())):
-                await self._stopping.wait()
+        await wait_event(self._stopping, max(0.0, due - time.monotonic()))
         return self._stopping.is_set()
 
     async def _stop_publishing(self) -> None:

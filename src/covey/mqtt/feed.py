@@ -28,6 +28,7 @@ from covey.mesh.internal import ping_publishers
 from covey.mesh.topics.json_values import to_payload
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.security.trust.patterns import EVERYTHING
+from covey.timers import wait_event
 from covey.unexpected import contained, note
 
 from .accounting import Accounts
@@ -387,9 +388,7 @@ class BrokerFeed:
         """Wait, for a short time at most, until new subscriptions have received what other members keep."""
         self._is_awaited.set()
         self._wake.set()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_SYNC_TIMEOUT):
-                await self._next_lookup.wait()
+        await wait_event(self._next_lookup, _SYNC_TIMEOUT)
 
     async def run(self) -> None:
         """Look up kept values, until cancelled."""
@@ -407,9 +406,7 @@ class BrokerFeed:
             self._is_awaited.clear()
             await asyncio.gather(*map(self._fetch, wanted), *round_trips)
             done.set()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_LOOKUP_PAUSE):
-                    await self._is_awaited.wait()
+            await wait_event(self._is_awaited, _LOOKUP_PAUSE)
 
     async def _fetch(self, levels: Levels) -> None:
         with contained("kept values for MQTT clients"), suppress(PermissionDenied):

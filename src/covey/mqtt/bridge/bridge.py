@@ -6,12 +6,13 @@ import asyncio
 import logging
 import ssl
 import time
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.errors import CoveyError, OptionError
+from covey.timers import wait_event
 from covey.unexpected import contained, run_until_one_ends
 
 from .client import BrokerClient
@@ -212,9 +213,7 @@ class Bridge:
                 self._session is None
                 and (remaining := self._disconnected_at + _HOLD_TIME - time.monotonic()) > 0
             ):
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(remaining):
-                        await self._connected.wait()
+                await wait_event(self._connected, remaining)
             session = self._session
             if session is None or await session.client.wait_writable():
                 return session
