@@ -111,8 +111,8 @@ class Directory:
         """Handle a sighting; return the changes."""
         endpoint, record = sighting.endpoint, self.get(sighting.uuid)
         if endpoint is None:
-            if record is not None and record.is_connected:  # Only the owner removes connected nodes.
-                return [Change(ChangeKind.DEPARTED, record)]
+            if record is not None and record.is_connected:
+                return []  # The failure detector decides when a connected node is gone, not the backends.
             return self.node_departed(sighting.uuid)
         if record is None:
             return self._add(sighting, endpoint, now)

@@ -83,10 +83,7 @@ class PeerDirectory:
 
     def sighted(self, sighting: Sighting, now: float) -> None:
         """Handle a sighting from a discovery backend."""
-        changes = self.directory.receive_sighting(sighting, now)
-        # For a connected peer, the failure detector decides when it is gone, not the backends.
-        gone = ChangeKind.DEPARTED
-        self._report([one for one in changes if one.kind is not gone or not one.record.is_connected])
+        self._report(self.directory.receive_sighting(sighting, now))
         if self._sweep.handle is None:
             self._schedule_sweep(now)
 

@@ -71,7 +71,7 @@ def test_goodbye_of_a_connected_node_leaves_the_decision_to_the_owner() -> None:
     directory = Directory()
     directory.receive_sighting(seen(A), 1.0)
     directory.node_connected(A)
-    assert kinds(directory, seen(A, None)) == [ChangeKind.DEPARTED]
+    assert kinds(directory, seen(A, None)) == []
     assert directory.get(A) is not None
     assert [change.kind for change in directory.node_departed(A)] == [ChangeKind.DEPARTED]
     assert directory.node_departed(A) == []
