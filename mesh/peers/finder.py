@@ -289,12 +289,17 @@ class Finder:
         if path.uuid not in self._table.records and path.sightings:
             self._host.greet(path.sightings[0])
 
+    def meet_again(self, now: float) -> None:
+        """Repeat all unanswered queries regardless of the budget, because a hub has lost them."""
+        for uuid in self.retries.meet:
+            self.retries.meet.cancel(uuid)
+            self.meet(uuid, now)
+
     def hub_connected(self, hub: UUID, others: set[UUID], now: float) -> None:
         """Repeat the queries that may have been lost, and move peers that fell back to UDP to a hub again."""
         self.retries.query_udp.add(hub, now)
-        for uuid in () if others else self.retries.meet:
-            self.retries.meet.cancel(uuid)
-            self.meet(uuid, now)
+        if not others:
+            self.meet_again(now)
         for record in list(self._table.peers.values()):
             if record.path.is_indirect and record.path.datagrams is Datagrams.UDP and not record.is_connected:
                 self.meet(record.uuid, now)

@@ -47,6 +47,9 @@ class Meetings(Protocol):
     def not_met(self, uuid: UUID) -> None:
         """Handle a node that no hub forwards to."""
 
+    def meet_again(self, now: float) -> None:
+        """Repeat all unanswered queries."""
+
     def hub_connected(self, hub: UUID, others: set[UUID], now: float) -> None:
         """Handle a hub that has started to forward."""
 
@@ -162,6 +165,8 @@ class Forwarding(DatagramListener):
         elif state is PeerState.EVASIVE:
             if self.is_hub(uuid):
                 self._stalled.add(uuid)
+                if self.has_hub and uuid == min(self.datagrams.hubs.values()):
+                    self._finder.meet_again(now)
             if self._topics_through(uuid):
                 self._silent_relays.setdefault(uuid, now + _RELAY_GRACE)
             self.wake_at = min(self.wake_at, now + _STALL_CHECK)
@@ -178,6 +183,8 @@ class Forwarding(DatagramListener):
         record, now = self._table.records.get(hub), self._clock()
         if record is not None and now < record.health.heard_at + _JUST_HEARD:
             self._await_restart(hub, now)
+        if self.has_hub and not self._has_left:
+            self._finder.meet_again(now)
 
     def _await_restart(self, hub: UUID, now: float) -> None:
         self._restarting = {other: times for other, times in self._restarting.items() if now < times[1]}

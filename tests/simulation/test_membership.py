@@ -238,6 +238,21 @@ async def test_two_lans_with_one_gateway_each_outlast_a_restart(world, restarted
     assert restarted == "gateway" or not mesh.exits_among_members()
 
 
+@pytest.mark.parametrize("is_killed", [False, True], ids=["stopped", "killed"])
+@simulated
+async def test_members_meet_through_the_other_seed_if_one_fails_with_their_queries(world, is_killed):
+    mesh = await Mesh(world, "nat", seeds=2).start(0)
+    for _ in range(14):
+        await mesh.add()
+    await asyncio.sleep(0.2)
+    (preferred := min(mesh.seeds, key=lambda seed: seed.node.uuid)).stop()
+    await asyncio.sleep(1)
+    assert mesh.missing()
+    if is_killed:
+        preferred.kill()
+    await mesh.heals(within=5)
+
+
 @simulated
 async def test_topics_leave_a_stopped_seed_for_another(world):
     mesh = await Mesh(world, "nat", seeds=2).start(2)
