@@ -19,6 +19,7 @@ from covey.discovery.sighting import Sighting, udp_place
 from covey.fields import Fields
 from covey.rate_limits import TokenBucket
 
+from .actions import Evidence
 from .record import PeerRecord
 from .table import PeerTable
 
@@ -31,7 +32,7 @@ _EXTRA_BITS = 128             # bits        by which the size varies, so that th
 _REPEAT_AFTER = 30.0          # seconds     before a reported node that has not become a peer is asked for again
 _MAX_HINTED = 16              # nodes       for one query
 _HINT_LIMIT = (8.0, 64.0)     # rate, burst of the pairs of hints that are sent, and of the hints that are accepted
-_LOST_TURNS = 17              # queries     of which one asks for lost nodes; a prime, so that it goes to each peer
+_LOST_TURNS = 17              # queries     of which one asks for lost nodes behind NAT; a prime, to reach each peer
 # fmt: on
 
 
@@ -50,7 +51,9 @@ class MemberQueries:
         if not (peers := self._candidates(is_selective=turn % 2 == 0)):
             return
         reported = (uuid for uuid, path in table.paths.items() if now < path.reported_at + _REPEAT_AFTER)
-        known = {table.own, *table.peers, *reported, *(table.retries.find if turn % _LOST_TURNS else ())}
+        lost = (uuid for uuid, path in table.paths.items() if path.is_indirect and uuid in table.retries.find)
+        known = {table.own, *table.peers, *reported, *(lost if turn % _LOST_TURNS else ())}
+        known -= {uuid for uuid, one in table.peers.items() if _may_have_moved(one)}
         size = min(_BITS_PER_NODE * len(known), _MAX_BITS) + turn % _EXTRA_BITS
         bits = sum({1 << uuid.int % size for uuid in known})
         content = size.to_bytes(2) + bits.to_bytes((size + 7) // 8)
@@ -90,11 +93,20 @@ class MemberQueries:
         fields = Fields(notice.content, "a member hint")
         uuid, endpoint = UUID(bytes=fields.take(16)), fields.text()
         key = None if self._announcer.is_open else checked_key(fields.take(32))
-        is_news = notice.uuid in self._table and uuid not in self._table and uuid != self._table.own
-        if is_news and _is_routable(endpoint) and self._receive_limit.take(now):
-            _log.debug("%s: member hint from %s at %s", uuid, notice.uuid, endpoint)
+        peer = self._table.peers.get(uuid)
+        is_news = notice.uuid in self._table and (_may_have_moved(peer) if peer else uuid != self._table.own)
+        if not (is_news and _is_routable(endpoint) and self._receive_limit.take(now)):
+            return
+        _log.debug("%s: member hint from %s at %s", uuid, notice.uuid, endpoint)
+        if peer is None:
             self._table.retries.find.add(uuid, now)  # No tuple will report it again if this attempt fails.
             self._sink(Sighting(uuid, "gossip", endpoint, key))
+        elif place := udp_place(endpoint):
+            self._announcer.query(uuid, place, now)  # Only its own reply changes its address.
+
+
+def _may_have_moved(peer: PeerRecord) -> bool:
+    return peer.silence.evidence is Evidence.SILENT and not peer.path.is_indirect
 
 
 def _is_routable(endpoint: str) -> bool:

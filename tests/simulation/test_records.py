@@ -167,6 +167,23 @@ async def test_a_peer_introduces_two_members_although_it_can_connect_to_neither(
     await mesh.heals()
 
 
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("outage", [0, 20])
+@simulated
+async def test_two_members_that_move_while_the_seed_is_down_meet_through_a_third(world, outage, seed):
+    mesh = await Mesh(world, "routed").start(3)
+    mesh.seeds[0].kill()
+    await asyncio.sleep(40)
+    world.backbone.loss = 1
+    await asyncio.sleep(outage)
+    for member in mesh.members[:2]:
+        member.host.interface.change_address()
+    world.backbone.loss = 0
+    await asyncio.sleep(10)
+    assert not mesh.missing()
+    await mesh.call_each_other()
+
+
 @pytest.mark.parametrize("outage", [14, 25])
 @simulated
 async def test_a_hinted_member_is_tried_again(world, outage):
