@@ -207,7 +207,7 @@ async def test_member_queries_go_on_only_while_no_seed_is_connected(world, sent)
     mesh.seeds[0].kill()
     await asyncio.sleep(60)
     assert 0 < sent[KIND_MEMBER_QUERY] <= 4 * 31
-    assert not sent[KIND_MEMBER_HINT]
+    assert sent[KIND_MEMBER_HINT] <= 3 * 2 * 2  # Both of each pair behind NAT, at most every 30 s.
     await mesh.start_seed(mesh.seed_hosts[0])
     await asyncio.sleep(15)
     sent.clear()
