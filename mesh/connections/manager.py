@@ -319,6 +319,10 @@ class Connections(PeerDriver):
             self._prober = Prober(self._tasks, self._handle_probe_result)
         if self.is_open or ((record := self.table.records.get(probe.uuid)) and record.path.is_indirect):
             self._prober.route = self.open().dialer.probe
+        elif self.relays is not None:
+            from .dialer import Dialer
+
+            self._prober.route = Dialer(self).probe  # Asking a hub needs no connection machinery.
         self._prober.probe(probe.uuid, probe.endpoint, probe.timeout)
 
     def _handle_probe_result(self, uuid: UUID, found: Evidence) -> None:

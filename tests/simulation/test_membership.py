@@ -390,15 +390,17 @@ async def test_random_faults_remove_only_unreachable_peers_and_the_mesh_heals(wo
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("distant", ["m2", "seed0"], ids=["peer", "seed of another mesh"])
+@both_states
 @simulated
-async def test_a_rejecting_firewall_causes_no_exit_if_the_lookup_takes_long(world, distant, seed):
+async def test_a_rejecting_firewall_causes_no_exit_if_the_lookup_takes_long(world, distant, seed, connected):
     mesh = Mesh(world, "routed")
     world.delay(0.3, lambda packet, host: distant in (host.name, packet.sender.name))
     options = {"mesh": "other"} if distant == "seed0" else {}
     await mesh.seed_hosts[0].start_node(gossip_bind="tcp://*:5670", **options)
     first, second, _ = [await mesh.add() for _ in range(3)]
     await asyncio.sleep(40)
-    await mesh.call_each_other()
+    if connected:
+        await mesh.call_each_other()
 
     def rejects(packet, host):
         is_between = {packet.sender, host} == {first.host, second.host}
