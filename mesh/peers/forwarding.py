@@ -124,8 +124,9 @@ class Forwarding(DatagramListener):
     # -- sending
 
     def query(self, uuid: UUID, key: bytes | None, now: float) -> None:
-        """Query a node through the hubs, in the order that all members use."""
-        hub = min(self.datagrams.hubs.values(), default=self._table.own)
+        """Query a node through the hubs, in the order that all members use. One that is no peer may have stalled."""
+        hubs = self.datagrams.hubs.values()
+        hub = min([hub for hub in hubs if hub in self._table] or hubs, default=self._table.own)
         self._announcer.query(uuid, Place.through(hub), now, key)
 
     def try_detour(self, record: PeerRecord) -> None:

@@ -253,6 +253,17 @@ async def test_members_meet_through_the_other_seed_if_one_fails_with_their_queri
     await mesh.heals(within=5)
 
 
+@pytest.mark.parametrize("delay", [0.06, 0.09, 0.12, 0.15])
+@simulated
+async def test_members_meet_although_a_seed_stops_before_it_is_their_peer(world, delay):
+    mesh = await Mesh(world, "nat", seeds=2).start(0)
+    for _ in range(3):
+        await mesh.add()
+    await asyncio.sleep(delay)
+    min(mesh.seeds, key=lambda seed: seed.node.uuid).stop()
+    await mesh.heals()
+
+
 @simulated
 async def test_topics_leave_a_stopped_seed_for_another(world):
     mesh = await Mesh(world, "nat", seeds=2).start(2)
