@@ -158,7 +158,9 @@ class Run:
 
 
 def generate(seed, max_bytes=4_000_000):
-    """Return a scenario whose streams have about `max_bytes` at most."""
+    """Return a scenario whose streams have about `max_bytes` at most, or a `camera` for one seed in twenty."""
+    if seed % 20 == 13:
+        return camera(seed, max_bytes)
     chance = random.Random(f"fan-out {seed}")
     choose, happens = chance.choice, lambda probability: chance.random() < probability
     seconds, topics = choose((3, 6, 10)), ["t/a", "t/b"][: choose((1, 1, 2))]
@@ -204,6 +206,21 @@ def generate(seed, max_bytes=4_000_000):
         subscribers.append(Subscriber(**traits))
     scenario = Scenario(tuple(streams), tuple(subscribers), choose((20, 100, 100, 1000)), seed, happens(0.15))
     return _overload(scenario, max_bytes)
+
+
+def camera(seed, max_bytes=4_000_000):
+    """Return a scenario in which `latest` subscribers compute for about as long as the interval between large frames.
+
+    It has several times `max_bytes`, because a lower frame rate shows only after some seconds.
+    """
+    choose = random.Random(f"detectors {seed}").choice
+    size, interval = choose((100_000, 200_000, 300_000, 500_000)), choose((0.02, 0.033, 0.05, 0.1))
+    loads = choose(((0, 0.6, 1.2, 1.8), (0, 1.2, 1.8, 3, 5), (0.6, 0.6, 2.2), (1.2,)))
+    subscribers = [
+        Subscriber(latest=True, work=min(0.25, interval * choose(loads))) for _ in range(choose((4, 5, 6)))
+    ]
+    stream = Stream(size=size, interval=interval, count=min(8 * max_bytes // size, int(8 / interval)))
+    return Scenario((stream,), tuple(subscribers), choose((100, 1000, 1000)), seed)
 
 
 def _overload(scenario, max_bytes):

@@ -7,7 +7,7 @@ import pytest
 
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.security import SharedSecret
-from tests.simulation.fan_out import MBIT, Scenario, Stream, Subscriber, compare, generate, run
+from tests.simulation.fan_out import MBIT, Scenario, Stream, Subscriber, camera, compare, generate, run
 
 pytestmark = pytest.mark.integration
 
@@ -130,6 +130,15 @@ def test_slow_latest_subscribers_do_not_set_the_frame_rate():
     detector, display = Subscriber(latest=True, work=0.25), Subscriber(latest=True)
     tested = check([Stream(size=200_000, interval=0.1, count=25)], [display, *[detector] * 3], uplink=1000)
     assert tested.outcomes[0].received == 25
+
+
+def test_a_latest_subscriber_does_not_wait_for_a_frame_that_a_slower_one_holds_up():
+    detectors = [Subscriber(latest=True, work=work) for work in (0, 0.04, 0.06, 0.1, 0.15, 0.19)]
+    check([Stream(size=300_000, interval=0.033, count=240)], detectors, uplink=1000)
+
+
+def test_latest_subscribers_that_compute_keep_their_frame_rates_on_a_busy_link():
+    assert not compare(camera(10))[1]
 
 
 @pytest.mark.parametrize("starved", [1, 4])
@@ -338,6 +347,19 @@ async def test_a_moved_publisher_is_no_forger_if_its_datagrams_are_late(world):
     studio.publisher.host.interface.change_address()
     await asyncio.sleep(3)
     assert not any(viewer.node.statistics().offences for viewer in studio.viewers)
+
+
+@simulated
+async def test_a_subscriber_behind_nat_never_joins_a_feed(world, log):
+    studio = await Studio().start(world, lambda name: {"gossip_bind": "tcp://*:5670"})
+    publisher = studio.publisher
+    container = world.host("container", world.link(nat=True, uplink=publisher.host.interface.link))
+    viewer = await container.start_node(seeds="publisher")
+    subscription = await viewer.enter(viewer.call(viewer.node.subscribe, "t"))
+    await asyncio.sleep(5)
+    assert await asyncio.wait_for(viewer.run(anext(subscription)), 1)
+    assert "it cannot join the multicast group" in log.text
+    assert publisher.node.statistics().multicast_subscribers == 4
 
 
 def test_a_link_that_copies_have_filled_recovers_without_loss():

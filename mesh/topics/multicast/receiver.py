@@ -117,8 +117,11 @@ class FeedReceiver:
 
     @property
     def is_receiving(self) -> bool:
-        """Whether a message has been partly received."""
-        return self.is_in_record or not self._decoder.is_between_messages
+        """Whether more of a message is on its way, so that `latest` may wait for it.
+
+        Only the rest of a record is. The next record may wait for another member, which would then set this one's pace.
+        """
+        return self.is_in_record
 
     @property
     def waiting(self) -> list[Message]:
