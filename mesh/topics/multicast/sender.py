@@ -49,6 +49,9 @@ _KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
 """Maximum lifetime of a key: two minutes, or 6 GB."""
 _MIN_CUT_RECORD = MAX_PIECES * 3 // 4
 """The fewest datagrams to which a record is cut in order to fit into the window."""
+_LONG_FRAME = 3
+"""A frame of more than this many windows ends with a request for reports. It then needs no heartbeat, and the next one
+starts with a whole window. For shorter frames, the further reports would cost more than that saves."""
 _REST_BYTES = 64 << 10
 _MAX_FRAMING = 18
 """Bytes that ZMTP adds to a frame of two parts."""
@@ -340,14 +343,18 @@ class FeedSender:
         # A small record in flight would otherwise leave half of the smallest window unused.
         return self._limit if self._next + _MIN_CUT_RECORD <= self._limit < end else end
 
-    @property
-    def _ask_step(self) -> int:
-        """The datagrams between requests for reports. Asking only once per window leaves the link idle meanwhile."""
-        window = self._window
-        if not self.is_current:
-            return window // 2
-        is_large = self.queue.size > window * self.size
-        return window - MAX_PIECES + 1 if is_large else min(window * 3 // 4, window - MAX_PIECES)
+    def _is_request_due(self, completed: list[Entry]) -> bool:
+        """Return whether the newest record, in which these frames end, must ask for reports.
+
+        Asking only once per window is cheapest, but leaves the link idle meanwhile.
+        """
+        window, unasked = self._window, self._next - self._marks[-1]
+        if self.is_current and self.queue.size > window * self.size:
+            return unasked > window - MAX_PIECES
+        if completed and completed[-1].size > _LONG_FRAME * window * self.size:
+            return True
+        step = min(window * 3 // 4, window - MAX_PIECES) if self.is_current else window // 2
+        return unasked >= step or self._ticks >= self._ask_at
 
     def _members_without_room(self) -> set[Member]:
         end = self._record_end
@@ -379,11 +386,7 @@ class FeedSender:
         record = self._epoch + (content if sealer is None else sealer.seal(first, content))
         self._next, self._announced_messages = first + -(-len(record) // piece), queue.published
         flags = LAST
-        if (
-            (taken < self._ask_until and entries)
-            or self._next - self._ack_mark >= self._ask_step
-            or self._ticks >= self._ask_at
-        ):
+        if (taken < self._ask_until and entries) or self._is_request_due(entries):
             flags |= ASK  # This needs no heartbeat, because a missing report reveals a loss at the end.
             self._announced = self._asked = self._next
             self._marks.append(self._next)

@@ -65,6 +65,17 @@ def test_a_request_for_reports_goes_ahead_of_data_even_just_after_a_heartbeat():
     assert DATAGRAM.unpack_from(feed.sender.next_datagrams())[2] == HEARTBEAT
 
 
+def test_a_long_frame_needs_one_request_per_window_and_no_heartbeat():
+    feed = Simulation(window=178).start()
+    feed.sender.is_current = True
+    for _ in range(3):  # The window grows during the first.
+        feed.sent.clear()
+        feed.publish(1_000_000)
+        feed.step(90)
+    flags = [DATAGRAM.unpack_from(split(run)[-1])[2] & (ASK | HEARTBEAT) for run in feed.sent]
+    assert flags == [0, 0, 0, ASK] * 4
+
+
 def test_a_member_that_hears_no_probe_holds_up_the_others_on_a_busy_link_too():
     feed = Simulation()
     feed.subscribers[0].loss = 1
