@@ -34,7 +34,7 @@ def test_no_subscriber_does_worse_in_a_generated_scenario(seed):
 
 
 @pytest.mark.parametrize(
-    "seed", [305, 402, 423, 430, 674, 700, 5251, 20222, 20246, 40045, 40046, 50156, 91015, 91016]
+    "seed", [305, 402, 423, 430, 674, 700, 5251, 20222, 20246, 40045, 40046, 50156, 83082, 91015, 91016]
 )
 def test_no_subscriber_does_worse_in_a_scenario_that_has_failed_before(seed):
     assert not compare(generate(seed))[1]

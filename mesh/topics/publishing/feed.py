@@ -402,7 +402,8 @@ class MulticastFeed:
         # Behind a full link, a message would only age in the queue. In the conflator, a newer one can replace it.
         is_backed_up = now < self._scarce_until and self._has_backlog
         self.conflator.set_paused(is_paused=self._yields or is_backed_up)
-        if not sender.queue:
+        # What others send while the feed waits for a member says nothing about the share that it could get.
+        if not sender.queue or not (sent or is_link_busy or self._yields):
             self.pace.share.reset()
         is_heavy = sent > (sender.size if sender.queue else CONGESTED_BYTES)
         self._is_loaded = is_link_busy or (is_heavy and (socket.is_blocked or self._sockets.is_busy))
