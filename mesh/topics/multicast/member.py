@@ -171,11 +171,11 @@ class Member:
 
     def handle_complete(self, report: Report, sent: int) -> bool:
         """Fast path of `handle_report`: it has everything, and its window cannot change. Return whether it applied."""
-        _, status, received, heard, _, gaps = report
-        if status or gaps or self._lost or self.failure is not None or not self.is_started:
+        if report.status or report.gaps or self._lost or self.failure is not None or not self.is_started:
             return False
         if not (
-            self.heard < heard == sent == received > self.received and 0 < self.window == self._max_window
+            self.heard < report.heard == sent == report.received > self.received
+            and 0 < self.window == self._max_window
         ):
             return False
         self.heard = self.received = sent

@@ -83,13 +83,15 @@ class Sealer:
     def _new_keys(self, count: int) -> list[bytes]:
         return [self._random_bytes(_KEY_SIZE) for _ in range(count)]
 
-    def seal(self, number: int, content: bytes) -> bytes:
-        """Seal the content of the record whose first datagram has this number."""
+    def seal(self, number: int, content: bytes, prefix: bytes = b"") -> bytes:
+        """Seal the content of the record whose first datagram has this number, and put a plain prefix before it."""
         nonce = _NONCE.pack(_RECORD, number)
         sealed = self._aead.encrypt(nonce, content, None)
         if self._digest_keys and len(sealed) >= LARGE_RECORD:
-            return sealed + _macs(self._digest_keys, nonce, sha256(sealed).digest())
-        return sealed + self._prove(nonce, sealed)
+            proof = _macs(self._digest_keys, nonce, sha256(sealed).digest())
+        else:
+            proof = self._prove(nonce, sealed)
+        return b"".join((prefix, sealed, proof))
 
     def prove_count(self, published: int) -> bytes:
         """Return the proof for the message count in a heartbeat."""

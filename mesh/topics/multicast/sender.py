@@ -12,7 +12,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, repeat
+from itertools import chain
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -55,6 +55,8 @@ starts with a whole window. For shorter frames, the further reports would cost m
 _REST_BYTES = 64 << 10
 _MAX_FRAMING = 18
 """Bytes that ZMTP adds to a frame of two parts."""
+_HEADER_ENDS = [bytes((low, 0)) for low in range(256)] * 2
+"""The lowest byte of the number, and the flags, of consecutive datagrams in the middle of a record."""
 
 
 class Output(NamedTuple):
@@ -383,7 +385,7 @@ class FeedSender:
         room = pieces * piece - EPOCH_SIZE - RECORD.size - (0 if sealer is None else sealer.overhead)
         parts, entries = queue.take(room, self._newcomer_frame)
         content = b"".join((RECORD.pack(queue.completed, queue.published - queue.completed), *parts))
-        record = self._epoch + (content if sealer is None else sealer.seal(first, content))
+        record = self._epoch + content if sealer is None else sealer.seal(first, content, self._epoch)
         self._next, self._announced_messages = first + -(-len(record) // piece), queue.published
         flags = LAST
         if (taken < self._ask_until and entries) or self._is_request_due(entries):
@@ -489,9 +491,13 @@ def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) ->
     if len(record) <= piece:
         return pack(feed, first, FIRST | last_flags) + record
     count = -(-len(record) // piece)
-    parts: list[bytes | memoryview] = [b""] * (2 * count)
-    parts[::2] = map(pack, repeat(feed), range(first, first + count), (FIRST, *bytes(count - 2), last_flags))
-    parts[1::2] = wire.slicer(piece, count)(memoryview(record))
+    # Packing each header would cost more than copying its piece. Apart from one carry, only their ends differ.
+    head, last, low = pack(feed, first, FIRST), pack(feed, first + count - 1, last_flags), first & 255
+    before_carry = min(count, 256 - low)
+    parts: list[bytes | memoryview] = [head[:-2]] * (3 * before_carry)
+    parts += [last[:-2]] * (3 * (count - before_carry))
+    parts[1::3] = head[-2:], *_HEADER_ENDS[low + 1 : low + count - 1], last[-2:]
+    parts[2::3] = wire.slicer(piece, count)(memoryview(record))
     return b"".join(parts)
 
 

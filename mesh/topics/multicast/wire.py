@@ -39,7 +39,9 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from operator import itemgetter
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from covey.errors import ProtocolError
 from covey.transports.zmtp.frames import FrameDecoder, Message, encode_individually
@@ -87,10 +89,10 @@ class Status(enum.IntEnum):
     OVERFLOW = 4
 
 
-_STATUSES: Final = {int(status): status for status in Status}
+_STATUSES: Final = (*Status, *[Status.CANNOT_JOIN] * (256 - len(Status)))
 
 
-class Report(NamedTuple):
+class Report(msgspec.Struct, frozen=True, gc=False):
     """A REPORT frame.
 
     Attributes:
@@ -109,14 +111,15 @@ class Report(NamedTuple):
 
     def encode(self) -> bytes:
         """Return the frame."""
-        return _REPORT.pack(Kind.REPORT, *self[:-1]) + b"".join(_GAP.pack(*gap) for gap in self.gaps)
+        head = _REPORT.pack(Kind.REPORT, self.member, self.status, self.received, self.heard, self.window)
+        return head + b"".join(_GAP.pack(*gap) for gap in self.gaps)
 
     @classmethod
     def decode(cls, frame: bytes) -> Report:
         """Decode a frame. Raises struct.error if it is malformed. An unknown status means that the member leaves."""
         _, member, status, received, heard, window = _REPORT.unpack_from(frame)
         gaps = [*_GAP.iter_unpack(frame[_REPORT.size :])] if len(frame) > _REPORT.size else []
-        return cls(member, _STATUSES.get(status, Status.CANNOT_JOIN), received, heard, window, gaps)
+        return cls(member, _STATUSES[status], received, heard, window, gaps)
 
 
 @lru_cache(256)

@@ -279,28 +279,33 @@ class MulticastFeed:
 
     def handle_report(self, slot: FeedSlot, report: Report) -> None:
         """Handle a member's report."""
-        now = self._loop.time()
-        if report.gaps and now < self._blocked_at + _FULL_FOR:
-            self._is_contended, self._contended_at = True, now
-        # On a full link, its connection would skip messages too.
-        minds_gaps = report.gaps and slot.subscriber.latest and now >= self._scarce_until
-        if minds_gaps and self.sender.has_overtaken(report.gaps[0][0], cache(slot.subscriber.conflates)):
-            slot.member.note_skip(self.sender.queue.published)
-        is_unblocked = self.sender.handle_report(slot.member, report, is_link_busy=self._is_queueing)
-        if slot.member.failure is not None:
+        sender, member = self.sender, slot.member
+        if report.gaps:
+            self._note_loss(slot, report.gaps[0][0])
+        is_unblocked = sender.handle_report(member, report, is_link_busy=self._is_queueing)
+        if member.failure is not None:
             self.dismiss(slot)
-        else:
-            self._admit_if_ready(slot, now)
-        self.write_output()
+        elif not member.is_started:
+            self._admit_if_ready(slot, self._loop.time())
+        if sender.output:
+            self.write_output()
         # Repairs and datagrams leave at once, because the program may block the event loop before its next iteration.
         if report.gaps:
-            self._repaired_at = now
             slot.pipe.flush()
         if is_unblocked:
             self.send()
         # Reports come one by one, so an attempt to send after each would be a large part of the feed's cost.
-        elif self._is_loaded or self._yields or self._timer is None or not self.sender.is_at_rest:
+        elif self._is_loaded or self._yields or self._timer is None or not sender.is_at_rest:
             self._send_soon()
+
+    def _note_loss(self, slot: FeedSlot, number: int) -> None:
+        self._repaired_at = now = self._loop.time()
+        if now < self._blocked_at + _FULL_FOR:
+            self._is_contended, self._contended_at = True, now
+        # On a full link, its connection would skip messages too.
+        minds_gaps = slot.subscriber.latest and now >= self._scarce_until
+        if minds_gaps and self.sender.has_overtaken(number, cache(slot.subscriber.conflates)):
+            slot.member.note_skip(self.sender.queue.published)
 
     def write_output(self) -> None:
         """Write the sender's frames to the members' connections."""

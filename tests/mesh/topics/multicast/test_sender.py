@@ -9,9 +9,11 @@ from random import Random
 import pytest
 
 from covey.mesh.topics.multicast.member import Failure, Member
+from covey.mesh.topics.multicast.sender import _split
 from covey.mesh.topics.multicast.wire import (
     ASK,
     DATAGRAM,
+    FIRST,
     HEARTBEAT,
     MAX_AHEAD,
     MIN_WINDOW,
@@ -74,6 +76,15 @@ def test_a_long_frame_needs_one_request_per_window_and_no_heartbeat():
         feed.step(90)
     flags = [DATAGRAM.unpack_from(split(run)[-1])[2] & (ASK | HEARTBEAT) for run in feed.sent]
     assert flags == [0, 0, 0, ASK] * 4
+
+
+@pytest.mark.parametrize("carry", [1 << 8, 1 << 32])
+@pytest.mark.parametrize("count", [2, 3, 44])
+def test_the_datagrams_of_a_record_are_numbered_across_a_carry(carry, count):
+    flags = [FIRST, *bytes(count - 2), ASK]
+    for first in range(carry - count, carry + 1):
+        expected = [DATAGRAM.pack(7, first + index, flags[index]) + bytes([index]) for index in range(count)]
+        assert _split(7, first, bytes(range(count)), 1, ASK) == b"".join(expected)
 
 
 def test_a_member_that_hears_no_probe_holds_up_the_others_on_a_busy_link_too():
