@@ -16,6 +16,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from covey.errors import ProtocolError
+from covey.transports.link import message_size
 from covey.transports.zmtp.frames import Message
 
 from ..wire import WITH_LONG_NUMBER, Kind, published_in
@@ -91,6 +92,8 @@ class FeedReceiver:
         """The prefix of the most recent topic's frames."""
         self._merger = Merger(self.member)
         self._decoder = wire.new_decoder()
+        self._split_size = 0
+        """The size of the last frame that took several records. The next one is probably similar."""
         self._epochs: deque[_Epoch] = deque()
         """The current epoch, followed by future ones."""
         self._stored: dict[int, bytes] = {}
@@ -119,9 +122,10 @@ class FeedReceiver:
     def is_receiving(self) -> bool:
         """Whether more of a message is on its way, so that `latest` may wait for it.
 
-        Only the rest of a record is. The next record may wait for another member, which would then set this one's pace.
+        A message that exceeds the window always waits for the slowest member, which would thus set this one's pace.
         """
-        return self.is_in_record
+        fits = self._split_size <= self.window * self._size
+        return self.is_in_record or (fits and not self._decoder.is_between_messages)
 
     @property
     def waiting(self) -> list[Message]:
@@ -373,11 +377,14 @@ class FeedReceiver:
 
     def _decode(self, content: bytes | memoryview) -> list[Message] | None:
         frames: list[Message] = []
+        is_continued = not self._decoder.is_between_messages
         try:
             completed, waiting = RECORD.unpack_from(content)
             self._decoder.feed(memoryview(content)[RECORD.size :], frames, sys.maxsize)
         except (ProtocolError, struct.error):
             return None
+        if frames and is_continued:
+            self._split_size = message_size(frames[0])
         self._completed, self._published = completed, max(self._published, completed + waiting)
         return frames
 
