@@ -27,6 +27,7 @@ from covey.transports.transport import StreamOptions, StreamTransport
 
 from ..peers.actions import Evidence
 from ..peers.path import Relay
+from ..peers.pinger import probe_timeout
 from .port_owner import has_other_owner
 
 if TYPE_CHECKING:
@@ -166,6 +167,7 @@ class Dialer:
         asking = asyncio.create_task(keep_asking(), name="probe by dial-back")
         try:
             while record.is_suspect:
+                timeout = min(timeout, probe_timeout(self.driver.table.detector.schedule, record))
                 ends_at = clock() + timeout
                 await asyncio.wait((asking,), timeout=timeout)
                 if asking.done():

@@ -60,8 +60,7 @@ class Pinger:
         if record.is_left_to_hub:
             return  # The hub is asked with each ping instead.
         if not record.is_on_tipc:
-            timeout = max(PROBE_TIMEOUT * self._schedule.interval(record), self._schedule.delay)
-            self._actions.append(Probe(record.uuid, record.endpoint, timeout))
+            self._actions.append(Probe(record.uuid, record.endpoint, probe_timeout(self._schedule, record)))
         if record.is_evasive:
             self.probe_indirectly(record)
 
@@ -87,6 +86,11 @@ class Pinger:
         for _ in range(min(_INDIRECT_PROBES, len(others))):
             self._turn += 1
             self._actions.append(SendIndirectProbe(others[self._turn % len(others)].uuid, record.uuid))
+
+
+def probe_timeout(schedule: PingSchedule, record: PeerRecord) -> float:
+    """Return the seconds until a probe fails. For a peer without datagrams, a report shortens that."""
+    return max(PROBE_TIMEOUT * schedule.interval(record), schedule.delay)
 
 
 def _retry_delay(record: PeerRecord) -> float:
