@@ -40,7 +40,7 @@ _BACKLOG_TIME = 10.0
 """Seconds allowed for reading the datagrams that piled up while the process was stalled."""
 _GOODBYE_TIMEOUT = 0.2
 """Seconds for the hubs to confirm the goodbyes, which would be lost if the connection were reset first."""
-_MAX_PORT_CHECKS = 64
+_MAX_PORT_CHECKS = 128
 """Maximum concurrent port checks, each of which needs a file descriptor; the rest are queued."""
 
 
