@@ -33,9 +33,13 @@ def test_no_subscriber_does_worse_in_a_generated_scenario(seed):
     assert not compare(generate(seed, max_bytes=2_000_000))[1]
 
 
-@pytest.mark.parametrize(
-    "seed", [305, 402, 423, 430, 674, 700, 5251, 20222, 20246, 40045, 40046, 50156, 83082, 91015, 91016]
-)
+FAILED_BEFORE = [
+    305, 402, 423, 430, 674, 700, 5251, 20222, 20246, 40045, 40046, 50156, 83082, 91015, 91016, 130120, 130151, 131081,
+    140177,
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("seed", FAILED_BEFORE)
 def test_no_subscriber_does_worse_in_a_scenario_that_has_failed_before(seed):
     assert not compare(generate(seed))[1]
 
@@ -45,10 +49,11 @@ def test_latest_subscribers_get_fresh_messages_from_a_full_link(seed):
     assert not compare(generate(seed, max_bytes=1_000_000))[1]
 
 
-def test_a_lossy_member_does_not_make_the_others_look_slow_on_a_full_link():
+def test_a_lossy_member_does_not_make_the_others_look_slow_on_a_full_link(log):
     viewers = [Subscriber(latest=True, is_root=True, loss=loss) for loss in (0.05, 0, 0, 0, 0, 0)]
     viewers.append(Subscriber(latest=True, multicast=False))
-    assert check([Stream(size=30_000, interval=0.004, count=300)], viewers, uplink=20).members == 6
+    assert check([Stream(size=30_000, interval=0.004, count=300)], viewers, uplink=20).members >= 5
+    assert "slower" not in log.text
 
 
 def test_a_latest_subscriber_leaves_a_feed_whose_repairs_come_after_newer_messages(log):

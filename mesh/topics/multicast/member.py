@@ -238,7 +238,9 @@ class Member:
 
     def check_lag(self, lag: int) -> None:
         """Judge a report that shows less progress than the fastest member had made this many ticks ago."""
-        if lag > (_MAX_HOLDING_LAG if self.holding >= _MAX_HOLDING_LAG else _MAX_LAG):
+        # Until it has started, no window protects its port, and the datagrams only delay its connection.
+        is_harmful = self.holding >= _MAX_HOLDING_LAG or not self.is_started
+        if lag > (_MAX_HOLDING_LAG if is_harmful else _MAX_LAG):
             self.fail(Failure.SLOW)
 
     def note_skip(self, published: int) -> None:

@@ -52,6 +52,8 @@ _MIN_CUT_RECORD = MAX_PIECES * 3 // 4
 _LONG_FRAME = 3
 """A frame of more than this many windows ends with a request for reports. It then needs no heartbeat, and the next one
 starts with a whole window. For shorter frames, the further reports would cost more than that saves."""
+_LAG_MEMORY = 20
+"""Ticks for which the progress of the fastest member is remembered, even if all others have caught up."""
 _REST_BYTES = 64 << 10
 _MAX_FRAMING = 18
 """Bytes that ZMTP adds to a frame of two parts."""
@@ -79,7 +81,8 @@ class _Record(NamedTuple):
     """When it was sent."""
 
 
-_FIRST_OF, _END_OF, _HEARD_OF = attrgetter("first"), attrgetter("end"), itemgetter(0)
+_FIRST_OF, _END_OF = attrgetter("first"), attrgetter("end")
+_HEARD_OF, _TICK_OF = itemgetter(0), itemgetter(1)
 
 
 class FeedSender:
@@ -110,6 +113,8 @@ class FeedSender:
         self._held: list[_Record] = []
         self._first_heard: list[tuple[int, int]] = []
         """The progress of the fastest member: its values of `heard`, each with the tick of its report."""
+        self._answered = 0
+        """The highest `received` in a report. One about a gap may come long before the request that others answer."""
         self._marks = [1]
         """The datagram numbers up to which reports were requested, from the last that all members have acknowledged.
         They differ, and no member is more than `MAX_AHEAD` datagrams behind, which bounds their number."""
@@ -192,6 +197,8 @@ class FeedSender:
         shows_progress = is_complete or self._examine(member, report, is_link_busy=is_link_busy)
         if shows_progress and (not self._first_heard or self._first_heard[-1][0] < report.heard):
             self._first_heard.append((report.heard, self._ticks))
+        if shows_progress and report.received > self._answered:
+            self._answered = report.received
         if member not in self._full or member.limit < self._wanted_end:
             return False
         self._full.remove(member)
@@ -204,12 +211,12 @@ class FeedSender:
         for begin, end in member.handle_report(report, self._next, age):
             self._repair(member, begin, end)
         self._wants_probe |= not (had_joined or member.is_reached)
-        if not (member.is_started and member.failure is None and report.heard and report.status is Status.OK):
+        if not (member.failure is None and report.heard and report.status is Status.OK):
             return False
         if lag:
             # A repair has to wait in the same queue again.
             member.check_lag(self._lag_at(member.heard) * (2 if report.gaps else 1))
-        return True
+        return member.is_started
 
     def _lag_at(self, heard: int) -> int:
         """Return the ticks since a member first reported more than `heard`."""
@@ -244,7 +251,9 @@ class FeedSender:
         started, self._has_new_reports = self._started, False
         received = min([member.received for member in started], default=self._next)
         del self._held[: bisect_right(self._held, received, key=_END_OF)]
-        del self._first_heard[: bisect_right(self._first_heard, received, key=_HEARD_OF)]
+        # The recent ones stay, because they reveal the lag of a newcomer.
+        old = bisect_right(self._first_heard, self._ticks - _LAG_MEMORY, key=_TICK_OF)
+        del self._first_heard[: bisect_right(self._first_heard, received, hi=old, key=_HEARD_OF)]
         del self._marks[: bisect_right(self._marks, received) - 1]
         self._limit = min([member.limit for member in started], default=self._next + MAX_WINDOW)
         self._window = min([member.window for member in started], default=MAX_WINDOW)
@@ -480,7 +489,7 @@ class FeedSender:
         if len(full) == len(self._started):
             return set()
         # Only reports count. A member that has just started has not heard the datagrams before its first one.
-        answered = bisect_right(self._marks, self._first_heard[-1][0] if self._first_heard else 0)
+        answered = bisect_right(self._marks, self._answered)
         level = self._marks[answered - 1] if answered else 0
         return {member for member in full if member.heard < level or not (is_link_busy and member.is_reached)}
 

@@ -239,8 +239,10 @@ class MulticastFeed:
         if self.sender.queue.age(drained_at := self._yields_until - _DRAIN_GRACE) > 0:
             self.conflator.release_all()
             self._skip_outdated(drained_at)  # They were queued for some members when others were admitted.
+        # Only on a slow link can a connection still be waiting for its turn.
+        turn = _TCP_BURST if self._best_rate * _DRAIN_GRACE < 2 * _TCP_BURST else CONGESTED_BYTES
         for slot in behind:
-            is_far_behind = backlog_of(slot.pipe) > _TCP_BURST + CONGESTED_BYTES
+            is_far_behind = backlog_of(slot.pipe) > turn + CONGESTED_BYTES
             if is_far_behind and 2 * slot.rate(now, _TCP_BURST) < self._best_rate:
                 slot.member.failure = Failure.SLOW
                 self.dismiss(slot)
@@ -313,6 +315,12 @@ class MulticastFeed:
         while output:
             member, frame, is_urgent, messages = output.popleft()
             self.slots[member].write(frame, messages, is_urgent=is_urgent)
+
+    def _flush_output(self) -> None:
+        pipes = [self.slots[output.member].pipe for output in self.sender.output if output.is_urgent]
+        self.write_output()
+        for pipe in pipes:
+            pipe.flush()
 
     # -- frames
 
@@ -399,6 +407,8 @@ class MulticastFeed:
         sender.is_current = sender.queue.age(now) < _CURRENT_FOR and not self.is_postponed
         socket, has_room = self._sockets.current, not self._yields and now >= self._moving_until
         while not socket.is_blocked and (datagrams := sender.next_datagrams(has_room=has_room)):
+            if sender.output:
+                self._flush_output()  # Behind a burst, a key would wait at a slow port, or be dropped there.
             sent += len(datagrams)
             if not socket.send(datagrams, sender.size, singly=self._is_contended):
                 self._blocked_at = self._loop.time()
