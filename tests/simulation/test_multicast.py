@@ -35,7 +35,7 @@ def test_no_subscriber_does_worse_in_a_generated_scenario(seed):
 
 FAILED_BEFORE = [
     305, 402, 423, 430, 674, 700, 5251, 20222, 20246, 40045, 40046, 50156, 83082, 91015, 91016, 130120, 130151, 131081,
-    140177,
+    140177, 141073,
 ]  # fmt: skip
 
 

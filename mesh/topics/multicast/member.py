@@ -37,7 +37,7 @@ _PROMPT, _LIGHT_WINDOW = 2, 2 * MIN_WINDOW
 in flight when a member leaves crosses its port twice, so a slow port must not get a large window."""
 _CONGESTION_LOSS, _EXCESSIVE_LOSS, _MAX_LOSSY_ROUNDS = 0.1, 0.25, 3
 _MESSAGES_PER_SKIP, _TOLERATED_SKIPS = 50, 3
-"""Late repairs may cost a `latest` subscriber one in this many messages, and this many in a row."""
+"""A member may cost `latest` subscribers one in this many messages, and this many in a row."""
 
 
 class Failure(enum.Enum):
@@ -243,11 +243,11 @@ class Member:
         if lag > (_MAX_HOLDING_LAG if is_harmful else _MAX_LAG):
             self.fail(Failure.SLOW)
 
-    def note_skip(self, published: int) -> None:
-        """Note that a repair comes after a newer message, so that `latest` skips one of the `published` ones."""
+    def note_skip(self, published: int, failure: Failure) -> None:
+        """Note that its late repair or report makes `latest` skip one of the `published` messages."""
         self._skips_until = max(self._skips_until, published) + _MESSAGES_PER_SKIP
         if self._skips_until > published + _TOLERATED_SKIPS * _MESSAGES_PER_SKIP:
-            self.fail(Failure.LOSSY)
+            self.fail(failure)
 
     def fail(self, failure: Failure) -> None:
         """End the membership. That a member has heard no probe is the better reason, unless the link held that up."""

@@ -20,7 +20,7 @@ from covey.transports.zmtp.frames import Message
 
 from ..wire import WITH_LONG_NUMBER, Kind, published_in
 from . import wire
-from .member import Member
+from .member import Failure, Member
 from .send_queue import Entry, SendQueue
 from .wire import (
     ASK,
@@ -282,6 +282,13 @@ class FeedSender:
         for entry, replacement in zip(entries, _skip_outdated(entries, skips), strict=True):
             if replacement is not entry and entry.queued_at < queued_before:
                 self.queue.skip(entry, replacement.frame)
+
+    def blame_for_skip(self, topic: bytes, queued_before: float) -> None:
+        """Blame the members that hold up an old message of a topic, which the others will now skip for a newer one."""
+        oldest = next((entry for entry in self.queue if entry.messages), None)
+        if oldest and oldest.queued_at < queued_before and published_in(oldest.frame)[0] == topic:
+            for member in self._holding_others(is_link_busy=True):
+                member.note_skip(self.queue.published, Failure.SLOW)
 
     def before_direct(self, member: Member) -> None:
         """Keep both streams in order: a frame is about to be written to a member's connection."""

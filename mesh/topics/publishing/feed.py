@@ -55,6 +55,8 @@ _CURRENT_FOR = 0.05
 """Seconds for which frames may wait before a feed asks for more reports in order to keep the link busy."""
 _LOSSY_FOR = 1.0
 """Seconds after a repair in which another one is expected."""
+_BURST_TIME = 0.01
+"""Seconds within which messages form a burst, of which `latest` would get only the last on a connection too."""
 _JOIN_TIME = 0.03
 """Seconds that members get to join a new group, and switches to learn of it."""
 
@@ -307,7 +309,7 @@ class MulticastFeed:
         # On a full link, its connection would skip messages too.
         minds_gaps = slot.subscriber.latest and now >= self._scarce_until
         if minds_gaps and self.sender.has_overtaken(number, cache(slot.subscriber.conflates)):
-            slot.member.note_skip(self.sender.queue.published)
+            slot.member.note_skip(self.sender.queue.published, Failure.LOSSY)
 
     def write_output(self) -> None:
         """Write the sender's frames to the members' connections."""
@@ -335,6 +337,8 @@ class MulticastFeed:
 
     def write_newest(self, topic: bytes, frame: Message, skipped: int, *, at_once: bool) -> None:
         """Queue a message for `latest` subscriptions, or hold it back while the link is full."""
+        if self.sender.queue and not self._yields and (now := self._loop.time()) >= self._scarce_until:
+            self.sender.blame_for_skip(topic, now - _BURST_TIME)
         self.conflator.offer(topic, frame, skipped)
         if at_once:
             self.send()
