@@ -395,15 +395,16 @@ class Announcer:
                 self.listener.timed(notice.uuid, now - sent_at)
 
     def _handle_stale(self, known: ProvenNode | None, notice: Notice, place: Place, now: float) -> None:
-        """Discard a replayed or reordered datagram, except a goodbye, or a recent query for the path through a hub."""
+        """Discard a replayed or reordered datagram, except a goodbye, or a recent one that opens a path through a hub."""
         uuid = notice.uuid
         is_past = known.is_past(notice.sequence) if known else not self._departed.is_ignored(uuid, now)
+        is_opening = notice.flags & WANTS_REPLY or uuid in self.retries.meet
         if is_past and place.relay is None and self.replayed is not None:
             self.replayed(place)
         elif known and notice.kind == wire.KIND_GOODBYE:  # It is final, so its order does not matter.
             self.listener.said_goodbye(uuid)
-        elif known and not is_past and notice.flags & WANTS_REPLY and self._is_new_hub_path(known, place):
-            # The node's own UDP datagrams keep overtaking a busy hub, so all its forwarded queries may look stale.
+        elif known and not is_past and is_opening and self._is_new_hub_path(known, place):
+            # The node's own UDP datagrams keep overtaking a busy hub, so all its forwarded ones may look stale.
             self._reroute(known, place)
             self._send_advertisement(uuid, place, 0, notice.token, now)
 

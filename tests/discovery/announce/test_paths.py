@@ -59,6 +59,15 @@ def test_a_forwarded_query_moves_both_nodes_although_udp_has_overtaken_it(pair):
     assert pair.deliver() == [THIRD, THIRD]
 
 
+def test_an_awaited_reply_moves_both_nodes_although_udp_has_overtaken_it(pair):
+    a, b = pair.nodes
+    a.announcer.retries.meet.add(b.uuid, pair.air.now)
+    a.announcer.query(b.uuid, Place.through(THIRD), pair.air.now)
+    b.hear(pair.forwarded.pop()[1], Place.through(THIRD))
+    b.announcer.query(a.uuid, a.place, pair.air.now)
+    assert pair.deliver() == [THIRD, THIRD]
+
+
 def test_a_forwarded_goodbye_counts_although_udp_has_overtaken_it(pair):
     a, b = pair.nodes
     goodbyes = []
