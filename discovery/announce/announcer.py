@@ -395,7 +395,7 @@ class Announcer:
                 self.listener.timed(notice.uuid, now - sent_at)
 
     def _handle_stale(self, known: ProvenNode | None, notice: Notice, place: Place, now: float) -> None:
-        """Discard a replayed or reordered datagram, except a goodbye, or a recent one that opens a path through a hub."""
+        """Discard a replayed or reordered datagram, except a goodbye, or a recent one that opens the path by a hub."""
         uuid = notice.uuid
         is_past = known.is_past(notice.sequence) if known else not self._departed.is_ignored(uuid, now)
         is_opening = notice.flags & WANTS_REPLY or uuid in self.retries.meet

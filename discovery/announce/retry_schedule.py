@@ -112,6 +112,10 @@ class Retries:
         """Return the current delay between a node's attempts; 0 if none has failed."""
         return self._entries[uuid].delay if uuid in self._entries else 0.0
 
+    def repeated_at(self, uuid: UUID) -> float:
+        """Return about when an attempt was last repeated; minus infinity if it was not."""
+        return entry.due - entry.delay if (entry := self._entries.get(uuid)) and entry.count else -inf
+
     def back_off(self, uuid: UUID, now: float) -> None:
         """Count an attempt, and postpone the next one."""
         if uuid in self._entries:

@@ -45,6 +45,7 @@ _log = logging.getLogger(__name__)
 #                            unit        meaning
 _PORT_TIMEOUT = 0.4        # seconds     for a port check, plus two round trips
 _MAX_QUERIES = 5           # queries     through a hub before a node gets a connection instead
+_PROMPT_REPLY = 0.3        # seconds     within which the reply to a repeated query shows that its hub has no queue
 _URGENT_RETRY = 6.0        # seconds     at most between attempts to find a node that may well be alive
 _MEMORY = 300.0            # seconds     after which a lost node is left to the backends, if those work
 _MAX_LINK_QUERIES = 3      # queries     to a node that was lost on the link; its announcements do the rest
@@ -313,6 +314,8 @@ class Finder:
             if path.is_indirect and self._has_hub:
                 self._recheck(record)
             return
+        if now < self.retries.meet.repeated_at(uuid) + _PROMPT_REPLY:
+            self.retries.meet.retry_all(now)  # The other queries are lost too, not late.
         if self.retries.meet.cancel(uuid):
             self._block(record, now)
         # Silence may extend to connections. A peer that just prefers the hub, as all do towards NAT, is no reason.

@@ -95,6 +95,19 @@ async def test_members_behind_nat_do_not_swamp_a_slow_seed(world, monkeypatch):
 
 
 @simulated
+async def test_many_lost_queries_are_repeated_once_the_seed_is_prompt_again(world, monkeypatch):
+    mesh = await Mesh(world, "nat").start(0)
+    for _ in range(24):
+        await mesh.add()
+    await asyncio.sleep(0.15)
+    with monkeypatch.context() as patch:
+        patch.setattr(DatagramSwitch, "handle_forward", lambda *_: None)
+        await asyncio.sleep(3)
+    assert mesh.missing()
+    await mesh.heals(within=5)
+
+
+@simulated
 async def test_a_partition_behind_nat_heals_with_few_connections(world):
     mesh = Mesh(world, "nat")
     await mesh.start(0)
