@@ -337,7 +337,9 @@ class MulticastFeed:
 
     def write_newest(self, topic: bytes, frame: Message, skipped: int, *, at_once: bool) -> None:
         """Queue a message for `latest` subscriptions, or hold it back while the link is full."""
-        if self.sender.queue and not self._yields and (now := self._loop.time()) >= self._scarce_until:
+        now = self._loop.time()
+        # If the link is the limit, connections would skip even more.
+        if self.sender.queue and not (self._yields or now < self._scarce_until or self.pace.is_ahead):
             self.sender.blame_for_skip(topic, now - _BURST_TIME)
         self.conflator.offer(topic, frame, skipped)
         if at_once:
