@@ -16,6 +16,7 @@ empty result needs more than that: it can be trusted only once `is_complete` is 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 
     from .connections.manager import Connections
     from .media.manager import Sources
+
+_log = logging.getLogger("covey.mesh.diagnosis")  # Commands that print the reasons themselves disable it.
 
 ESTABLISHED_AFTER = 2.0
 """Seconds after which a node knows its neighbours even without a census. This outlasts a lost announcement."""
@@ -79,7 +82,7 @@ class Completeness:
         self._entered_at = self._connected_at = -inf
         self._has_found_all = False
         """Set once only servers are left to wait for. Nodes that start later do not make discovery incomplete."""
-        self._is_confirmed = self._is_closed = False
+        self._is_confirmed = self._is_closed = self._has_warned = False
         self._silent_servers = 0
         self._changed = asyncio.Event()
         self._census = census = connections.announcer.census
@@ -106,6 +109,12 @@ class Completeness:
             is_certain: whether to name only nodes and servers that are known to exist.
         """
         return [gap.reason for gap in self._check(self._loop.time()) if gap.is_certain or not is_certain]
+
+    def warn_of_missing(self) -> None:
+        """Log, at most once, that a result may lack the nodes or servers that have not answered."""
+        if not self._has_warned and (missing := self.missing(is_certain=True)):
+            self._has_warned = True
+            _log.warning("some nodes may be missing: %s", "; ".join(missing))
 
     async def wait(self, timeout: float | None = None) -> None:
         """Wait until discovery is complete, or nothing more is expected soon, or `timeout` seconds have passed."""

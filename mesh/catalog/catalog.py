@@ -160,6 +160,8 @@ class Catalog:
             if gives_up := timeout is None and self._is_overdue:
                 self._warn_if_incomplete()
             if len(usable) >= count and (gives_up or self.can_answer(is_empty=not usable)):
+                if not gives_up:
+                    self._discovery.warn_of_missing()
                 return found if unhealthy else usable
             if not await self._wait_change_until(name, deadline):
                 reasons = [f"{len(usable)} of {count} are healthy"] if len(usable) < count else []

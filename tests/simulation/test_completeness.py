@@ -89,6 +89,19 @@ async def test_a_member_that_never_answers_is_named_and_given_up(world):
     )
 
 
+@pytest.mark.parametrize("query", ["get", "find"])
+@pytest.mark.parametrize("is_stopped", [False, True])
+@simulated
+async def test_a_query_warns_once_of_a_member_that_has_not_answered(world, caplog, query, is_stopped):
+    members = await established(world, lan := world.link(), 2)
+    if is_stopped:
+        members[0].stop()
+    new = await world.host("new", lan).start_node()
+    for _ in range(2):
+        assert await new.run(getattr(new.node, query)("web")) == []
+    assert caplog.text.count("some nodes may be missing") == is_stopped
+
+
 @simulated
 async def test_a_member_that_has_died_is_waited_for_only_until_the_others_notice(world):
     members = await established(world, lan := world.link(), 3)
