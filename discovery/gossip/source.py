@@ -248,7 +248,8 @@ class GossipSource:
         """Watch for changes to our addresses; connections from a lost address are dead."""
         changed = asyncio.Event()
         async with InterfaceWatch(changed.set):
-            while await changed.wait():
+            while True:
+                await changed.wait()
                 changed.clear()
                 with self._contained:
                     self.hubs.network_changed()

@@ -374,9 +374,11 @@ class Finder:
         if self._announcer.is_present(record.uuid):
             self._announcer.query(record.uuid, place, now)
         if record.is_connected and record.speaks_covey:
-            self._check_port(
-                path, place, lambda fail: None if fail else self._host.moved(path.uuid, endpoint)
-            )
+            self._check_port(path, place, partial(self._new_endpoint_checked, record.uuid, endpoint))
+
+    def _new_endpoint_checked(self, uuid: UUID, endpoint: str, failure: OSError | None) -> None:
+        if failure is None:
+            self._host.moved(uuid, endpoint)
 
     # -- lost nodes
 

@@ -337,9 +337,9 @@ class MulticastFeed:
 
     def write_newest(self, topic: bytes, frame: Message, skipped: int, *, at_once: bool) -> None:
         """Queue a message for `latest` subscriptions, or hold it back while the link is full."""
-        now = self._loop.time()
+        may_be_held_up = self.sender.queue and not self._yields
         # If the link is the limit, connections would skip even more.
-        if self.sender.queue and not (self._yields or now < self._scarce_until or self.pace.is_ahead):
+        if may_be_held_up and not self.pace.is_ahead and (now := self._loop.time()) >= self._scarce_until:
             self.sender.blame_for_skip(topic, now - _BURST_TIME)
         self.conflator.offer(topic, frame, skipped)
         if at_once:
