@@ -105,12 +105,11 @@ async def _supervise(program: Sequence[str], offer: Offer, name: str, drain: flo
     """Run the program until it ends or this command is stopped, and return the command's exit status."""
     async with AsyncExitStack() as stack:
         try:
-            server = await stack.enter_async_context(supervised(program))
+            server = await _start(program, stack)
         except OSError as error:
             reason = await asyncio.to_thread(why_not_started, program[0], error)
             await report_failure(offer, reason)
             raise CoveyError(reason) from error
-        stack.enter_context(on_hangup(server.hang_up))
         try:
             status = await server.process.wait()
             if status:
@@ -139,6 +138,25 @@ async def _supervise(program: Sequence[str], offer: Offer, name: str, drain: flo
             return 0
         write_notice(f"{program[0]} {exit_text(status)}")
         return _exit_status(status)
+
+
+async def _start(program: Sequence[str], stack: AsyncExitStack) -> Supervised:
+    """Start the program, and defer signals meanwhile: on a busy machine, it may be serving before this returns."""
+    starting = asyncio.create_task(stack.enter_async_context(supervised(program)), name="start")
+
+    def hang_up(_: object) -> None:
+        if not starting.cancelled() and starting.exception() is None:
+            starting.result().hang_up()
+
+    stack.enter_context(on_hangup(lambda: starting.add_done_callback(hang_up)))
+    try:
+        return await asyncio.shield(starting)
+    except asyncio.CancelledError:
+        _uncancel()
+    server = await starting
+    if (task := asyncio.current_task()) is not None:
+        task.cancel()
+    return server
 
 
 async def _stop_patiently(server: Supervised, program: str) -> int:

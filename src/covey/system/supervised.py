@@ -7,7 +7,7 @@ import os
 import signal
 import sys
 from asyncio.subprocess import DEVNULL, PIPE, Process
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
@@ -73,23 +73,27 @@ async def supervised(program: Sequence[str]) -> AsyncIterator[Supervised]:
         with suppress(OSError):  # A minimal container has no shell.
             guard = await start_detached(("/bin/sh", "-c", _GUARD), stdin=PIPE, stdout=DEVNULL)
     try:
-        async with running(program, **({} if guard else _parent_death_options())) as process:
-            if guard is not None and guard.stdin is not None:
-                guard.stdin.write(b"%d\n" % process.pid)
+        async with running(program, preexec_fn=_orphan_protection(guard)) as process:
             yield Supervised(process)
     finally:
         if guard is not None:
             await kill(guard)
 
 
-def _parent_death_options() -> dict[str, object]:
-    """Return subprocess options that send the child alone SIGTERM when this process dies (Linux only)."""
+def _orphan_protection(guard: Process | None) -> Callable[[], object] | None:
+    """Return what the child runs before the program, because this process may die before it learns the child's pid.
+
+    The child names its group to the guard. Without one, Linux can send SIGTERM to the child alone.
+    """
+    if guard is not None and guard.stdin is not None:
+        pipe = guard.stdin.get_extra_info("pipe").fileno()
+        return lambda: os.write(pipe, b"%d\n" % os.getpid())
     if sys.platform != "linux":
-        return {}
+        return None
     import ctypes
 
     prctl = ctypes.CDLL(None).prctl
-    return {"preexec_fn": lambda: prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM))}
+    return lambda: prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM))
 
 
 def _has_members(group: int) -> bool:

@@ -55,14 +55,25 @@ while not os.path.exists(sys.argv[1]):
     time.sleep(0.05)
 os.write(1, b"saved\\n")
 """
+SLOW_START = """
+import asyncio, runpy
+async def start(*program, usual=asyncio.create_subprocess_exec, **options):
+    process = await usual(*program, **options)
+    await asyncio.sleep(program[0] != "/bin/sh")
+    return process
+asyncio.create_subprocess_exec = start
+runpy.run_module("covey", run_name="__main__")
+"""
+"""Runs covey as on a busy machine, where the server is ready before covey knows that it has started."""
 posix_only = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such signals")
 
 
 @asynccontextmanager
-async def offering(loopback, tmp_path, script):
+async def offering(loopback, tmp_path, script, is_slow=False):
     """Run a server behind a shell script. It ignores signals, and ends once the file `done` exists."""
     program = ["sh", "-c", script, "-", sys.executable, "-c", SERVER, str(tmp_path / "done")]
-    command = covey_command("offer", "web", "80", "--drain", "0", "--interface", loopback, "--", *program)
+    command = [sys.executable, "-P", "-c", SLOW_START] if is_slow else covey_command()
+    command += ["offer", "web", "80", "--drain", "0", "--interface", loopback, "--", *program]
     try:
         async with asyncio.timeout(60), running(command, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT) as offer:
             await offer.stdout.readuntil(b"ready")
@@ -77,8 +88,9 @@ async def offering(loopback, tmp_path, script):
     ("script", "number", "status"),
     [('exec "$@"', "SIGTERM", 0), ('"$@"; true', "SIGTERM", 0), ('"$@"; true', "SIGKILL", -9)],
 )
-async def test_a_server_is_asked_to_stop_and_may_finish(loopback, tmp_path, script, number, status):
-    async with offering(loopback, tmp_path, script) as offer:
+@pytest.mark.parametrize("is_slow", [False, True])
+async def test_a_server_is_asked_to_stop_and_may_finish(loopback, tmp_path, script, number, status, is_slow):
+    async with offering(loopback, tmp_path, script, is_slow) as offer:
         offer.send_signal(signal.Signals[number])
         await offer.stdout.readuntil(b"got SIGTERM")
         (tmp_path / "done").touch()
@@ -88,8 +100,9 @@ async def test_a_server_is_asked_to_stop_and_may_finish(loopback, tmp_path, scri
 
 @posix_only
 @pytest.mark.integration
-async def test_sighup_is_forwarded_and_only_a_second_signal_kills(loopback, tmp_path):
-    async with offering(loopback, tmp_path, 'exec "$@"') as offer:
+@pytest.mark.parametrize("is_slow", [False, True])
+async def test_sighup_is_forwarded_and_only_a_second_signal_kills(loopback, tmp_path, is_slow):
+    async with offering(loopback, tmp_path, 'exec "$@"', is_slow) as offer:
         for number in (signal.SIGHUP, signal.SIGTERM):
             offer.send_signal(number)
             await offer.stdout.readuntil(f"got {number.name}".encode())
