@@ -231,10 +231,10 @@ class Faults:
     async def _throttle(self, member, seconds):
         interface = member.host.interface
         with self._disturbing(member.host, harm=Harm.MILD):
-            usual, interface.bandwidth = interface.bandwidth, self._random.choice((1e5, 1e6))
-            interface.queue_size = 65_536
+            usual = interface.bandwidth, interface.queue_size
+            interface.bandwidth, interface.queue_size = self._random.choice((1e5, 1e6)), 65_536
             await asyncio.sleep(seconds)
-            interface.bandwidth = usual
+            interface.bandwidth, interface.queue_size = usual
 
     async def _delay(self, member, seconds):
         """Let one protocol overtake the other. That is no reason for an exit."""
