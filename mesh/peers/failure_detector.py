@@ -64,6 +64,7 @@ _AFTER_GREETING = 2.0    # intervals    until a peer that greeted is probed agai
 _BUSY_PROBE = 30.0       # seconds      at most between two probes of a busy peer with pending calls
 _RECONNECT = 4.5         # seconds      at least, if the connection broke and probes are inconclusive
 _MOVE_GRACE = 0.3        # intervals    in which a connected peer that moved must announce its new address
+_OVERTAKING = 0.04       # seconds      by which the end of a dead peer's connection may overtake its last datagram
 _JUST_HEARD = (0.5, 1.2) # intervals    left on the timer of a peer that was heard a moment ago
 _SWEEP_LIMIT = (0.1, 1)  # rate, burst  of pings to all peers after a failure that nobody has reported
 _BATCH_SIZE = 25         # peers        that are pinged together when all have to be
@@ -210,6 +211,8 @@ class FailureDetector:
         if record.is_routine and not health.needs_ping and not record.is_evasive:
             return
         self._peers.departures.answered(record)
+        if record.connection.state is _LOST and now < record.connection.since + _OVERTAKING:
+            return
         if record.silence.pings and not record.is_evasive and not record.is_connected:
             # A distant peer has longer timeouts of its own, and must not prolong those of the others.
             self._rtt.answered(health.pinged_at + record.path.rtt * (record.path.rtt > SLOW_RTT), now)

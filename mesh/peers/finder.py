@@ -192,6 +192,7 @@ class Finder:
         """Make a node that has proved its presence a peer, once it is known how to connect to it."""
         path = record.path
         self._host.expect(record.uuid)
+        self.retries.check_port.add(record.uuid, self._clock())  # Its path may change before it has entered.
         if record.is_off_link and path.is_indirect and self.forwarding is not None:
             self._use_hub(record)
         elif path.hub is not None:
@@ -294,7 +295,8 @@ class Finder:
         """Repeat all unanswered queries regardless of the budget, because a hub has lost them."""
         for uuid in self.retries.meet:
             self.retries.meet.cancel(uuid)
-            self.meet(uuid, now)
+            if not self.meet(uuid, now):
+                self._fall_back(uuid)
 
     def hub_connected(self, hub: UUID, others: set[UUID], now: float) -> None:
         """Repeat the queries that may have been lost, and move peers that fell back to UDP to a hub again."""
@@ -368,8 +370,9 @@ class Finder:
 
     def look_elsewhere(self, record: PeerRecord, now: float) -> None:
         """Try a peer's newly reported address. It cannot tell us itself if we have moved too, or without UDP."""
-        path, place = record.path, self.reported_place(record.uuid)
-        if place is None or (endpoint := path.sightings[0].endpoint or "") == record.endpoint:
+        path = record.path
+        endpoint = next((one.endpoint for one in path.sightings if udp_place(one.endpoint)), None)
+        if endpoint is None or endpoint == record.endpoint or (place := udp_place(endpoint)) is None:
             return
         if self._announcer.is_present(record.uuid):
             self._announcer.query(record.uuid, place, now)
@@ -387,6 +390,8 @@ class Finder:
         record.path.sighted(Sighting(record.uuid, record.via, record.endpoint, record.public_key))
         if not record.path.is_indirect or record.is_connected:
             self.retries.meet.cancel(record.uuid)
+        if not (record.path.is_indirect or record.path.relays):
+            self.retries.check_port.cancel(record.uuid)
         if not self.retries.find.cancel(record.uuid):
             return
         if record.via == "beacon":
@@ -491,7 +496,9 @@ class Finder:
                 self._host.greet(sighting)
 
     def _retry_port(self, uuid: UUID, _number: int, now: float) -> None:
-        if (record := self._table.records.get(uuid)) and (record.path.is_indirect or record.path.relays):
+        if (record := self._table.records.get(uuid)) and not (record.is_ready or record.is_connected):
+            self._check_port(record.path, udp_place(record.endpoint), partial(self._new_node_checked, uuid))
+        elif record and (record.path.is_indirect or record.path.relays):
             self.look_elsewhere(record, now)
             self._recheck(record)
         else:

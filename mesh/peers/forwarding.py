@@ -124,10 +124,13 @@ class Forwarding(DatagramListener):
     # -- sending
 
     def query(self, uuid: UUID, key: bytes | None, now: float) -> None:
-        """Query a node through the hubs, in the order that all members use. One that is no peer may have stalled."""
+        """Query a node through the hubs."""
+        self._announcer.query(uuid, Place.through(self._first_hub()), now, key)
+
+    def _first_hub(self) -> UUID:
+        """Return the hub that all members try first. One that is no peer may have stalled."""
         hubs = self.datagrams.hubs.values()
-        hub = min([hub for hub in hubs if hub in self._table] or hubs, default=self._table.own)
-        self._announcer.query(uuid, Place.through(hub), now, key)
+        return min([hub for hub in hubs if hub in self._table] or hubs, default=self._table.own)
 
     def try_detour(self, record: PeerRecord) -> None:
         """Query a suspect peer through every hub, because only its direct path may have failed."""
@@ -166,7 +169,7 @@ class Forwarding(DatagramListener):
         elif state is PeerState.EVASIVE:
             if self.is_hub(uuid):
                 self._stalled.add(uuid)
-                if self.has_hub and uuid == min(self.datagrams.hubs.values()):
+                if self.has_hub and uuid == self._first_hub():
                     self._finder.meet_again(now)
             if self._topics_through(uuid):
                 self._silent_relays.setdefault(uuid, now + _RELAY_GRACE)

@@ -265,6 +265,41 @@ async def test_members_meet_although_a_seed_stops_before_it_is_their_peer(world,
 
 
 @simulated
+async def test_a_seed_meets_a_member_that_becomes_its_client_while_their_meeting_hangs(world):
+    mesh = await Mesh(world, "nat", seeds=2, gossip_connect=["seed0"]).start(1)
+    first, second = mesh.seed_hosts
+    host = world.host("newcomer", mesh.new_link())
+    with world.cut(first, second, protocol=TCP):
+        with world.drop(
+            lambda packet, to: packet.sender is host and to is second and packet.destination[1] == 5670
+        ):
+            await mesh.add(host)
+            await asyncio.sleep(0.9)
+        await asyncio.sleep(1)
+    first.reset_connections()
+    await mesh.heals(members=[*mesh.seeds, *mesh.members])
+
+
+@pytest.mark.parametrize("delay", [0.0, 0.01, 0.03])
+@simulated
+async def test_a_killed_member_exits_in_time_although_its_last_datagram_is_overtaken(world, delay):
+    mesh = await Mesh(world, "nat").start(1)
+    [seed], [victim] = mesh.seeds, mesh.members
+    await seed.run(seed.node.call(victim.name, 7))
+    sent = asyncio.Event()
+
+    def is_its_datagram(packet, to):
+        if matches := packet.protocol is UDP and packet.sender is victim.host and to is seed.host:
+            sent.set()
+        return matches
+
+    world.delay(delay, is_its_datagram)
+    await sent.wait()
+    victim.kill()
+    await mesh.loses(victim, 2.5, [seed])
+
+
+@simulated
 async def test_topics_leave_a_stopped_seed_for_another(world):
     mesh = await Mesh(world, "nat", seeds=2).start(2)
     received = await subscribe(mesh, *mesh.members)
