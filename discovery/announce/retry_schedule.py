@@ -39,7 +39,7 @@ class RetrySchedule:
         self.check_port = Retries(5.0, budget=(0.2, 1.0))
         """Check whether a peer's port is still unreachable. The peers take turns, which keeps idle traffic constant."""
         self.query_udp = Retries(1.0, 5.0, backoff=5.0, budget=(0.4, 8.0))
-        """Query a peer by UDP. Its reply moves the datagrams of both ends away from the hub."""
+        """Query a peer by UDP. Its reply moves the pings of both ends away from the hub or the connection."""
         self.query_client = Retries(5.0)
         """Query a client of this node's hub over TCP, because its UDP is blocked."""
         self.detour = Retries(2.0)

@@ -211,7 +211,7 @@ class FailureDetector:
         if record.is_routine and not health.needs_ping and not record.is_evasive:
             return
         self._peers.departures.answered(record)
-        if record.connection.state is _LOST and now < record.connection.since + _OVERTAKING:
+        if now < record.silence.broken_at + _OVERTAKING:
             return
         if record.silence.pings and not record.is_evasive and not record.is_connected:
             # A distant peer has longer timeouts of its own, and must not prolong those of the others.
@@ -284,7 +284,9 @@ class FailureDetector:
             self._peers.suspect(record)
             self._peers.actions.append(Probe(record.uuid, record.endpoint))
             self.plan(record, min(fixed_times(record, self._timings)))
-        elif record.is_evasive:
+            return
+        record.silence.broken_at = now
+        if record.is_evasive:
             self._probe(record)
         else:
             since = now - PING_AFTER * self.schedule.interval(record)
@@ -295,7 +297,7 @@ class FailureDetector:
     def hung_up(self, record: PeerRecord, now: float) -> None:
         """Check a member whose connection to this node's hub has ended, unless another one will break, too."""
         if record in self.ring.hub_clients and not record.is_connected:
-            record.silence.has_hung_up = True
+            record.silence.has_hung_up, record.silence.broken_at = True, now
             record.health.silent_since = now  # That other members heard it earlier is no evidence.
             self.reported(record.uuid, "hub", Suspicion.UNREACHABLE, now)
 

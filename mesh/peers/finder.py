@@ -192,7 +192,6 @@ class Finder:
         """Make a node that has proved its presence a peer, once it is known how to connect to it."""
         path = record.path
         self._host.expect(record.uuid)
-        self.retries.check_port.add(record.uuid, self._clock())  # Its path may change before it has entered.
         if record.is_off_link and path.is_indirect and self.forwarding is not None:
             self._use_hub(record)
         elif path.hub is not None:
@@ -313,7 +312,11 @@ class Finder:
         """Handle a node whose datagrams have moved to a hub, to another one, or back to UDP."""
         uuid, path = record.uuid, record.path
         if path.hub is None:
-            if path.is_indirect and self._has_hub:
+            if (
+                not record.is_ready
+            ):  # The check that `admit` has begun counts only for the path through the hub.
+                self._check_port(path, udp_place(record.endpoint), partial(self._new_node_checked, uuid))
+            elif path.is_indirect and self._has_hub:
                 self._recheck(record)
             return
         if now < self.retries.meet.repeated_at(uuid) + _PROMPT_REPLY:
@@ -357,13 +360,14 @@ class Finder:
             self.retries.check_port.retry_all(now)
 
     def _query_udp(self, uuid: UUID, _number: int, now: float) -> None:
-        """Try UDP if this node is the one to do so. With UDP, a hub detects this node's failure sooner."""
+        """Try UDP if this node is the one to do so. With UDP, failures are detected sooner."""
         record = self._table.records.get(uuid)
         path, place = (record.path, udp_place(record.endpoint)) if record else (Path(uuid), None)
         is_hub = self.forwarding is not None and self.forwarding.datagrams.is_hub(uuid)
         is_responsible = is_hub or (path.udp_returns > 0 and not path.is_indirect)
-        if path.hub is not None and place is not None and is_responsible:
-            self._announcer.query(uuid, place, now)
+        is_unheard = path.datagrams is Datagrams.NONE and path.is_direct and announces(uuid)
+        if record and place and (is_unheard or (path.hub is not None and is_responsible)):
+            self._announcer.query(uuid, place, now, record.public_key)
             self.retries.query_udp.add(uuid, now)
         else:
             self.retries.query_udp.cancel(uuid)
@@ -390,8 +394,8 @@ class Finder:
         record.path.sighted(Sighting(record.uuid, record.via, record.endpoint, record.public_key))
         if not record.path.is_indirect or record.is_connected:
             self.retries.meet.cancel(record.uuid)
-        if not (record.path.is_indirect or record.path.relays):
-            self.retries.check_port.cancel(record.uuid)
+        if record.path.datagrams is Datagrams.NONE and self._announcer.is_served and announces(record.uuid):
+            self.retries.query_udp.add(record.uuid, now)
         if not self.retries.find.cancel(record.uuid):
             return
         if record.via == "beacon":
@@ -496,9 +500,7 @@ class Finder:
                 self._host.greet(sighting)
 
     def _retry_port(self, uuid: UUID, _number: int, now: float) -> None:
-        if (record := self._table.records.get(uuid)) and not (record.is_ready or record.is_connected):
-            self._check_port(record.path, udp_place(record.endpoint), partial(self._new_node_checked, uuid))
-        elif record and (record.path.is_indirect or record.path.relays):
+        if (record := self._table.records.get(uuid)) and (record.path.is_indirect or record.path.relays):
             self.look_elsewhere(record, now)
             self._recheck(record)
         else:

@@ -120,6 +120,7 @@ class Silence(Struct, eq=False):
     probe_at: float = inf
     report_stall_at: float = inf
     indirect_ack_at: float = -inf
+    broken_at: float = -inf
 
     @property
     def is_open(self) -> bool:

@@ -281,11 +281,13 @@ async def test_a_seed_meets_a_member_that_becomes_its_client_while_their_meeting
 
 
 @pytest.mark.parametrize("delay", [0.0, 0.01, 0.03])
+@both_states
 @simulated
-async def test_a_killed_member_exits_in_time_although_its_last_datagram_is_overtaken(world, delay):
+async def test_a_killed_member_exits_in_time_although_its_last_datagram_is_overtaken(world, delay, connected):
     mesh = await Mesh(world, "nat").start(1)
     [seed], [victim] = mesh.seeds, mesh.members
-    await seed.run(seed.node.call(victim.name, 7))
+    if connected:
+        await seed.run(seed.node.call(victim.name, 7))
     sent = asyncio.Event()
 
     def is_its_datagram(packet, to):
@@ -297,6 +299,18 @@ async def test_a_killed_member_exits_in_time_although_its_last_datagram_is_overt
     await sent.wait()
     victim.kill()
     await mesh.loses(victim, 2.5, [seed])
+
+
+@pytest.mark.parametrize(("layout", "relay"), [("routed", False), ("routed", True), ("nat", True)])
+@simulated
+async def test_members_that_met_without_udp_use_it_once_it_passes(world, layout, relay):
+    with world.drop(lambda packet, _: packet.protocol is UDP):
+        mesh = await Mesh(world, layout, relay=relay).start(1)
+        await asyncio.sleep(30)
+    await asyncio.sleep(10)
+    [seed], [member] = mesh.seeds, mesh.members
+    assert peer_of(seed, member).path.startswith("udp")
+    assert peer_of(member, seed).path.startswith("udp")
 
 
 @simulated
