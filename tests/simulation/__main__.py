@@ -11,9 +11,14 @@ import signal
 import sys
 import tempfile
 import time
+from collections import deque
+from contextlib import closing, suppress
 from functools import partial
+from multiprocessing.connection import wait
 from pathlib import Path
 from typing import NamedTuple
+
+from covey.system.processes import exit_text
 
 from .explorer.faults import KINDS
 from .explorer.old_bugs import OLD_BUGS, bring_back
@@ -39,7 +44,7 @@ class Outcome(NamedTuple):
         return "\n    ".join([head, *(f"{name}: {detail}" for name, detail in self.violations.items())])
 
 
-def play(seed, options):
+def play(seed, options, root):
     """Run a scenario. It needs a process of its own, because it changes the environment and leaves tasks behind."""
     started, world = time.process_time(), World(seed)
     timeline = Timeline(world, prints=options.timeline, prints_packets=options.packets)
@@ -52,7 +57,7 @@ def play(seed, options):
     )
     signal.signal(signal.SIGPROF, _interrupt)
     signal.setitimer(signal.ITIMER_PROF, _MAX_CPU_TIME)
-    with tempfile.TemporaryDirectory(prefix="covey-simulation-") as folder:
+    with tempfile.TemporaryDirectory(dir=root) as folder:
         os.environ.update(HOME=folder, XDG_CONFIG_HOME=folder, COVEY_STATE_DIR=folder)
         scenario = Scenario(
             world, timeline, Path(folder), options.nodes, options.faults, is_brief=options.brief
@@ -66,13 +71,48 @@ def play(seed, options):
     return Outcome(seed, str(scenario), len(scenario.members), *cost, timeline.digest, timeline.violations)
 
 
+def play_all(options):
+    """Yield the outcome of each seed as it ends. A pool would wait forever for a process that is killed."""
+    context, waiting, running = multiprocessing.get_context("fork"), deque(options.seeds), {}
+
+    def work(seed, writer):
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
+        writer.send(play(seed, options, root))
+
+    with tempfile.TemporaryDirectory(prefix="covey-simulation-") as root:
+        try:
+            while waiting or running:
+                while waiting and len(running) < (1 if options.timeline else options.processes):
+                    seed, (reader, writer) = waiting.popleft(), context.Pipe(duplex=False)
+                    with writer:
+                        (process := context.Process(target=work, args=(seed, writer))).start()
+                    running[reader] = seed, process
+                for reader in wait(list(running)):
+                    yield _outcome_of(reader, *running.pop(reader))
+        finally:
+            for _, process in running.values():
+                process.kill()
+                process.join()
+
+
+def _outcome_of(reader, seed, process):
+    with reader:
+        try:
+            return reader.recv()
+        except EOFError:
+            process.join()
+            return Outcome(
+                seed, "unfinished", 0, 0, 0, 0, {"errors": f"its process {exit_text(process.exitcode)}"}
+            )
+
+
 def _interrupt(*_):
     raise KeyboardInterrupt(f"still running after {_MAX_CPU_TIME} s of CPU time")
 
 
 def seed_list(text):
     ranges = (part.partition("-") for part in text.split(","))
-    seeds = [range(int(first), int(last or first) + 1) for first, _, last in ranges]
+    seeds = [range(int(first), int(last if dash else first) + 1) for first, dash, last in ranges]
     if not all(seeds):  # Running nothing would look like success.
         raise argparse.ArgumentTypeError("a range must not end before it begins")
     return [seed for part in seeds for seed in part]
@@ -85,7 +125,11 @@ def parse_arguments():
     parser.add_argument("--processes", type=int, default=os.cpu_count(), help="default: one for each core")
     parser.add_argument("--nodes", type=int, choices=range(2, 9), help="default: each seed chooses")
     parser.add_argument(
-        "--faults", nargs="+", choices=KINDS, metavar="KIND", help=f"only these of {', '.join(KINDS)}"
+        "--faults",
+        nargs="+",
+        choices=KINDS,
+        metavar="KIND",
+        help=f"only these of {', '.join(KINDS)}, and those that provoke transitions",
     )
     parser.add_argument(
         "--undo",
@@ -102,7 +146,9 @@ def parse_arguments():
     add("--debug", help="enable covey's debug log, which the timeline includes")
     add("--packets", help="include every packet in the timeline")
     options = parser.parse_args()
-    options.timeline |= len(options.seeds) == 1
+    if options.processes < 1:
+        parser.error("--processes must be at least 1")
+    options.timeline |= len(options.seeds) == 1 or options.packets
     return options
 
 
@@ -118,21 +164,22 @@ def main():
         bring_back(name)
     gc.freeze()  # A collection would make each forked process copy the memory that it shares.
     outcomes = []
-    processes = 1 if options.timeline else options.processes
-    with multiprocessing.get_context("fork").Pool(processes, maxtasksperchild=1) as pool:
-        for outcome in pool.imap(partial(play, options=options), options.seeds):
+    with suppress(KeyboardInterrupt), closing(play_all(options)) as played:
+        for outcome in played:
             outcomes.append(outcome)
             if outcome.violations or options.all or options.timeline:
                 print(outcome, flush=True)
             if outcome.violations and options.first:
                 break
-    failed = [outcome.seed for outcome in outcomes if outcome.violations]
+    failed = sorted(outcome.seed for outcome in outcomes if outcome.violations)
     print(
         f"{len(failed)} of {len(outcomes)} seeds broke a promise{': ' * bool(failed)}{','.join(map(str, failed))}"
     )
     if six := [outcome for outcome in outcomes if outcome.nodes == 6]:
         speed = sum(outcome.seconds for outcome in six) / sum(outcome.cpu_seconds for outcome in six)
         print(f"Scenarios of six nodes ran at {speed:.0f} simulated seconds per CPU second.")
+    if not failed and len(outcomes) < len(options.seeds):
+        return 128 + signal.SIGINT
     return int(bool(failed))
 
 

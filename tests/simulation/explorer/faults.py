@@ -351,13 +351,12 @@ class Faults:
         await self._start_after(member, seconds)
 
     async def _crash(self, member, seconds):
-        """Lose power, unless another member shares the machine."""
-        if sum(other.host is member.host for other in self._scenario.members) > 1:
-            await self._kill(member, seconds)
-            return
         member.run.kill(with_host=True)
-        await self._silence(member, seconds)
-        member.start()
+        if member.run.has_vanished:
+            await self._silence(member, seconds)
+            member.start()
+        else:
+            await self._start_after(member, seconds)
 
     async def _restart(self, member, seconds):
         with self._pausing(member):

@@ -11,8 +11,8 @@
 | deaths | a killed or vanished peer exits in time, and its last words are delivered | liveness, topics |
 | meeting | two members list each other within 10 s once a path between them works | liveness |
 | views | soon after healing, every node knows exactly the living members, and their groups and offers | liveness |
-| listeners | soon after healing, `wait_for_listeners` waits for exactly the peers that subscribe | topics |
-| calls | 10 s after healing, every node can call every other | services |
+| listeners | soon after healing, `wait_for_listeners` waits for every peer that subscribes, and returns | topics |
+| calls | 10 s after healing, every node can call any other; each tries two | services |
 | jobs | every call and every job ends, with one result or one error | services |
 | permissions | nobody gets what its certificate forbids, and a revoked member is excluded | promises |
 | leaks | no task, timer or socket is left for a departed peer, or by a node that has left | architecture |

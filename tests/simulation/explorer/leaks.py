@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from functools import partial
 from uuid import UUID
 
 from ..world.loop import PROCESS
@@ -28,11 +29,21 @@ def references_to(process, departed):
     found = [f"the task {task.get_name()!r} for {name}" for task, name in owners.items() if name]
     for timer in process.host.loop.timers():
         if timer._context.get(PROCESS) is process:
-            values = [getattr(timer._callback, "__self__", None), *timer._args]
+            values = [*_bound_to(timer._callback), *timer._args]
             if name := _owner(values, departed):
                 found.append(f"a timer of {getattr(timer._callback, '__qualname__', '?')} for {name}")
     found += [repr(sock) for sock in process.sockets if _is_stale(sock)]
     return found
+
+
+def _bound_to(callback):
+    """Return the values that a method, a partial function or a closure carries."""
+    if isinstance(callback, partial):
+        return [*_bound_to(callback.func), *callback.args, *callback.keywords.values()]
+    return [
+        getattr(callback, "__self__", None),
+        *gc.get_referents(*getattr(callback, "__closure__", None) or ()),
+    ]
 
 
 def _frames_of(task):

@@ -84,8 +84,10 @@ class Run:
         self.process.kill()
 
     def kill(self, *, with_host=False):
-        self.killed_at, self.has_vanished = self.scenario.now, with_host
-        if with_host:
+        """End the process. With `with_host`, its machine loses power, unless another member shares that."""
+        is_alone = sum(member.host is self.host for member in self.scenario.members) == 1
+        self.killed_at, self.has_vanished = self.scenario.now, with_host and is_alone
+        if self.has_vanished:
             self.host.crash()
         else:
             self.process.kill()

@@ -123,6 +123,8 @@ def subscribe(pattern, *, latest=False, delay=0.0, is_late=False):
     async def program(run):
         if is_late:
             await asyncio.sleep(run.random.uniform(0, 15))
+            with suppress(covey.CoveyError):  # The HELLO of this connection says that nothing is subscribed.
+                await run.node.call(f"echo/{run.scenario.publishers[0].name}", 7, timeout=1)
         async with run.node.subscribe(pattern, latest=latest) as subscription:
             run.streams.append(stream := Stream(run, subscription))
             await _read(run, stream, subscription, delay)

@@ -144,7 +144,9 @@ class Scenario:
             if member is not survivor and self.random.random() < 0.5:
                 await member.run.leave()
             elif member is not survivor:
-                member.run.kill()
+                member.run.kill(with_host=self.random.random() < 0.4)
+                if member.run.has_vanished:
+                    member.host.unplug()
         await self.invariants.check_cleanup([member.run for member in self.members if member.run.is_alive])
 
     async def _visit(self, member):

@@ -44,6 +44,8 @@ class Timeline(logging.Handler):
             self.show(f"    {name} {record.levelname} {record.name}: {self.format(record)}")
         if record.levelno >= logging.ERROR and record.exc_info:
             self.error(name, record.exc_info[1])
+        elif record.levelno >= logging.ERROR:
+            self.violation("errors", f"{name} logs {record.getMessage()!r}")
 
     def error(self, name, error):
         while isinstance(error, BaseExceptionGroup):
