@@ -421,6 +421,7 @@ class Announcer:
     def _challenged_again(self, uuid: UUID, now: float) -> None:
         """Handle a challenge from a known node, which shows that it has dropped us."""
         self.returned(uuid, now)
+        self.listener.dropped_by(uuid)
         if self._dropped_by.is_reached(uuid, now) and self._rejoin_limit.take(now):
             self.listener.rejoined()
 

@@ -48,6 +48,9 @@ class AnnouncementListener:
     def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
         """Handle a known node's report that another one is suspect."""
 
+    def dropped_by(self, uuid: UUID) -> None:
+        """Handle a known node that has dropped this one, and is meeting it again."""
+
     def rejoined(self) -> None:
         """Handle a return after several nodes dropped this one. It may have missed reports meanwhile."""
 

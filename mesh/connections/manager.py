@@ -340,6 +340,10 @@ class Connections(PeerDriver):
         self.open().core.sighting(sighting, self.clock())
         self.process_actions()
 
+    def check_connection(self, record: PeerRecord) -> None:
+        self.core.connector.check(record, self.clock())
+        self.process_actions()
+
     def reroute(self, record: PeerRecord, *, only_topics: bool = False) -> None:
         if self.is_open and only_topics:
             self.topics.reconnect_peer(record.uuid)

@@ -55,6 +55,9 @@ class MembershipHost:
     def reach(self, uuid: UUID) -> None:
         """Connect to a node that has a record."""
 
+    def check_connection(self, record: PeerRecord) -> None:
+        """Send PING over a peer's connection, and replace that unless it is answered."""
+
     def reroute(self, record: PeerRecord, *, only_topics: bool = False) -> None:
         """Replace the connections to a peer whose port has become reachable or unreachable, or whose relay fails."""
 

@@ -26,7 +26,7 @@ from .finder import Finder
 from .host import MembershipHost
 from .path import Cause, Datagrams, Relay
 from .ping_schedule import SLOW_RTT, OwnIntervals
-from .record import OwnGroups, PeerRecord, PeerState
+from .record import ConnectionState, OwnGroups, PeerRecord, PeerState
 from .table import PeerTable
 
 if TYPE_CHECKING:
@@ -261,6 +261,9 @@ class Membership(AnnouncementListener):
             self._host.advertised(record, advertisement)
             if not record.is_connected:
                 advertisement = self._host.permitted(advertisement, where)
+        is_on_udp = path.is_indirect and path.datagrams is Datagrams.UDP
+        if is_on_udp and self.forwarding is not None and self.forwarding.datagrams.is_client(uuid):
+            self._detector.monitor(record, now)  # It may have become a client only after it entered.
         if record.silence.failed_probes:
             self.announcer.returned(uuid, now)
         self.table.heard(uuid, advertisement, now, partial=partial)
@@ -333,6 +336,12 @@ class Membership(AnnouncementListener):
         """Verify another member's report about a peer."""
         self._detector.reported(uuid, reporter, suspicion, self._clock())
         self._host.flush()
+
+    def dropped_by(self, uuid: UUID) -> None:
+        """Renew the session with a peer now. If a call were the first to find it gone, that call would fail."""
+        record = self.table.peers.get(uuid)
+        if record and record.connection.state is ConnectionState.UP and not record.connection.is_remote:
+            self._host.check_connection(record)  # A remote one is checked every few seconds anyway.
 
     def rejoined(self) -> None:
         """Ping all peers, to find those that have dropped this node, and those that failed while it was offline."""

@@ -126,7 +126,7 @@ class Connector:
             if record.path.is_indirect:  # The old one is unreachable, even if the connection works.
                 record.endpoints.use(endpoint)
             if record.connection.state is ConnectionState.UP:
-                self._check(record, now, _PING_TIMEOUT)
+                self.check(record, now)
             else:
                 self._conclude(record, now)
 
@@ -134,7 +134,7 @@ class Connector:
         """Handle the loss of a local address by checking the connections that may have used it."""
         for record in self._table.peers.values():
             if record.connection.state is ConnectionState.UP:
-                self._check(record, now, _PING_TIMEOUT)
+                self.check(record, now)
 
     def greeted(self, record: PeerRecord, now: float) -> None:
         """Handle a greeting from a silent peer on a probe connection, which suggests that the old one is dead."""
@@ -153,7 +153,8 @@ class Connector:
 
     # -- checks
 
-    def _check(self, record: PeerRecord, now: float, timeout: float) -> None:
+    def check(self, record: PeerRecord, now: float, timeout: float = _PING_TIMEOUT) -> None:
+        """Start a check, unless one that ends sooner is outstanding."""
         if now + timeout < (connection := record.connection).answer_by:
             connection.checked_at, connection.answer_by = now, now + timeout
             connection.ping = self._outbound.ping(record)
@@ -171,6 +172,7 @@ class Connector:
         if record.speaks_covey:
             connection.moved_to = ""
             self._reconnect(record, now)
+            self._outbound.ping(record)  # A peer that had dropped this node has ignored the first one.
         else:
             self._table.departures.connection_dead(record)
 
@@ -226,7 +228,7 @@ class Connector:
         if now >= record.connection.answer_by:
             self._conclude(record, now)
         elif now >= self._check_at(record) and record.connection.state is ConnectionState.UP:
-            self._check(record, now, _IDLE_PING_TIMEOUT)
+            self.check(record, now, _IDLE_PING_TIMEOUT)
         elif now >= self._check_at(record):
             self._reconnect(record, now)
         if record.state is not PeerState.GONE:

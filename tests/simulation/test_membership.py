@@ -313,6 +313,44 @@ async def test_members_that_met_without_udp_use_it_once_it_passes(world, layout,
     assert peer_of(member, seed).path.startswith("udp")
 
 
+@pytest.mark.parametrize("pause", [0, 5, 50])
+@simulated
+async def test_the_first_call_to_a_peer_that_had_dropped_the_caller_works(world, pause):
+    mesh = await Mesh(world, "link").start(1)
+    patient = await mesh.add(evasive=8, expired=26)
+    await mesh.heals()
+    await mesh.call_each_other()
+    await asyncio.sleep(1)
+    with world.cut(patient.host, mesh.members[0].host):
+        await asyncio.sleep(1)
+        patient.stop()
+        await asyncio.sleep(4)
+    await asyncio.sleep(pause)
+    patient.resume()
+    await asyncio.sleep(4)
+    assert await patient.run(patient.node.call("m1", 7)) == 7
+    assert [report.observer for report in mesh.exits] == ["m1"]
+
+
+@simulated
+async def test_a_seed_monitors_a_member_that_was_its_peer_before_it_became_its_client(world):
+    mesh = await Mesh(world, "nat", seeds=2, gossip_connect=["seed0"]).start(0)
+    host = world.host("newcomer", mesh.new_link())
+    late, first = mesh.seeds[1], mesh.seeds[0]
+    with world.drop(
+        lambda packet, to: packet.sender is host and to is late.host and packet.destination[1] == 5670
+    ):
+        member = await mesh.add(host)
+        await asyncio.sleep(3)
+        await late.run(late.node.call(member.name, 7))
+        first.kill()
+        await asyncio.sleep(5)
+    await asyncio.sleep(40)
+    mesh.exits.clear()
+    host.unplug()
+    await mesh.loses(member, 5, [late])
+
+
 @simulated
 async def test_topics_leave_a_stopped_seed_for_another(world):
     mesh = await Mesh(world, "nat", seeds=2).start(2)

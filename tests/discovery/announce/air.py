@@ -73,6 +73,9 @@ class Speaker(AnnouncementListener):
     def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
         self.reports.append((reporter, uuid, suspicion))
 
+    def dropped_by(self, uuid: UUID) -> None:
+        pass
+
     def rejoined(self) -> None:
         pass
 
