@@ -257,6 +257,15 @@ class Invariants:
                 if peer.uuid in runs and peer.liveness != "alive":
                     self._fail("views", f"{run.name} still has {peer.name} as {peer.liveness}")
 
+    async def check_removal(self, dead):
+        """Wait until a dead run has exited everywhere; `check_exit` judges the time."""
+        runs = [member.run for member in self._scenario.members if member.run.is_alive]
+        while keepers := [run.name for run in runs if dead.name in run.present]:
+            if self._scenario.now > dead.killed_at + self.CLEANUP_TIME:
+                self._fail("deaths", f"{keepers[0]} keeps the dead {dead.name}")
+                return
+            await asyncio.sleep(0.5)
+
     async def check_recovery(self):
         self._checked_at = self._scenario.now
         self.check_liveness()

@@ -26,7 +26,7 @@ class Scenario:
 
     Attributes:
         runs: every process so far, by its name, which is also its node's.
-        is_brief: whether it only tests that a mesh without topics heals after a few overlapping faults.
+        is_brief: whether it only tests that a mesh without topics heals after a few faults, and then detects a death.
         is_healed: whether all faults have ended.
         dozing_until: the end of a long outage, during which programs do little.
         tcp_delay: the seconds by which all TCP segments are delayed while members depart.
@@ -92,6 +92,9 @@ class Scenario:
             if self.is_brief:
                 await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(_BRIEF_HEALING_TIME))
                 self.invariants.check_liveness()
+                victim = self.random.choice([member.run for member in self.members if not member.is_seed])
+                self._kill(victim)
+                await self.invariants.check_removal(victim)
                 return
             await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(self.invariants.HEALING_TIME))
             watching.cancel()
@@ -144,10 +147,14 @@ class Scenario:
             if member is not survivor and self.random.random() < 0.5:
                 await member.run.leave()
             elif member is not survivor:
-                member.run.kill(with_host=self.random.random() < 0.4)
-                if member.run.has_vanished:
-                    member.host.unplug()
+                self._kill(member.run)
         await self.invariants.check_cleanup([member.run for member in self.members if member.run.is_alive])
+
+    def _kill(self, run):
+        run.kill(with_host=self.random.random() < 0.4)
+        self.timeline.note(f"FAULT {run.name} {'vanishes' if run.has_vanished else 'is killed'}")
+        if run.has_vanished:
+            run.host.unplug()
 
     async def _visit(self, member):
         """Run a member briefly, several times, as cron does. No fault can excuse a lost goodbye now."""
