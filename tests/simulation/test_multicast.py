@@ -35,7 +35,7 @@ def test_no_subscriber_does_worse_in_a_generated_scenario(seed):
 
 FAILED_BEFORE = [
     305, 402, 423, 430, 674, 700, 5251, 20222, 20246, 40045, 40046, 50156, 83082, 91015, 91016, 130120, 130151, 131081,
-    140177, 141073,
+    140177, 140452, 141073,
 ]  # fmt: skip
 
 
@@ -140,6 +140,16 @@ def test_slow_latest_subscribers_do_not_set_the_frame_rate():
 def test_a_latest_subscriber_does_not_wait_for_a_frame_that_a_slower_one_holds_up():
     detectors = [Subscriber(latest=True, work=work) for work in (0, 0.04, 0.06, 0.1, 0.15, 0.19)]
     check([Stream(size=300_000, interval=0.033, count=240)], detectors, uplink=1000)
+
+
+def test_a_latest_subscriber_leaves_a_fast_feed_only_for_a_long_or_repeated_stall():
+    def members(**traits):
+        viewers = [Subscriber(latest=True, **traits), *[Subscriber(latest=True)] * 3]
+        return check([Stream(size=30_000, interval=0.002, count=300)], viewers, uplink=1000).members
+
+    assert members(stall=(0.3, 0.33)) == 4
+    assert members(stall=(0.3, 0.33), stall_every=0.12) == 3
+    assert members(stall=(0.3, 0.4)) == 3
 
 
 def test_latest_subscribers_that_compute_keep_their_frame_rates_on_a_busy_link():

@@ -106,6 +106,8 @@ class Member:
         self._is_polled = self._has_lost = False
         self._skips_until = 0
         """The number of messages in the feed that would justify its skips so far."""
+        self._excused_at = -1
+        """The value of `heard` during the last hold-up that began with all earlier skips justified."""
 
     @property
     def limit(self) -> int:
@@ -243,10 +245,16 @@ class Member:
         if lag > (_MAX_HOLDING_LAG if is_harmful else _MAX_LAG):
             self.fail(Failure.SLOW)
 
-    def note_skip(self, published: int, failure: Failure) -> None:
+    def note_hold_up(self, published: int, *, is_brief: bool) -> None:
+        """Note that the others skip a message because of it. A single brief stall is excused, whatever the rate."""
+        if self._skips_until <= published:
+            self._excused_at = self.heard
+        self.note_skip(published, Failure.SLOW, is_excused=is_brief and self.heard == self._excused_at)
+
+    def note_skip(self, published: int, failure: Failure, *, is_excused: bool = False) -> None:
         """Note that its late repair or report makes `latest` skip one of the `published` messages."""
         self._skips_until = max(self._skips_until, published) + _MESSAGES_PER_SKIP
-        if self._skips_until > published + _TOLERATED_SKIPS * _MESSAGES_PER_SKIP:
+        if self._skips_until > published + _TOLERATED_SKIPS * _MESSAGES_PER_SKIP and not is_excused:
             self.fail(failure)
 
     def fail(self, failure: Failure) -> None:

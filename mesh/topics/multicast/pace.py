@@ -86,12 +86,13 @@ class Pace:
         delay: the estimate in seconds; negative if the feed is ahead.
         is_too_slow: whether the feed must give up.
         is_waiting: whether the last attempt to send left frames in its queue.
+        is_recovering: whether it has yet to catch up after a member that held it back has left.
         share: the owner updates this while the feed has a queue.
     """
 
     def __init__(self, now: float) -> None:
         self.delay = self._paused = 0.0
-        self.is_too_slow = self.is_waiting = self._is_recovering = False
+        self.is_too_slow = self.is_waiting = self.is_recovering = False
         self._at, self._gain = now, 1.0
         self.share = LinkShare()
 
@@ -117,8 +118,8 @@ class Pace:
     def begin_recovery(self) -> None:
         """Note that the cause of the delay is gone. The feed gets more time only once until it has caught up."""
         self.share.reset()
-        if not self._is_recovering:
-            self.delay, self._is_recovering = min(self.delay, MAX_DELAY - _RECOVERY_TIME), True
+        if not self.is_recovering:
+            self.delay, self.is_recovering = min(self.delay, MAX_DELAY - _RECOVERY_TIME), True
 
     def resume(self, now: float, members: int, *, is_link_busy: bool, idle_at: float) -> None:
         """Account for the time since `suspend`.
@@ -157,4 +158,4 @@ class Pace:
         self.delay = max(self.delay + elapsed * (1 - gain), -_MAX_LEAD)
         if not self.is_waiting:
             self.forgive()
-            self._is_recovering = False
+            self.is_recovering = False

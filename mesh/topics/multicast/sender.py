@@ -20,7 +20,7 @@ from covey.transports.zmtp.frames import Message
 
 from ..wire import WITH_LONG_NUMBER, Kind, published_in
 from . import wire
-from .member import Failure, Member
+from .member import Member
 from .send_queue import Entry, SendQueue
 from .wire import (
     ASK,
@@ -54,6 +54,10 @@ _LONG_FRAME = 3
 starts with a whole window. For shorter frames, the further reports would cost more than that saves."""
 _LAG_MEMORY = 20
 """Ticks for which the progress of the fastest member is remembered, even if all others have caught up."""
+_BURST_TIME = 0.01
+"""Seconds within which messages form a burst, of which `latest` would get only the last on a connection too."""
+_BRIEF_HOLD_UP = 0.05
+"""Seconds for which waiting for a member costs the others no more than its dismissal, which pauses the feed too."""
 _REST_BYTES = 64 << 10
 _MAX_FRAMING = 18
 """Bytes that ZMTP adds to a frame of two parts."""
@@ -283,12 +287,12 @@ class FeedSender:
             if replacement is not entry and entry.queued_at < queued_before:
                 self.queue.skip(entry, replacement.frame)
 
-    def blame_for_skip(self, topic: bytes, queued_before: float) -> None:
+    def blame_for_skip(self, topic: bytes, now: float) -> None:
         """Blame the members that hold up an old message of a topic, which the others will now skip for a newer one."""
         oldest = next((entry for entry in self.queue if entry.messages), None)
-        if oldest and oldest.queued_at < queued_before and published_in(oldest.frame)[0] == topic:
+        if oldest and oldest.queued_at < now - _BURST_TIME and published_in(oldest.frame)[0] == topic:
             for member in self._holding_others(is_link_busy=True):
-                member.note_skip(self.queue.published, Failure.SLOW)
+                member.note_hold_up(self.queue.published, is_brief=now < oldest.queued_at + _BRIEF_HOLD_UP)
 
     def before_direct(self, member: Member) -> None:
         """Keep both streams in order: a frame is about to be written to a member's connection."""

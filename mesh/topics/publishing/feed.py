@@ -31,8 +31,9 @@ _MAX_RELIABLE_FRAMES, _MAX_RELIABLE_BYTES = 256, 4 << 20
 """Queue length and size at which `wait=True` blocks."""
 _MAX_NEWCOMER_WAIT = 0.1
 """Seconds for which a new member may have to wait for the frames of the others."""
-_AHEAD_BLAME, _LEAVING_BLAME = 0.5, 2.5
-"""How much holding up the feed counts if connections would be far behind anyway, and if the node is leaving."""
+_AHEAD_BLAME, _URGENT_BLAME = 0.5, 2.5
+"""How much holding up the feed counts if connections would be far behind anyway, and if little time is left:
+the node is leaving, or an earlier hold-up has used up part of the permitted delay."""
 _FULL_FOR, _CONTENDED_FOR = 0.2, 30.0
 """Seconds for which the link counts as full after the socket has blocked, and as contended after a loss during that
 time. Such a loss may have happened in the interface's own queue, which reports it only for single datagrams."""
@@ -55,8 +56,6 @@ _CURRENT_FOR = 0.05
 """Seconds for which frames may wait before a feed asks for more reports in order to keep the link busy."""
 _LOSSY_FOR = 1.0
 """Seconds after a repair in which another one is expected."""
-_BURST_TIME = 0.01
-"""Seconds within which messages form a burst, of which `latest` would get only the last on a connection too."""
 _JOIN_TIME = 0.03
 """Seconds that members get to join a new group, and switches to learn of it."""
 
@@ -340,7 +339,7 @@ class MulticastFeed:
         may_be_held_up = self.sender.queue and not self._yields
         # If the link is the limit, connections would skip even more.
         if may_be_held_up and not self.pace.is_ahead and (now := self._loop.time()) >= self._scarce_until:
-            self.sender.blame_for_skip(topic, now - _BURST_TIME)
+            self.sender.blame_for_skip(topic, now)
         self.conflator.offer(topic, frame, skipped)
         if at_once:
             self.send()
@@ -509,7 +508,8 @@ class MulticastFeed:
                 member.is_congested = is_link_full or self.slots[member].is_congested
         # Connections that skip messages would not have fallen behind.
         is_ahead = self.pace.is_ahead and not any(slot.subscriber.latest for slot in self.slots.values())
-        blame = _LEAVING_BLAME if self.is_leaving else _AHEAD_BLAME if is_ahead else 1.0
+        is_urgent = self.is_leaving or (self.pace.is_recovering and self.pace.delay > 0)
+        blame = _URGENT_BLAME if is_urgent else _AHEAD_BLAME if is_ahead else 1.0
         if not any(member.has_joined for member in self.slots):
             self.pace.forgive()  # Subscribers that cannot answer an offer would not have read their connections either.
         can_send = not (self._sockets.current.is_blocked or self._yields)
