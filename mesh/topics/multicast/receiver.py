@@ -274,8 +274,8 @@ class FeedReceiver:
         if feed != self.feed or number > (self._received + MAX_AHEAD if self._next else MAX_NUMBER):
             return
         if not self._heard:
-            # Only a full-sized probe shows that data can arrive.
-            if flags & PROBE and len(datagram) == self._size:
+            # Only a full-sized datagram shows that data can arrive. On a full link, a probe would come much later.
+            if len(datagram) == self._size:
                 self._heard, self._report_due = self._next or number, self._report_due or Status.OK
         elif flags & HEARTBEAT:
             self._handle_heartbeat(number, datagram)

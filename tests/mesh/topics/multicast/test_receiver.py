@@ -36,6 +36,13 @@ def started_receiver():
     return receiver
 
 
+def test_any_datagram_of_full_size_serves_as_a_probe():
+    receiver = FeedReceiver(wire.OFFER.pack(Kind.OFFER, 1, 7, 1472))
+    for size, heard in (1471, 0), (1472, 50):
+        receiver.receive_datagrams(DATAGRAM.pack(7, 50, FIRST).ljust(size, b"\0"))
+        assert Report.decode(receiver.take_report()).heard == heard
+
+
 def test_replayed_datagrams_change_nothing():
     feed = Simulation().start()
     for size in (100, 3000, 100_000) * 3:
