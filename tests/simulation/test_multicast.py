@@ -152,6 +152,11 @@ def test_a_latest_subscriber_leaves_a_fast_feed_only_for_a_long_or_repeated_stal
     assert members(stall=(0.3, 0.4)) == 3
 
 
+def test_latest_subscribers_that_each_stall_once_stay_in_a_fast_feed():
+    viewers = [Subscriber(latest=True, stall=(at, at + 0.035)) for at in (0.3, 0.45, 0.6, 0.75)]
+    assert check([Stream(size=30_000, interval=0.002, count=450)], viewers, uplink=200).members == 4
+
+
 def test_latest_subscribers_that_compute_keep_their_frame_rates_on_a_busy_link():
     assert not compare(camera(10))[1]
 

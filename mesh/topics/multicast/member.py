@@ -38,6 +38,8 @@ in flight when a member leaves crosses its port twice, so a slow port must not g
 _CONGESTION_LOSS, _EXCESSIVE_LOSS, _MAX_LOSSY_ROUNDS = 0.1, 0.25, 3
 _MESSAGES_PER_SKIP, _TOLERATED_SKIPS = 50, 3
 """A member may cost `latest` subscribers one in this many messages, and this many in a row."""
+_BRIEF_HOLD_UP = 0.04
+"""Seconds for which waiting for a member costs the others about as much as its dismissal, which pauses the feed too."""
 
 
 class Failure(enum.Enum):
@@ -104,10 +106,10 @@ class Member:
         self._unheard_ticks = self._stalled_ticks = 0
         """Ticks for which `heard` and `received` have been overdue."""
         self._is_polled = self._has_lost = False
-        self._skips_until = 0
-        """The number of messages in the feed that would justify its skips so far."""
-        self._excused_at = -1
-        """The value of `heard` during the last hold-up that began with all earlier skips justified."""
+        self._skips_until = dict.fromkeys(SLOWNESS, 0)
+        """For each cause, the number of messages in the feed that would justify its skips so far."""
+        self._excused_until = 0.0
+        """The time until which its current hold-up may exceed that allowance."""
 
     @property
     def limit(self) -> int:
@@ -245,16 +247,16 @@ class Member:
         if lag > (_MAX_HOLDING_LAG if is_harmful else _MAX_LAG):
             self.fail(Failure.SLOW)
 
-    def note_hold_up(self, published: int, *, is_brief: bool) -> None:
+    def note_hold_up(self, published: int, now: float) -> None:
         """Note that the others skip a message because of it. A single brief stall is excused, whatever the rate."""
-        if self._skips_until <= published:
-            self._excused_at = self.heard
-        self.note_skip(published, Failure.SLOW, is_excused=is_brief and self.heard == self._excused_at)
+        if self._skips_until[Failure.SLOW] <= published:
+            self._excused_until = now + _BRIEF_HOLD_UP
+        self.note_skip(published, Failure.SLOW, is_excused=now < self._excused_until)
 
     def note_skip(self, published: int, failure: Failure, *, is_excused: bool = False) -> None:
         """Note that its late repair or report makes `latest` skip one of the `published` messages."""
-        self._skips_until = max(self._skips_until, published) + _MESSAGES_PER_SKIP
-        if self._skips_until > published + _TOLERATED_SKIPS * _MESSAGES_PER_SKIP and not is_excused:
+        until = self._skips_until[failure] = max(self._skips_until[failure], published) + _MESSAGES_PER_SKIP
+        if until > published + _TOLERATED_SKIPS * _MESSAGES_PER_SKIP and not is_excused:
             self.fail(failure)
 
     def fail(self, failure: Failure) -> None:

@@ -56,8 +56,6 @@ _LAG_MEMORY = 20
 """Ticks for which the progress of the fastest member is remembered, even if all others have caught up."""
 _BURST_TIME = 0.01
 """Seconds within which messages form a burst, of which `latest` would get only the last on a connection too."""
-_BRIEF_HOLD_UP = 0.05
-"""Seconds for which waiting for a member costs the others no more than its dismissal, which pauses the feed too."""
 _REST_BYTES = 64 << 10
 _MAX_FRAMING = 18
 """Bytes that ZMTP adds to a frame of two parts."""
@@ -292,7 +290,7 @@ class FeedSender:
         oldest = next((entry for entry in self.queue if entry.messages), None)
         if oldest and oldest.queued_at < now - _BURST_TIME and published_in(oldest.frame)[0] == topic:
             for member in self._holding_others(is_link_busy=True):
-                member.note_hold_up(self.queue.published, is_brief=now < oldest.queued_at + _BRIEF_HOLD_UP)
+                member.note_hold_up(self.queue.published, now)
 
     def before_direct(self, member: Member) -> None:
         """Keep both streams in order: a frame is about to be written to a member's connection."""
