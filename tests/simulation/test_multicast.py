@@ -122,6 +122,17 @@ def test_a_subscriber_that_cannot_keep_up_adds_only_its_own_copy(odd):
     assert tested.copies < 2.2
 
 
+@pytest.mark.parametrize(("size", "interval", "seed"), [(30_000, 0.0218, 39), (150_000, 0.1714, 157)])
+def test_a_new_feed_does_not_flood_a_slow_port_that_a_full_link_has_hidden(size, interval, seed):
+    stream = Stream(size=size, interval=interval, count=3_000_000 // size)
+    check([stream], [Subscriber(port=5), *[FAST] * 4], uplink=20, seed=seed, starts_cold=True)
+
+
+def test_a_feed_does_not_give_up_because_of_what_is_resent_to_a_former_member():
+    subscribers = [Subscriber(port=5), *[FAST] * 4, *[Subscriber(multicast=False)] * 2]
+    check([Stream(size=65_536, interval=0.075, count=45)], subscribers, uplink=20, seed=41)
+
+
 def test_a_majority_on_slow_ports_does_not_set_the_pace():
     slow = [Subscriber(port=port) for port in (5, 10, 10)]
     check([Stream(size=300_000, interval=0.2, count=8)], [FAST, FAST, *slow], uplink=1000)

@@ -8,7 +8,7 @@ would have to share the link among their copies, unless other traffic leaves it 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from math import exp
+from math import exp, inf
 from typing import Final, NamedTuple
 
 MAX_DELAY: Final = 0.35
@@ -94,6 +94,7 @@ class Pace:
         self.delay = self._paused = 0.0
         self.is_too_slow = self.is_waiting = self.is_recovering = False
         self._at, self._gain = now, 1.0
+        self._share_distorted_until = -inf
         self.share = LinkShare()
 
     @property
@@ -120,6 +121,7 @@ class Pace:
         self.share.reset()
         if not self.is_recovering:
             self.delay, self.is_recovering = min(self.delay, MAX_DELAY - _RECOVERY_TIME), True
+            self._share_distorted_until = self._at + _SHARE_MEMORY
 
     def resume(self, now: float, members: int, *, is_link_busy: bool, idle_at: float) -> None:
         """Account for the time since `suspend`.
@@ -135,6 +137,9 @@ class Pace:
         # Slow members would leave part of their share to the others, so only about half of the copies count.
         copies = (members + 1) / 2
         self._gain = min(copies, self.share.fraction * (copies + self.share.rivals))
+        if now < self._share_distorted_until:
+            # What is resent to a member that has just left fills the link only briefly.
+            self._gain = max(self._gain, 1.0)
         self._advance(elapsed, self._gain if is_link_busy else 0.0)
         is_losing = self.is_waiting and (self.is_outpaced or not is_link_busy)
         if is_losing and not is_link_busy and elapsed > PAUSE:

@@ -19,7 +19,7 @@ from ..multicast.pace import MAX_TIMER_DELAY, PAUSE, Flow, Pace
 from ..multicast.sender import FeedSender
 from ..multicast.wire import MIN_DATAGRAM_SIZE, Report
 from .conflation import FeedConflator
-from .lag import LagMeter, backlog_of, delivered_by
+from .lag import SMALL_BACKLOG, LagMeter, backlog_of, delivered_by
 from .slot import CONGESTED_BYTES, FeedSlot, can_move
 from .subscriber import TopicSubscriber
 
@@ -50,6 +50,8 @@ _MAX_SOCKET_DELAY = 0.05
 behind those bytes, and their conflators would answer a longer delay by leaving the link to the feed."""
 _DRAIN_GRACE = 0.1
 """Seconds for which a new feed waits for the other connections, after the first has delivered its backlog."""
+_MAX_EXTRA_BACKLOG = 0.5
+"""Seconds, at that one's rate, by which a backlog may then exceed the median."""
 _TCP_BURST = 64 << 10
 """Connections take turns on a link with up to this many bytes, so a smaller lead says nothing about their ports."""
 _CURRENT_FOR = 0.05
@@ -216,10 +218,7 @@ class MulticastFeed:
         self.conflator.set_paused(is_paused=True)
 
     def _check_yielding(self) -> None:
-        """Begin to send when the connections have delivered their backlogs, or soon after the first one has.
-
-        A connection with less than half of that one's rate probably has a slow port, which the feed would flood.
-        """
+        """Begin to send when the connections have delivered their backlogs, or soon after the first one has."""
         if not self._yields:
             return
         now = self._loop.time()
@@ -240,14 +239,21 @@ class MulticastFeed:
         if self.sender.queue.age(drained_at := self._yields_until - _DRAIN_GRACE) > 0:
             self.conflator.release_all()
             self._skip_outdated(drained_at)  # They were queued for some members when others were admitted.
+        self._dismiss_slow_ports(behind, now)
+        self.conflator.set_paused(is_paused=self._yields)
+
+    def _dismiss_slow_ports(self, behind: list[FeedSlot], now: float) -> None:
+        """Dismiss those whose connections suggest a slow port, which the feed would flood."""
         # Only on a slow link can a connection still be waiting for its turn.
         turn = _TCP_BURST if self._best_rate * _DRAIN_GRACE < 2 * _TCP_BURST else CONGESTED_BYTES
+        # A full link evens out the rates, so that a slow port shows only in the backlog that it has built up.
+        backlogs = sorted(backlog_of(slot.pipe) for slot in self.slots.values()) or [0]
+        limit = backlogs[len(backlogs) // 2] + max(SMALL_BACKLOG, self._best_rate * _MAX_EXTRA_BACKLOG)
         for slot in behind:
-            is_far_behind = backlog_of(slot.pipe) > turn + CONGESTED_BYTES
-            if is_far_behind and 2 * slot.rate(now, _TCP_BURST) < self._best_rate:
+            is_slow = 2 * slot.rate(now, _TCP_BURST) < self._best_rate
+            if backlog_of(slot.pipe) > (turn + CONGESTED_BYTES if is_slow else limit):
                 slot.member.failure = Failure.SLOW
                 self.dismiss(slot)
-        self.conflator.set_paused(is_paused=self._yields)
 
     def dismiss(self, slot: FeedSlot) -> None:
         """Move a subscriber back to its connection, and resend what it has not acknowledged."""
