@@ -391,7 +391,9 @@ class Finder:
 
     def entered(self, record: PeerRecord, now: float) -> None:
         """Handle a new peer. If it was lost, the network may have recovered for the others too."""
-        record.path.sighted(Sighting(record.uuid, record.via, record.endpoint, record.public_key))
+        # An endpoint that only its HELLO has named may be older than the reported one.
+        if record.place is not None or record.path.is_direct or not record.path.sightings:
+            record.path.sighted(Sighting(record.uuid, record.via, record.endpoint, record.public_key))
         if not record.path.is_indirect or record.is_connected:
             self.retries.meet.cancel(record.uuid)
         if record.path.datagrams is Datagrams.NONE and self._announcer.is_served and announces(record.uuid):

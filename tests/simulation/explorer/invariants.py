@@ -168,6 +168,8 @@ class Invariants:
 
     def _check_death(self, run, peer):
         scenario = self._scenario
+        if run.member.revoked_at < inf:
+            return  # It is no member any more, so the others have been ignoring it.
         if scenario.faults.calm_since(run, peer, but=peer.killed_at) > peer.killed_at - self.MEETING_TIME:
             return
         if (seconds := scenario.now - peer.killed_at) > (limit := self._exit_time(run, peer)):
