@@ -31,6 +31,8 @@ _NEXT_HUB_DELAY = 0.25
 _CONNECT_TIMEOUT = 3.0
 _CALL_TIMEOUT = ANSWER_TIMEOUT + 1.0
 """Longer than the hub waits, so that its verdict arrives."""
+_REFUSAL_TIME, _MAX_REFUSAL_TIME = 0.1, 1.0
+"""Seconds, plus two round trips, in which a running hub refuses a call. A lost SYN makes the round trip seem long."""
 _MAX_ANSWERS = 64
 _MAX_HUBS = 1024
 
@@ -277,13 +279,15 @@ async def _call_through(
 async def _call_at(
     hub: Hub, callee: UUID, request: Callable[[bytes], bytes], notified: Callable[[], None]
 ) -> socket.socket:
+    answer, loop = None, asyncio.get_running_loop()
+    started_at = loop.time()
     async with asyncio.timeout(_CONNECT_TIMEOUT):
         sock = await connect(hub.address)
-    answer, clock = None, asyncio.get_running_loop().time
-    gives_up_at = clock() + ANSWER_TIMEOUT / 2
+    gives_up_at = loop.time() + ANSWER_TIMEOUT / 2
+    # A stopped hub confirms nothing, but its kernel accepts. A successor on its port accepts too, and then refuses.
+    delay = min(_REFUSAL_TIME + 2 * (loop.time() - started_at), _MAX_REFUSAL_TIME)
+    stalled = loop.call_later(delay, notified if hub.uuid == callee else lambda: None)
     try:
-        if hub.uuid == callee:
-            notified()  # A stopped hub confirms nothing, but its kernel has accepted the connection.
         async with asyncio.timeout(_CALL_TIMEOUT):
             answer = await send_request(sock, request, hub.nonce)
             if answer == CallAnswer.WAITING:
@@ -294,8 +298,10 @@ async def _call_at(
     except BaseException as error:
         sock.close()
         if isinstance(error, EOFError):
-            if answer is None and clock() < gives_up_at:
+            if answer is None and loop.time() < gives_up_at:
                 raise ConnectionResetError("the hub has ended") from None
             raise ConnectionAbortedError("it does not answer the hub") from None
         raise
+    finally:
+        stalled.cancel()
     return sock

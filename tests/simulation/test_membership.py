@@ -10,7 +10,7 @@ import covey
 from covey.mesh.config import MEDIA
 from tests.simulation import TCP, UDP, Packet, simulated
 from tests.simulation.meshes import LAYOUTS, Mesh, peer_of
-from tests.simulation.world.tcp import RESET, Segment
+from tests.simulation.world.tcp import RESET, SYN, Segment
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -36,6 +36,10 @@ async def subscribe(mesh, publisher, subscriber):
     publisher.run(publish())
     await asyncio.sleep(6)
     return received
+
+
+def is_syn(packet, *, but_to):
+    return packet.protocol is TCP and packet.header.kind is SYN and packet.destination[1] != but_to
 
 
 async def keeps_flowing(received):
@@ -623,6 +627,30 @@ async def test_a_killed_peer_exits_although_another_node_takes_its_port(world, l
     await mesh.loses(victim, 3.0, [observer])
     if heir == "same mesh":
         await mesh.call_each_other()
+
+
+@pytest.mark.parametrize("is_replaced", [False, True], ids=["stopped", "replaced"])
+@simulated
+async def test_a_hub_port_that_accepts_keeps_a_stopped_peer_but_not_a_replaced_one(world, is_replaced):
+    mesh = await Mesh(world, "routed").start(0)
+    observer, victim = [await mesh.add(gossip_connect=[], seeds=["seed0"]) for _ in range(2)]
+    with world.drop(lambda packet, _: packet.sender is observer.host and is_syn(packet, but_to=5670)):
+        await mesh.call_each_other()
+        for _ in range(4):  # The heir is then not among the hubs that the observer tries.
+            await mesh.add(gossip_connect=[], seeds=["seed0"])
+        await mesh.heals()
+    assert peer_of(observer, victim).path == "udp/dial-back"
+    if is_replaced:
+        observer.stop()
+        await asyncio.sleep(70)  # The seed drops the observer, and so reports nothing to it.
+        victim.kill()
+        await mesh.add(victim.host, gossip_connect=[], seeds=["seed0"])
+        await asyncio.sleep(10)
+        observer.resume()
+    else:
+        victim.stop()
+    await asyncio.sleep(12)
+    assert any(peer.uuid == victim.node.uuid for peer in observer.node.peers()) != is_replaced
 
 
 # -- nothing is left behind
