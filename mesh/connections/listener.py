@@ -45,6 +45,10 @@ class Mailbox(Router):
     plain_attributes = Router.plain_attributes | {"intercept"}
     intercept: Callable[[list[list[bytes]]], bool] | None = None
 
+    def has_connection(self, routing_id: bytes) -> bool:
+        """Whether a peer is connected to this socket."""
+        return routing_id in self._routes
+
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
         """Return the messages that `intercept` has left."""
         received = super().pipe_received(pipe, messages)

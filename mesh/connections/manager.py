@@ -340,6 +340,9 @@ class Connections(PeerDriver):
         self.open().core.sighting(sighting, self.clock())
         self.process_actions()
 
+    def has_incoming(self, uuid: UUID) -> bool:
+        return self.is_open and self.zre_io.has_incoming(uuid)
+
     def check_connection(self, record: PeerRecord) -> None:
         self.core.connector.check(record, self.clock())
         self.process_actions()

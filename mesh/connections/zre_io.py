@@ -19,7 +19,7 @@ from ..headers import HEADER_KEY
 from ..peers.actions import Action, Connect, Redial
 from ..wifi import wifi_headers
 from ..zre.core import ZreCore
-from ..zre.identity import OwnNode
+from ..zre.identity import IDENTITY_PREFIX, OwnNode
 from .addresses import OwnAddresses
 from .dialer import Dialer
 from .outgoing import OutgoingConnections
@@ -151,6 +151,10 @@ class ZreIo:
         handle = self.core.connector.established if is_up else self.core.connector.lost
         handle(uuid, self._driver.clock())
         self._driver.process_actions()
+
+    def has_incoming(self, uuid: UUID) -> bool:
+        """Whether a node has a connection to this node's mailbox."""
+        return self._listener.router.has_connection(IDENTITY_PREFIX + uuid.bytes)
 
     def _silent_for(self, uuid: UUID) -> float:
         record = self._table.records.get(uuid)

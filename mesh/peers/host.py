@@ -55,6 +55,10 @@ class MembershipHost:
     def reach(self, uuid: UUID) -> None:
         """Connect to a node that has a record."""
 
+    def has_incoming(self, uuid: UUID) -> bool:
+        """Whether a node has a connection to this node's mailbox."""
+        return False
+
     def check_connection(self, record: PeerRecord) -> None:
         """Send PING over a peer's connection, and replace that unless it is answered."""
 

@@ -221,6 +221,10 @@ class Membership(AnnouncementListener):
                 place = Place(address.host, advertisement.port, address.interface, address.index)
                 self.finder.admit(record, where, place)
             self._send_changes(record, now)
+            if record.path.is_direct and self._host.has_incoming(uuid):
+                self._host.reach(
+                    uuid
+                )  # It may not know that it was dropped, which its next call would pay for.
         self._host.flush()
         return True
 

@@ -317,13 +317,15 @@ async def test_members_that_met_without_udp_use_it_once_it_passes(world, layout,
     assert peer_of(member, seed).path.startswith("udp")
 
 
-@pytest.mark.parametrize("pause", [0, 5, 50])
+@pytest.mark.parametrize(("pause", "is_told"), [(0, True), (5, True), (50, True), (5, False)])
 @simulated
-async def test_the_first_call_to_a_peer_that_had_dropped_the_caller_works(world, pause):
+async def test_the_first_call_to_a_peer_that_had_dropped_the_caller_works(world, pause, is_told):
     mesh = await Mesh(world, "link").start(1)
     patient = await mesh.add(evasive=8, expired=26)
     await mesh.heals()
     await mesh.call_each_other()
+    if not is_told:  # A query without an echo looks like any other ping.
+        patient.node._running.connections.membership.dropped_by = lambda _uuid: None
     await asyncio.sleep(1)
     with world.cut(patient.host, mesh.members[0].host):
         await asyncio.sleep(1)
