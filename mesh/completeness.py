@@ -108,7 +108,12 @@ class Completeness:
         Args:
             is_certain: whether to name only nodes and servers that are known to exist.
         """
-        return [gap.reason for gap in self._check(self._loop.time()) if gap.is_certain or not is_certain]
+        reasons = [gap.reason for gap in self._check(self._loop.time()) if gap.is_certain or not is_certain]
+        dialing = self._connections.membership.dialing
+        # On a slow path, a connection can outlast all waits.
+        if not reasons and (late := dialing.count_connecting(self._listed_at + _MAX_ARRIVAL_TIME)):
+            reasons.append(f"{_count(late, 'announced node')} not been reached")
+        return reasons
 
     def warn_of_missing(self) -> None:
         """Log, at most once, that a result may lack the nodes or servers that have not answered."""
@@ -227,7 +232,7 @@ class Completeness:
         arrivals, limit = self._connections.arrivals, self._listed_at + _MAX_ARRIVAL_TIME
         if arrivals and not arrivals.expects_seeds and now < limit:
             yield _Gap(f"{_count(len(arrivals.expected()), 'announced node')} not been reached", limit, limit)
-        if now < (end := min(self._connected_at + _SERVICES_DELAY, self._listed_at + _MAX_WAIT)):
+        if now < (end := min(self._connected_at + _SERVICES_DELAY, limit + _SERVICES_DELAY)):
             yield _Gap("a new peer has not listed its services", end, end)
 
     def _refresh_census(self, now: float) -> None:

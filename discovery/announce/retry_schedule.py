@@ -32,6 +32,8 @@ class RetrySchedule:
         """Connect to a reported node that has stayed silent, unless the announcer is still challenging it."""
         self.find = Retries(2.0, 60.0, backoff=1.25, budget=(1.0, 5.0))
         """Query a lost node. After a partition, any one that answers shows that it has healed."""
+        self.query_lost = Retries(5.0, budget=(20.0, 20.0))
+        """Send only a datagram to a lost node whose `find` is overdue, if no hub would report its return."""
         self.find_all = Retries(1.0)
         """Query all lost nodes once no more return on the link. Until then, their announcements are cheaper."""
         self.meet = Retries(4.0, budget=(0.5, 4.0))

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 _DIAL_BACK_TIMEOUT = 2.0
 """Seconds for a dial-back by datagram, both to wait for the connection and to make it."""
 _POLL_INTERVAL = 0.3
-"""Seconds until a dial-back is considered again, after it was held back or the peer has not answered its hub."""
+"""Seconds until a dial-back is considered again, after it was held back, refused or not answered."""
 
 
 class Dialer:
@@ -256,14 +256,19 @@ class _PeerTransport(TcpTransport):
     ) -> tuple[socket.socket, tuple[bool, Hub | None]]:
         if head_start:
             await wait_event(direct_failed, head_start)
-        while not self._dialing.may_dial_back(self._uuid):  # noqa: ASYNC110 - many events end the backoff
+        failure: OSError | None = None
+        while True:
+            try:
+                if self._dialing.may_dial_back(self._uuid):
+                    sock, hub = await self._dialer.dial_back(self._uuid, self._target)
+                    # Only a dial-back is progress: the kernel accepts direct connections even for a stopped program.
+                    self._driver.arrivals.progressed(self._uuid)
+                    return sock, (False, hub)
+            except OSError as error:
+                failure = error
+                if direct_failed.is_set() or not head_start:
+                    self._driver.arrivals.resolve(self._uuid)
+            # A newcomer may register at a hub a moment later, long before the direct attempt times out.
+            if failure is not None and (direct_failed.is_set() or self._uuid in self._driver.table):
+                raise failure
             await asyncio.sleep(_POLL_INTERVAL)
-        try:
-            sock, hub = await self._dialer.dial_back(self._uuid, self._target)
-        except OSError:
-            if direct_failed.is_set() or not head_start:
-                self._driver.arrivals.resolve(self._uuid)
-            raise
-        # Only a dial-back is progress: the kernel accepts direct connections even for a stopped program.
-        self._driver.arrivals.progressed(self._uuid)
-        return sock, (False, hub)

@@ -65,7 +65,7 @@ class Dialing:
         record = self._table.records.get(uuid)
         if record is None or record.is_ready or record.hello_size or record.health.interval is not None:
             return True
-        return record.path.failure is None or self._retries.dial_back.take(uuid, self._host.clock())
+        return self._retries.dial_back.take(uuid, self._host.clock())
 
     def owner_query(self, uuid: UUID, last_direct_at: float) -> tuple[str, UUID, float] | None:
         """Return the endpoint, owner and timeout of a query if a direct connection may lead to another node."""
@@ -85,6 +85,7 @@ class Dialing:
             for record, port in ports
             if port.isdecimal() and len(port) <= len("65535") and int(port) < 1 << 16
             if not (record.is_on_tipc or "%" in record.endpoint or MAILBOX in record.path.relays)
+            if not (record.path.is_indirect and record.path.hub is not None)
         ][:_MAX_HUBS]
 
     def connected(self, uuid: UUID, target: int, relay: Relay | None, *, is_direct: bool) -> None:
@@ -121,6 +122,11 @@ class Dialing:
             if record.state is PeerState.SIGHTED and record.met_at < before
             if record.path.failure is not None or record.connection.state is ConnectionState.UP
         ]
+
+    def count_connecting(self, met_before: float) -> int:
+        """Return how many nodes that were met before a time are not peers yet, although no attempt has failed."""
+        pending = (one for one in self._table.records.values() if one.is_connected and not one.is_ready)
+        return sum(one.path.failure is None and one.met_at < met_before for one in pending)
 
     def plan_probe(self, record: PeerRecord) -> ProbePlan:
         """Return how to probe a peer now."""

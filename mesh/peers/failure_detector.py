@@ -298,7 +298,8 @@ class FailureDetector:
         """Check a member whose connection to this node's hub has ended, unless another one will break, too."""
         if record in self.ring.hub_clients and not record.is_connected:
             record.silence.has_hung_up, record.silence.broken_at = True, now
-            record.health.silent_since = now  # That other members heard it earlier is no evidence.
+            if not record.is_evasive:  # Otherwise `expired=` would start to count again.
+                record.health.silent_since = now  # That other members heard it earlier is no evidence.
             self.reported(record.uuid, "hub", Suspicion.UNREACHABLE, now)
 
     def not_at_hub(self, record: PeerRecord) -> None:
@@ -625,7 +626,8 @@ class FailureDetector:
         record.silence.is_check_brief = False
         # While the hub is asked instead, the probe stays due. The peer may get a connection or a direct path.
         record.silence.probe_at = -inf if record.is_left_to_hub else inf
-        self._pinger.probe(record)
+        # The hub's report does not overrule `expired=`, but a closed port does.
+        self._pinger.probe(record, needs_port=bool(self._timings.min_expired) and not record.path.is_indirect)
 
     def _advance_fixed(self, record: PeerRecord, now: float) -> None:
         ping_at, evasive_at, expires_at = fixed_times(record, self._timings)

@@ -77,6 +77,7 @@ class Finder:
         self._attempts = {
             self.retries.find_all: self._find_all,
             self.retries.find: self._find,
+            self.retries.query_lost: self._query_lost,
             self.retries.meet: self._query_through_hub,
             self.retries.check_port: self._retry_port,
             self.retries.query_udp: self._query_udp,
@@ -423,6 +424,8 @@ class Finder:
             return "when it announces itself, or another lost node returns"
         path.set_failure(ConnectionRefusedError() if is_dead else None)
         self.retries.find.add(record.uuid, now)
+        if not (is_dead or path.is_indirect):
+            self.retries.query_lost.add(record.uuid, now)
         return f"in {self.retries.find.first:.0f} s"
 
     def closed(self, uuid: UUID) -> None:
@@ -473,14 +476,21 @@ class Finder:
         for sighting in elsewhere:
             self._seek(sighting, now, is_retry=True)
 
+    def _query_lost(self, uuid: UUID, _number: int, now: float) -> None:
+        """Keep nodes that are gone for good from delaying the attempts for one that returns."""
+        path, place = self._table.paths.get(uuid), self.reported_place(uuid)
+        if path is None or place is None or uuid not in self.retries.find:
+            self.retries.query_lost.cancel(uuid)
+        elif not (self._has_hub or self.retries.find.is_waiting(uuid, now)):
+            self._announcer.beacon_heard(uuid, place, now, path.sightings[0].public_key)
+
     # -- time
 
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`; infinite for never."""
-        find_all, find, meet, port, udp = self._attempts  # No loop: this runs for every message.
-        return min(
-            find_all.wake_at, find.wake_at, meet.wake_at, port.wake_at, udp.wake_at, self._referrals_due
-        )
+        find_all, find, lost, meet, port, udp = self._attempts  # No loop: this runs for every message.
+        due = min(find_all.wake_at, find.wake_at, lost.wake_at, meet.wake_at, port.wake_at, udp.wake_at)
+        return min(due, self._referrals_due)
 
     def handle_timeout(self, now: float) -> None:
         """Make the attempts that are due. An error in one does not stop the others."""

@@ -220,6 +220,8 @@ class Membership(AnnouncementListener):
             if is_pending and not record.is_ready:
                 place = Place(address.host, advertisement.port, address.interface, address.index)
                 self.finder.admit(record, where, place)
+            elif hub is None and record.connection.state is ConnectionState.CONNECTING:
+                self.finder.look_elsewhere(record, now)  # Its HELLO may be older than its address.
             self._send_changes(record, now)
             if record.path.is_direct and self._host.has_incoming(uuid):
                 self._host.reach(

@@ -55,9 +55,9 @@ class Pinger:
         retry_at = self._schedule.retry_at(now, delay) if record.silence.pings > 1 else now + delay
         return min(max(due, retry_at), record.silence.deadline)
 
-    def probe(self, record: PeerRecord) -> None:
+    def probe(self, record: PeerRecord, *, needs_port: bool) -> None:
         """Probe a peer's port; if it is suspect, also probe it indirectly."""
-        if record.is_left_to_hub:
+        if record.is_left_to_hub and not needs_port:
             return  # The hub is asked with each ping instead.
         if not record.is_on_tipc:
             self._actions.append(Probe(record.uuid, record.endpoint, probe_timeout(self._schedule, record)))

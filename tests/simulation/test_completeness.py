@@ -6,7 +6,9 @@ import random
 import pytest
 
 import covey
+from covey.mesh.config import MEDIA
 from tests.simulation import simulated
+from tests.simulation.meshes import Mesh
 from tests.simulation.test_examples import names
 
 SECRETS = pytest.mark.parametrize("secret", [None, covey.Secret.generate()], ids=["open", "secret"])
@@ -181,3 +183,29 @@ async def test_a_node_that_is_its_own_seed_has_nothing_to_wait_for(world):
     seed = await world.host("seed", world.backbone).start_node(seeds="seed")
     await seed.run(discovery(seed).wait_complete(3))
     assert await ask(seed, lambda found: found.is_complete)
+
+
+@simulated
+async def test_a_newcomer_behind_a_gateway_waits_for_no_connect_timeout(world):
+    mesh = Mesh(world, "sites")
+    await mesh.start_seed(mesh.seed_hosts[0])
+    for _ in range(2):
+        await mesh.add(gossip_connect=(), seeds="seed0")
+    await asyncio.sleep(15)
+    new = await mesh.add(gossip_connect=(), discover=MEDIA)
+    assert await settle(world, new) < 2
+    assert len(names(new)) == 3
+
+
+@pytest.mark.parametrize(("layout", "rtt"), [("nat", 0.2), ("nat", 0.4), ("routed", 0.6)])
+@simulated
+async def test_find_on_a_slow_path_is_complete_or_warns(world, caplog, layout, rtt):
+    mesh = await Mesh(world, layout).start(1)
+    [member] = mesh.members
+    await member.enter(member.call(member.node.offer, "web", 8080))
+    for number in range(60):  # They do not fit an announcement, so it enters by a connection.
+        await member.enter(member.node.serve(f"a-long-rpc-service-name-{number}", lambda call: 1))
+    world.delay(rtt / 2, lambda *_: True)
+    await asyncio.sleep(10)
+    new = await mesh.add()
+    assert await new.run(new.node.find("web", unhealthy=True)) or "may be missing" in caplog.text

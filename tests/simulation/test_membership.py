@@ -242,6 +242,36 @@ async def test_two_lans_with_one_gateway_each_outlast_a_restart(world, restarted
     assert restarted == "gateway" or not mesh.exits_among_members()
 
 
+@simulated
+async def test_vanished_members_do_not_delay_healing_without_a_seed(world):
+    mesh = await Mesh(world, "routed").start(26)
+    first, second, *others = mesh.members
+    for process in (*mesh.seeds, *others):
+        process.host.unplug()
+        process.kill()
+    await asyncio.sleep(100)
+    for _ in range(4):
+        with world.cut(first.host, second.host):
+            await asyncio.sleep(15 + 9 * world.random.random())
+        await mesh.heals()
+
+
+@simulated
+async def test_a_member_is_reached_although_its_hello_names_an_old_address(world):
+    mesh = await Mesh(world, "link", relay=False).start(1)
+    patient = await mesh.add(evasive=8, expired=26)
+    await mesh.heals()
+    with world.cut(patient.host, mesh.members[0].host):
+        await patient.run(patient.node.whisper(mesh.members[0].node.uuid, b""))
+        await asyncio.sleep(1)
+        patient.host.interface.change_address()
+        await asyncio.sleep(5)
+    with world.cut(patient.host, mesh.members[0].host, protocol=UDP):
+        await until(lambda: mesh.members[0].node._running.connections.table.records, interval=0.1, timeout=15)
+    await mesh.heals(within=4)
+    await mesh.call_each_other()
+
+
 @pytest.mark.parametrize("is_killed", [False, True], ids=["stopped", "killed"])
 @simulated
 async def test_members_meet_through_the_other_seed_if_one_fails_with_their_queries(world, is_killed):
@@ -713,6 +743,24 @@ async def test_a_killed_peer_exits_at_once_whatever_the_timeouts(world):
     mesh = await Mesh(world, "link", evasive=60, expired=120).start(2)
     mesh.members[0].kill()
     await mesh.loses(mesh.members[0], 2.0)
+
+
+@simulated
+async def test_a_killed_public_peer_exits_at_once_behind_nat_whatever_the_timeouts(world):
+    mesh = await Mesh(world, "nat", evasive=10, expired=40).start(1)
+    public = await mesh.add(world.host("public", world.backbone))
+    await asyncio.sleep(20)
+    public.kill()
+    await mesh.loses(public, 2.5)
+
+
+@simulated
+async def test_a_seed_keeps_to_explicit_timeouts_for_a_member_behind_nat(world):
+    mesh = await Mesh(world, "nat", evasive=10, expired=30).start(1)
+    mesh.members[0].host.unplug()
+    await asyncio.sleep(12)
+    assert "seed0" in [report.observer for report in mesh.suspicions]
+    await mesh.loses(mesh.members[0], 20, mesh.seeds)
 
 
 @simulated
