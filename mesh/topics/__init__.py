@@ -15,8 +15,8 @@ Session
     a *cursor*: a state, and a *position*, the timestamp up to which it has that publisher's messages.
 
 Catch-up
-    On SUBSCRIBE, the publisher sends frames addressed to that subscription alone: kept values (KEPT), then messages
-    from its *replay buffer* that are newer than the position (RECENT), then last words (WILL). CURRENT ends the
+    On SUBSCRIBE, the publisher sends its last words (WILL), and frames addressed to that subscription alone: kept
+    values (KEPT), then messages from its *replay buffer* that are newer than the position (RECENT). CURRENT ends the
     catch-up. A node with a keeper continues with stored values (STORED) and ends them with COMPLETE.
 
 Live delivery
@@ -44,6 +44,6 @@ Flow control
     subscriber                                 publisher
     MARK, HELLO, SUBSCRIBE ..., MARK    --->
                                         <---   CLOCK, [SINCE ...]
-                                        <---   TOTALS, KEPT ..., RECENT ..., WILL ..., CURRENT    for each subscription
+                                        <---   TOTALS, WILL ..., KEPT ..., RECENT ..., CURRENT    for each subscription
                                         <---   MARK, MESSAGE, BLOCK, ...
 """

@@ -1,4 +1,4 @@
-"""The last words of a program that leaves do not replace the value of its successor, however late they arrive."""
+"""Last words follow their publisher's values, but do not replace those of a successor, however late they arrive."""
 
 import asyncio
 
@@ -23,7 +23,7 @@ async def watch(host, **options):
 
     async def read():
         async for message in watcher.node.subscribe("", **options):
-            values[message.topic].append(message.value)
+            values.get(message.topic, []).append(message.value)
 
     watcher.run(read())
     await asyncio.sleep(3)
@@ -76,3 +76,20 @@ async def test_only_last_words_are_discarded_and_only_for_a_kept_value(world):
     await asyncio.sleep(20)
     assert values["status"].count("offline") == 1
     assert values["alarms"] == ["newer", "first has ended"]
+
+
+@pytest.mark.parametrize("returns", [False, True], ids=["killed", "cut off"])
+@simulated
+async def test_last_words_follow_a_catch_up_that_their_publisher_does_not_finish(world, returns):
+    lan = world.link(bandwidth=100_000)
+    robot = await start_robot(world.host("robot", lan), "online")
+    for number in range(10):
+        await robot.run(robot.node.publish(f"tiles/{number}", bytes(100_000), keep=True))
+    watcher, values = await watch(world.host("watcher", lan))
+    if not returns:
+        robot.kill()
+    with world.cut(robot.host, watcher.host):
+        await asyncio.sleep(10)
+        assert values["status"] == ["online", "offline"]
+    await asyncio.sleep(30)
+    assert values["status"] == ["online", "offline", *["online"] * returns]

@@ -71,8 +71,8 @@ OLD_BUGS = {
     # A subscription that rejoins without a checkpoint lacks the kept values that undo last words.
     "daac907a": (
         "covey.mesh.topics.subscribing.requests:Requests.subscribe",
-        "state is not State.REJOINING and not was_conflated",
-        "not can_resume or (state is not State.REJOINING and not was_conflated)",
+        "not cursor.needs_kept and not was_conflated",
+        "not can_resume or (not cursor.needs_kept and not was_conflated)",
     ),
 }
 
