@@ -93,3 +93,37 @@ async def test_last_words_follow_a_catch_up_that_their_publisher_does_not_finish
         assert values["status"] == ["online", "offline"]
     await asyncio.sleep(30)
     assert values["status"] == ["online", "offline", *["online"] * returns]
+
+
+@pytest.mark.parametrize("is_catching_up", [False, True], ids=["stopped", "catching up"])
+@simulated
+async def test_last_words_follow_what_the_kernel_of_a_killed_publisher_still_sends(world, is_catching_up):
+    lan, topics, values = world.link(bandwidth=100_000), [f"status/{number}" for number in range(40)], {}
+    robot, watcher = [await world.host(name, lan).start_node() for name in ("robot", "watcher")]
+
+    async def publish():
+        for topic in topics:
+            await robot.node.publish(topic, "online", keep=True)
+            await robot.node.publish(f"{topic}/picture", bytes(20_000), keep=True)
+
+    async def read():
+        async for message in watcher.node.subscribe(""):
+            values.setdefault(message.topic, []).append(message.value)
+
+    for topic in topics:
+        await robot.run(robot.node.last_words(topic, "offline"))
+    if is_catching_up:
+        await robot.run(publish())
+    watcher.run(read())
+    await asyncio.sleep(1)
+    if not is_catching_up:
+        robot.run(publish())
+        await asyncio.sleep(1)
+        watcher.stop()
+        await asyncio.sleep(2)
+    robot.kill()
+    if not is_catching_up:
+        await asyncio.sleep(5)
+        watcher.resume()
+    await asyncio.sleep(30)
+    assert {tuple(values[topic]) for topic in topics} - {("offline",)} == {("online", "offline")}

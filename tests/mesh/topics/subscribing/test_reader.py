@@ -306,7 +306,7 @@ async def test_last_words_are_delivered_when_a_peer_dies_and_not_when_it_leaves(
         await publisher.wait_for_subscribers("state/a", 1)
         await reader.wait_complete(states)
         reader.peer_exited(PEER.uuid, has_died=True)
-        assert [(message.topic, message.value) for message in states.take_all()] == [("state/a", "offline")]
+        assert [(one.topic, one.value) for one in await states.next_many()] == [("state/a", "offline")]
 
 
 async def test_a_peer_with_oversized_last_words_is_refused(

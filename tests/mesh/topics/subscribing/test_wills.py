@@ -108,7 +108,7 @@ async def test_last_words_can_be_withdrawn_while_the_kept_value_stays(
         publisher.notices.withdraw_will("state")
         publisher.publish("end", b"")
         await anext(heard)
-        reader.peer_exited(FORMER.uuid, has_died=True)
+        reader.peer_exited(FORMER.uuid, at_once=True, has_died=True)
         assert [(message.topic, message.data) for message in heard.take_all()] == [("other", b"offline")]
         assert not forgotten
     assert [data for _, data, _, _ in publisher.table.kept(TopicPattern("state"))] == [b"online"]
