@@ -607,6 +607,8 @@ class FailureDetector:
             silence.report_stall_at = inf
             self._reporter.tell_everyone(record.uuid, Suspicion.STALLED)
         self.plan(record, min(self._ping(record, now), silence.report_stall_at))
+        if self._timings.min_expired and (due := self._kept_until(record)) > now:
+            self._plan_by(record, due)
         if record.is_left_to_hub and silence.reporters and (due := self._verified_at(record)) > now:
             self._plan_by(record, due)  # No probe will end then, and pings through a hub are far apart.
 

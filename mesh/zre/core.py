@@ -38,6 +38,7 @@ from ..events import Shout, Whisper
 from ..headers import HEADER_KEY, HEADER_MESH
 from ..peer import Peer, Timings
 from ..peers.actions import Action, Evidence, Introduce, SendIndirectProbe, SendPing
+from ..peers.ping_schedule import has_fixed_times
 from ..peers.record import ConnectionState, OwnGroups, PeerRecord
 from ..peers.session import FIRST_SEQUENCE, PeerSession
 from ..peers.table import PeerTable
@@ -146,7 +147,9 @@ class ZreCore:
             if sighting.via != "beacon" and is_unanswered and record.connection.state is ConnectionState.UP:
                 record = self._greet_again(record, record.met_at, now)  # `Node.unreached` keeps listing it.
             self.connector.add_endpoint(record, endpoint)
-            self.table.detector.sighted(record, endpoint, now, sighting.interval)
+            # A server may repeat the tuple of a dead peer. Only plain ZRE nodes have no better sign of life.
+            if sighting.via == "beacon" or sighting.interval is not None or has_fixed_times(record):
+                self.table.detector.sighted(record, endpoint, now, sighting.interval)
             self.connector.wake_for(record)
 
     def _greet_again(self, record: PeerRecord, met_at: float, now: float) -> PeerRecord:

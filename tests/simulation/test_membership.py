@@ -7,6 +7,7 @@ import time
 import pytest
 
 import covey
+from covey.discovery.sighting import Sighting
 from covey.mesh.config import MEDIA
 from tests.simulation import TCP, UDP, Packet, simulated
 from tests.simulation.meshes import LAYOUTS, Mesh, peer_of
@@ -659,6 +660,19 @@ async def test_a_killed_peer_exits_although_another_node_takes_its_port(world, l
     await mesh.loses(victim, 3.0, [observer])
     if heir == "same mesh":
         await mesh.call_each_other()
+
+
+@simulated
+async def test_a_tuple_that_is_repeated_does_not_revive_a_vanished_peer(world):
+    mesh = await Mesh(world, "routed").start(2)
+    observer, victim = mesh.members
+    await mesh.call_each_other()
+    sighting = Sighting(victim.node.uuid, "gossip", peer_of(observer, victim).endpoint)
+    victim.host.unplug()
+    for _ in range(4):
+        await asyncio.sleep(1)
+        observer.call(observer.node._running.sighted, sighting)
+    await mesh.loses(victim, 0)
 
 
 @pytest.mark.parametrize("is_replaced", [False, True], ids=["stopped", "replaced"])
