@@ -83,7 +83,6 @@ class Member:
 
     Attributes:
         id: identifies this membership in frames.
-        knows_digests: whether it understands the digest keys of `sealing`.
         has_joined, is_reached: whether it has answered the offer, and reported a probe.
         first_frame: the number of its first frame; None until it is admitted.
         is_started: whether it has been sent the number of the datagram in which that frame begins.
@@ -95,8 +94,8 @@ class Member:
         failure: set when it must leave the feed.
     """
 
-    def __init__(self, member_id: int, *, knows_digests: bool = True) -> None:
-        self.id, self.knows_digests = member_id, knows_digests
+    def __init__(self, member_id: int) -> None:
+        self.id = member_id
         self.has_joined = self.is_reached = self.is_started = self.is_congested = self.was_full = False
         self.first_frame: int | None = None
         self.received = self.heard = self.after = self.window = 0

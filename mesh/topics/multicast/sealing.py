@@ -8,10 +8,10 @@
 All members have the shared key, so any of them could forge the tag. The proof authenticates the publisher. In a small
 feed it is a list of 8-byte MACs, each under a key that only one member has. That is a hundred times faster to check
 than a signature. Short MACs suffice because a member leaves the feed, and discards the key, on the first invalid MAC.
-In a larger feed the list would outweigh small messages, so the proof is an Ed25519 signature.
+In a larger feed the list would outweigh small messages, so the proof is an Ed25519 signature unless its records are
+large. A signature needs a digest, which without SHA instructions costs each member several times as much as decrypting.
 
-A MAC of a large record costs the publisher as much as encrypting a copy. If the keys have the optional part, such a
-record has MACs of its digest instead, which also spare the members of a larger feed the signature.
+The optional part of the keys comes only from earlier publishers, whose large records have MACs of their digest.
 """
 
 from __future__ import annotations
@@ -27,21 +27,20 @@ from covey.security.noise.ciphers import Aead, aead_by_code, fast_cipher, suite_
 from covey.security.trust.signing import SIGNATURE_SIZE, Signer, is_signed
 
 MAX_MACS: Final = 16
-"""Maximum number of members for which per-member MACs are used."""
-_DIGEST_MEMBERS: Final = range(6, 65)
-"""The sizes of feeds that use MACs of digests. Fewer MACs are cheaper than a digest, and more take too many bytes."""
+"""Maximum number of members that get MACs whatever the size of the records."""
+MAX_MACS_IF_LARGE: Final = 64
+"""The same for large records. More MACs would limit the rate at which the publisher can send."""
+_MAC_SHARE_TO_START, _MAC_SHARE_TO_STOP = 0.05, 0.1
+"""The part of an average record that the MACs of a larger feed may take. Two limits keep changes of keys rare."""
+_AVERAGED_RECORDS: Final = 128
 LARGE_RECORD: Final = 16 << 10
-"""The bytes of ciphertext and tag from which they do so."""
+"""The bytes of ciphertext and tag from which digest keys apply."""
 _TAG_SIZE, _MAC_SIZE, _KEY_SIZE = 16, 8, 32
 _KEYS, _DIGEST_KEYS = Struct("!BBB32s32s"), Struct("!BB32s")
 _NONCE = Struct("!IQ")
 _RECORD, _HEARTBEAT = 0, 1
 """The first field of a nonce, which keeps the two kinds apart."""
 _PURPOSE: Final = "feed record"
-
-
-def _macs(keys: list[Aead], nonce: bytes, data: bytes) -> bytes:
-    return b"".join([key.encrypt(nonce, b"", data)[:_MAC_SIZE] for key in keys])
 
 
 def _has_mac(key: Aead, slot: int, nonce: bytes, data: bytes | memoryview, proof: bytes) -> bool:
@@ -59,39 +58,42 @@ class Sealer:
     def __init__(self, random_bytes: Callable[[int], bytes]) -> None:
         self._random_bytes = random_bytes
         self._cipher = suite_by_names(fast_cipher(), "SHA256").cipher
-        self.overhead = 0
+        self.overhead = self._members = 0
+        self._record_size = 0.0
+        """A moving average."""
+        self._signer: Signer | None = None
 
-    def rotate(self, members: int, *, allows_digests: bool = False) -> list[bytes]:
-        """Start an epoch with new keys, and return each member's. With `allows_digests`, all know digest keys."""
-        shared = self._random_bytes(_KEY_SIZE)
+    @property
+    def wants_rotation(self) -> bool:
+        """Whether the other kind of proof would suit the recent records better."""
+        return self._prefers_macs != (self._signer is None)
+
+    @property
+    def _prefers_macs(self) -> bool:
+        if not MAX_MACS < self._members <= MAX_MACS_IF_LARGE:
+            return self._members <= MAX_MACS
+        share = _MAC_SHARE_TO_STOP if self._signer is None else _MAC_SHARE_TO_START
+        return _MAC_SIZE * self._members <= share * self._record_size
+
+    def rotate(self, members: int) -> list[bytes]:
+        """Start an epoch with new keys, and return each member's."""
+        self._members, shared = members, self._random_bytes(_KEY_SIZE)
         self._aead = self._cipher.aead(shared)
-        own = self._new_keys(members if members <= MAX_MACS else 0)
-        for_digests = self._new_keys(members if allows_digests and members in _DIGEST_MEMBERS else 0)
+        own = [self._random_bytes(_KEY_SIZE) for _ in range(members if self._prefers_macs else 0)]
         self._mac_keys = [*map(self._cipher.aead, own)]
-        self._digest_keys = [*map(self._cipher.aead, for_digests)]
-        self._signer = None if own else Signer(self._random_bytes(_KEY_SIZE))
-        self.overhead = _TAG_SIZE + (_MAC_SIZE * len(own or for_digests) or SIGNATURE_SIZE)
+        self._signer = None if self._prefers_macs else Signer(self._random_bytes(_KEY_SIZE))
+        self.overhead = _TAG_SIZE + (_MAC_SIZE * len(own) or SIGNATURE_SIZE)
         head = self._cipher.code, len(own)
         if self._signer is None:
-            keys = [_KEYS.pack(*head, slot, shared, key) for slot, key in enumerate(own)]
-        else:
-            keys = [_KEYS.pack(*head, 0, shared, self._signer.public_bytes)] * members
-        for slot, key in enumerate(for_digests):
-            keys[slot] += _DIGEST_KEYS.pack(members, slot, key)
-        return keys
-
-    def _new_keys(self, count: int) -> list[bytes]:
-        return [self._random_bytes(_KEY_SIZE) for _ in range(count)]
+            return [_KEYS.pack(*head, slot, shared, key) for slot, key in enumerate(own)]
+        return [_KEYS.pack(*head, 0, shared, self._signer.public_bytes)] * members
 
     def seal(self, number: int, content: bytes, prefix: bytes = b"") -> bytes:
         """Seal the content of the record whose first datagram has this number, and put a plain prefix before it."""
+        self._record_size += (len(content) - self._record_size) / _AVERAGED_RECORDS
         nonce = _NONCE.pack(_RECORD, number)
         sealed = self._aead.encrypt(nonce, content, None)
-        if self._digest_keys and len(sealed) >= LARGE_RECORD:
-            proof = _macs(self._digest_keys, nonce, sha256(sealed).digest())
-        else:
-            proof = self._prove(nonce, sealed)
-        return b"".join((prefix, sealed, proof))
+        return b"".join((prefix, sealed, self._prove(nonce, sealed)))
 
     def prove_count(self, published: int) -> bytes:
         """Return the proof for the message count in a heartbeat."""
@@ -99,7 +101,7 @@ class Sealer:
 
     def _prove(self, nonce: bytes, data: bytes) -> bytes:
         if self._signer is None:
-            return _macs(self._mac_keys, nonce, data)
+            return b"".join([key.encrypt(nonce, b"", data)[:_MAC_SIZE] for key in self._mac_keys])
         return self._signer.sign(_PURPOSE, nonce + sha256(data).digest())
 
 

@@ -389,10 +389,7 @@ class FeedSender:
         self._epoch = ((int.from_bytes(self._epoch) + 1) & 0xFFFF).to_bytes(EPOCH_SIZE)
         self._key_end, self._key_ticks = self._next + _KEY_DATAGRAMS, self._ticks + _KEY_TICKS
         head = wire.KEY.pack(Kind.KEY, self._epoch, self._next, self.queue.completed)
-        keys = [b""] * len(started)
-        if self._sealer is not None:
-            allows_digests = all(member.knows_digests for member in started)
-            keys = self._sealer.rotate(len(started), allows_digests=allows_digests)
+        keys = [b""] * len(started) if self._sealer is None else self._sealer.rotate(len(started))
         for member, member_keys in zip(started, keys, strict=True):
             self._send_urgent(member, head + member_keys)
         self._release()
@@ -404,6 +401,8 @@ class FeedSender:
         parts, entries = queue.take(room, self._newcomer_frame)
         content = b"".join((RECORD.pack(queue.completed, queue.published - queue.completed), *parts))
         record = self._epoch + content if sealer is None else sealer.seal(first, content, self._epoch)
+        if sealer is not None and sealer.wants_rotation:
+            self._key_end = 0
         self._next, self._announced_messages = first + -(-len(record) // piece), queue.published
         flags = LAST
         if (taken < self._ask_until and entries) or self._is_request_due(entries):

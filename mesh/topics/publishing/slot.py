@@ -34,14 +34,10 @@ def can_be_offered(subscriber: TopicSubscriber) -> bool:
     return subscriber.pipe.outbox.count(bytes((Kind.STOP,))) <= 1
 
 
-def _version_of(pipe: Pipe | None) -> bytes:
-    properties = None if pipe is None else pipe.properties
-    return b"1" if properties is None else properties.metadata.get(MULTICAST_PROPERTY, b"1")
-
-
 def can_move(pipe: Pipe | None) -> bool:
     """Return whether the subscriber on a connection understands MOVE."""
-    return _version_of(pipe) != b"1"
+    properties = None if pipe is None else pipe.properties
+    return properties is not None and properties.metadata.get(MULTICAST_PROPERTY, b"1") != b"1"
 
 
 class Feed(Protocol):
@@ -69,7 +65,7 @@ class FeedSlot:
 
     def __init__(self, feed: Feed, subscriber: TopicSubscriber, pipe: Pipe, member_id: int) -> None:
         self.feed, self.subscriber, self.pipe = feed, subscriber, pipe
-        self.member = Member(member_id, knows_digests=_version_of(pipe) not in (b"1", b"2"))
+        self.member = Member(member_id)
         self.is_connected = True
         self.published_before = 0
         """The number of messages that the feed had carried when the subscriber was admitted."""

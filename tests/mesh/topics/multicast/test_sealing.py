@@ -7,7 +7,8 @@ from hashlib import sha256
 
 import pytest
 
-from covey.mesh.topics.multicast.sealing import LARGE_RECORD, MAX_MACS, Opener, Sealer
+from covey.mesh.topics.multicast import sealing
+from covey.mesh.topics.multicast.sealing import LARGE_RECORD, MAX_MACS, MAX_MACS_IF_LARGE, Opener, Sealer
 from covey.security.noise.ciphers import aead_by_code
 from tests.mesh.topics.multicast.simulation import Simulation
 
@@ -49,26 +50,36 @@ def test_a_member_cannot_forge_the_count_in_a_heartbeat(members):
         assert not opener.is_count_proven(99, attempt)
 
 
-@pytest.mark.parametrize("members", [2, 6, MAX_MACS, MAX_MACS + 1, 64, 65])
-def test_records_of_all_sizes_open_where_digests_are_allowed(members):
-    sealer = Sealer(os.urandom)
-    opener = Opener(sealer.rotate(members, allows_digests=True)[-1])
-    for size in (1, LARGE_RECORD - 17, LARGE_RECORD - 16, 60_000):
-        record = sealer.seal(5, bytes(size))
-        assert len(record) <= size + sealer.overhead
-        assert (opener.open(5, record), opener.open(6, record)) == (bytes(size), None)
+@pytest.mark.parametrize("members", [6, MAX_MACS, MAX_MACS + 1, MAX_MACS_IF_LARGE])
+def test_a_stream_of_large_messages_needs_no_digests(members, monkeypatch):
+    feed = Simulation(members).start()
+    feed.stream(1, 1_600_000)
+    feed.finish()
+    monkeypatch.delattr(sealing, "sha256")
+    feed.stream(1, 100_000)
+    feed.finish()
 
 
-@pytest.mark.parametrize("members", [6, 64])
-def test_a_member_cannot_forge_a_large_record_with_its_digest_key(members):
-    sealer = Sealer(os.urandom)
-    forger, *others = sealer.rotate(members, allows_digests=True)
-    genuine, nonce = sealer.seal(5, bytes(LARGE_RECORD)), (5).to_bytes(12)
-    sealed = aead_by_code(forger[0], forger[3:35]).encrypt(nonce, b"x" * LARGE_RECORD, None)
-    own = aead_by_code(forger[0], forger[-32:]).encrypt(nonce, b"", sha256(sealed).digest())[:8] * members
-    assert Opener(forger).open(5, sealed + own)
-    for attempt in (genuine[len(sealed) :], own):
-        assert {Opener(keys).open(5, sealed + attempt) for keys in others} == {None}
+def test_a_large_feed_has_macs_only_while_they_take_few_of_its_bytes():
+    sealer, rotations = Sealer(os.urandom), []
+    opener = Opener(sealer.rotate(40)[-1])
+    for number, size in enumerate([1000] * 300 + [64_000] * 16 + [1000, 9000] * 100 + [1000] * 300):
+        assert opener.open(number, sealer.seal(number, bytes(size))) == bytes(size)
+        if sealer.wants_rotation:
+            opener = Opener(sealer.rotate(40)[-1])
+            rotations.append((size, sealer.overhead))
+    assert rotations == [(64_000, 16 + 40 * 8), (1000, 16 + 64)]
+
+
+def test_a_member_opens_the_large_records_of_a_publisher_with_digest_keys():
+    sealer, digest_key, nonce = Sealer(os.urandom), os.urandom(32), (5).to_bytes(12)
+    keys = sealer.rotate(6)[0]
+    opener = Opener(keys + bytes((6, 5)) + digest_key)
+    assert opener.open(5, sealer.seal(5, bytes(LARGE_RECORD - 17))) == bytes(LARGE_RECORD - 17)
+    sealed = aead_by_code(keys[0], keys[3:35]).encrypt(nonce, bytes(LARGE_RECORD - 16), None)
+    mac = aead_by_code(keys[0], digest_key).encrypt(nonce, b"", sha256(sealed).digest())[:8]
+    assert opener.open(5, sealed + bytes(40) + mac) == bytes(LARGE_RECORD - 16)
+    assert opener.open(5, sealed + mac + bytes(40)) is None
 
 
 def test_datagrams_contain_no_clear_text():

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import AsyncExitStack
-from unittest.mock import Mock
 from uuid import UUID, uuid4
 
 import pytest
 
 from covey.mesh.peer import Peer
 from covey.mesh.topics.host import AccessPolicy, TopicHost
-from covey.mesh.topics.multicast import sealing
 from covey.mesh.topics.multicast.sender import FeedSender
 from covey.mesh.topics.multicast.wire import Report, Status
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.subscribing.reader import TopicReader
 from covey.mesh.topics.subscription import Subscription
-from covey.mesh.topics.wire import MULTICAST_PROPERTY, NODE_PROPERTY, published_in
+from covey.mesh.topics.wire import NODE_PROPERTY, published_in
 from covey.security.trust.patterns import Patterns
 from tests.mesh.topics.multicast.loopback import multicast_on_loopback
 from tests.waiting import until
@@ -121,20 +119,6 @@ async def test_a_topic_enters_a_feed_only_while_all_members_may_read_it(link):
     assert await read(trusted, 4) == sent
     assert await read(narrowed, 2) == sent[1::2]
     assert (b"t/secret", 2) not in link.multicast
-
-
-@pytest.mark.parametrize(("version", "key_size"), [(b"1", 67), (b"2", 67), (b"3", 101)])
-async def test_a_feed_has_digest_keys_only_if_all_members_know_them(link, monkeypatch, version, key_size):
-    opener = Mock(wraps=sealing.Opener)
-    monkeypatch.setattr(sealing, "Opener", opener)
-    subscriptions = [(await link.subscribe("t"))[1] for _ in range(6)]
-    next(iter(link.publisher.table.subscribers)).properties.metadata[MULTICAST_PROPERTY] = version
-    await link.publish_until("t", 6)
-    link.publisher.publish("t", bytes(100_000))
-    for subscription in subscriptions:
-        assert await read(subscription, 1) == [("t", bytes(100_000))]
-    assert max(len(call.args[0]) for call in opener.call_args_list) == key_size
-    assert link.count("t") == 6
 
 
 async def test_drops_from_a_full_feed_are_counted_at_both_ends(link, monkeypatch):
