@@ -24,6 +24,7 @@ from bisect import bisect_left
 from dataclasses import dataclass, field, replace
 from math import ceil, inf
 from operator import attrgetter, methodcaller
+from unittest.mock import patch
 
 import covey
 from tests.simulation import World
@@ -248,9 +249,19 @@ def _overload(scenario, max_bytes):
 def run(scenario, *, multicast):
     """Run a scenario until everything is delivered."""
     world = World(scenario.seed)
-    result = world.run(_Play(scenario, multicast).run, time_limit=600)
+    with patch("covey.transports.multicast.stripes.select_stripes", _select_stripes):
+        result = world.run(_Play(scenario, multicast).run, time_limit=600)
     assert not world.errors, world.errors
     return result
+
+
+def _select_stripes(sock, offset, stripe, count, index):
+    """Imitate the socket filter, which the simulated kernel lacks."""
+    accepts = sock.accepts
+    sock.accepts = lambda packet, interface: (
+        int.from_bytes(packet.data[offset : offset + 4]) // stripe % count == index
+        and accepts(packet, interface)
+    )
 
 
 class _Play:

@@ -2,9 +2,11 @@
 
 import asyncio
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
+from covey.mesh.topics.multicast.wire import Report
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.security import SharedSecret
 from tests.simulation.fan_out import MBIT, Scenario, Stream, Subscriber, camera, compare, generate, run
@@ -99,6 +101,15 @@ def test_no_frame_waits_for_a_publisher_that_computes_for_a_second(size, log):
 
 def test_a_burst_is_sent_once_and_completely():
     assert check([Stream(size=65_536, count=1, burst=40)], [FAST] * 4, uplink=20).copies < 1.2
+
+
+def test_a_megabyte_needs_about_one_report_with_small_socket_buffers(monkeypatch):
+    decode = Mock(wraps=Report.decode)
+    monkeypatch.setattr(Report, "decode", decode)
+    tested = run(Scenario((Stream(size=1_000_000, interval=0.1, count=12),), (FAST,) * 4, 1000), multicast=True)
+    assert tested.members == 4
+    assert tested.copies < 1.3
+    assert decode.call_count < 4 * 30  # With one socket, each member sends about 50.
 
 
 def test_a_feed_lasts_until_its_queue_is_empty():

@@ -164,7 +164,11 @@ class DatagramReceiver:
             self._watcher.remove_reader(sock.fileno())
             self._watcher.remove_writer(sock.fileno())
             sock.close()
-        self.sockets = sockets
+        self.sockets = []
+        self._add(sockets)
+
+    def _add(self, sockets: list[socket.socket]) -> None:
+        self.sockets = [*self.sockets, *sockets]
         for sock in sockets:
             if sock.type == socket.SOCK_DGRAM:
                 enable_runs(sock)

@@ -147,15 +147,17 @@ class GroupReceiver(DatagramReceiver):
         super().close()
 
     def _open(self, interface: Interface, undo: ExitStack) -> list[socket.socket]:
-        endpoint, sockets = self._endpoint, []
-        for group in self.groups:
-            sock = open_group_socket(
-                endpoint.text, interface, group, endpoint.address.port, self._options, raw=endpoint.raw
-            )
-            sockets.append(undo.enter_context(sock))
-            if self._prepare is not None:
-                self._prepare(sock)
-        return sockets
+        return [self._open_socket(interface, group, undo) for group in self.groups]
+
+    def _open_socket(self, interface: Interface, group: str, undo: ExitStack) -> socket.socket:
+        endpoint = self._endpoint
+        sock = open_group_socket(
+            endpoint.text, interface, group, endpoint.address.port, self._options, raw=endpoint.raw
+        )
+        undo.enter_context(sock)
+        if self._prepare is not None:
+            self._prepare(sock)
+        return sock
 
     def _move(self, interface: Interface) -> None:
         if self._on_move is not None:

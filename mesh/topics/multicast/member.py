@@ -78,6 +78,10 @@ _REQUESTED: Final = {
 }
 
 
+def _max_window_in(report: Report) -> int:
+    return max(MIN_WINDOW, min(report.window, MAX_WINDOW))
+
+
 class Member:
     """The state of one subscriber in a feed.
 
@@ -101,7 +105,7 @@ class Member:
         self.received = self.heard = self.after = self.window = 0
         self.holding = 0.0
         self.failure: Failure | None = None
-        self._max_window = self._repaired_until = self._round_start = self._lost = self._lossy_rounds = 0
+        self._repaired_until = self._round_start = self._lost = self._lossy_rounds = 0
         self._unheard_ticks = self._stalled_ticks = 0
         """Ticks for which `heard` and `received` have been overdue."""
         self._is_polled = self._has_lost = False
@@ -169,7 +173,7 @@ class Member:
                 ranges.append((begin, end))
                 self._lost += end - begin
                 self._repaired_until = end
-        self._adjust_window(is_prompt=age <= _PROMPT and not self.holding)
+        self._adjust_window(_max_window_in(report), is_prompt=age <= _PROMPT and not self.holding)
         return ranges
 
     def handle_complete(self, report: Report, sent: int) -> bool:
@@ -178,7 +182,7 @@ class Member:
             return False
         if not (
             self.heard < report.heard == sent == report.received > self.received
-            and 0 < self.window == self._max_window
+            and self.window == _max_window_in(report)
         ):
             return False
         self.heard = self.received = sent
@@ -190,12 +194,11 @@ class Member:
     def _handle_progress(self, report: Report) -> None:
         if not self.is_reached:
             self.is_reached, self._stalled_ticks = True, 0
-            self._max_window = max(MIN_WINDOW, min(report.window, MAX_WINDOW))
-            self.window = MIN_WINDOW
+        self.window = max(MIN_WINDOW, min(self.window, report.window))
         self.heard = max(self.heard, report.heard)
         self._unheard_ticks, self._is_polled = 0, False
 
-    def _adjust_window(self, *, is_prompt: bool) -> None:
+    def _adjust_window(self, max_window: int, *, is_prompt: bool) -> None:
         """Halve the window after heavy loss, because a switch with a slower port drops the end of each burst."""
         count = self.heard - self._round_start
         if count < max(_MIN_ROUND, self.window // 2):
@@ -208,7 +211,7 @@ class Member:
             self.window, self._has_lost = max(MIN_WINDOW, self.window // 2), True
         elif is_prompt and (self.was_full or self.window < _LIGHT_WINDOW):
             growth = self.window // 8 if self._has_lost else self.window
-            self.window = min(self._max_window, self.window + growth)
+            self.window = min(max_window, self.window + growth)
         self._round_start, self._lost, self.was_full = self.heard, 0, False
 
     def tick(self, ack_mark: int, *, holds_others: float) -> bool:

@@ -10,11 +10,12 @@ from covey.messaging.pipe import Pipe
 from covey.system.interface import Flag, Interface
 from covey.transports.authentication import without_port
 from covey.transports.multicast.endpoint import MulticastEndpoint, group_endpoint
-from covey.transports.multicast.group import GroupReceiver, GroupSender
+from covey.transports.multicast.group import GroupSender
+from covey.transports.multicast.stripes import StripedReceiver
 from covey.transports.stream import StreamLink
 from covey.transports.transport import StreamOptions
 
-from .wire import PORT, group_of
+from .wire import NUMBER, PORT, group_of
 
 _SEND_BUFFER = 128 << 10
 """Small enough that a feed neither overflows the interface's queue nor delays other traffic by much."""
@@ -122,6 +123,8 @@ class SendingSockets:
         self._former.clear()
 
 
-def open_receiver(link: Interface, feed: int, on_readable: Callable[[socket.socket], None]) -> GroupReceiver:
-    """Open a member's socket. Raises ResourceError on failure."""
-    return GroupReceiver(_endpoint(link, feed), StreamOptions(), on_readable)
+def open_receiver(
+    link: Interface, feed: int, on_readable: Callable[[socket.socket], None]
+) -> StripedReceiver:
+    """Open a member's receiver. Raises ResourceError on failure."""
+    return StripedReceiver(_endpoint(link, feed), on_readable, NUMBER)

@@ -124,8 +124,12 @@ class FeedReceiver:
 
         A message that exceeds the window always waits for the slowest member, which would thus set this one's pace.
         """
-        fits = self._split_size <= self.window * self._size
-        return self.is_in_record or (fits and not self._decoder.is_between_messages)
+        return self.is_in_record or not (self._decoder.is_between_messages or self.exceeds_window)
+
+    @property
+    def exceeds_window(self) -> bool:
+        """Whether the last large message did not fit into the window."""
+        return self._split_size > self.window * self._size
 
     @property
     def waiting(self) -> list[Message]:

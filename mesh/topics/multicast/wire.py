@@ -68,6 +68,8 @@ EPOCH_SIZE: Final = 2
 """An epoch ends whenever the members change, so a former member stops at the first record that is not meant for it."""
 
 DATAGRAM = Struct("!IQB")
+NUMBER: Final = slice(4, 12)
+"""The place of the number in a datagram."""
 HEARTBEAT_BODY = Struct("!QQ2s")
 RECORD = Struct("!QI")
 """Messages that are complete at the end of this record, and messages that were published but are not."""

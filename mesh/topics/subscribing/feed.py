@@ -10,10 +10,9 @@ from collections.abc import Callable
 
 from covey.errors import ProtocolError, ResourceError
 from covey.messaging.pipe import Pipe
-from covey.system.datagrams import receive
 from covey.system.interfaces import interface_addresses
 from covey.transports.link import Message
-from covey.transports.multicast.group import GroupReceiver
+from covey.transports.multicast.stripes import StripedReceiver
 
 from ..host import TopicHost
 from ..multicast import network
@@ -22,8 +21,11 @@ from ..multicast.wire import DATAGRAM, MAX_WINDOW, MOVE, Status, kind_of
 from ..wire import WITH_LONG_NUMBER, Kind
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
-_MAX_READ_BYTES, _MAX_READS = 2 << 20, 512
-"""Limits for one read step, so that other tasks get to run."""
+_WIDE_CAPACITY = 768
+"""The datagrams for which a member makes room once a message has exceeded its window. Each round of reports costs the
+publisher a wake-up per member, and a megabyte then needs one round instead of four."""
+_MAX_FOREIGN, _LAST_READS = 512, 5
+"""How many datagrams from other addresses are remembered, and the read steps that empty a full window."""
 _COALESCE_DELAY, _MIN_COALESCING_WINDOW = 0.003, 512
 """Without receive offload, each datagram of a large message would wake the process. So a member whose socket buffer
 holds that many datagrams lets them accumulate for a few milliseconds."""
@@ -55,17 +57,19 @@ class FeedReader:
     ) -> None:
         self._pipe, self._host, self._deliver, self._is_blocked = pipe, host, deliver, is_blocked
         self._source = network.peer_host(pipe)
-        self._foreign: deque[tuple[str, int]] = deque(maxlen=_MAX_READS)
+        self._foreign: deque[tuple[str, int]] = deque(maxlen=_MAX_FOREIGN)
         """The source and number of each datagram of the feed that came from another address. That may be the
         publisher's new one, so a datagram counts as forged only when a later one comes from the old address."""
         self._receiver: FeedReceiver | None = None
         self._previous: FeedReceiver | None = None
         """The previous feed, if the new offer arrived before its end. It gets all frames that are not urgent."""
-        self._socket: GroupReceiver | None = None
+        self._socket: StripedReceiver | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.received = 0
         self._is_connected = True
         self._is_trickling = self._is_report_scheduled = False
+        self._needs_room = False
+        """Whether this publisher has sent a message that exceeded the window."""
         self._reads_due = 0
         """How many times `merge` must read the socket. Reading happens there, because a feed may hold invalid
         frames."""
@@ -155,8 +159,13 @@ class FeedReader:
             _log.info("receiving topics from %s over TCP: %s", self._pipe.address, error)
             receiver.leave(Status.CANNOT_JOIN)
         else:
-            # The rest is for heartbeats and probes. Linux's default buffer then holds four full records.
-            receiver.window = min(self._socket.capacity * 31 // 32, MAX_WINDOW)
+            self._set_window(receiver, self._socket)
+
+    def _set_window(self, receiver: FeedReceiver, sockets: StripedReceiver) -> None:
+        if self._needs_room:
+            sockets.widen(_WIDE_CAPACITY)
+        # The rest is for heartbeats and probes. Linux's default buffer then holds four full records.
+        receiver.window = min(sockets.capacity * 31 // 32, MAX_WINDOW)
 
     def _on_readable(self, _sock: socket.socket) -> None:
         if self._is_blocked():
@@ -177,23 +186,20 @@ class FeedReader:
         """Pass waiting datagrams to the receiver. Return whether the socket was drained without receive offload."""
         if self._socket is None or (receiver := self._receiver) is None:
             return False
-        sock, limit, segment = self._socket.sockets[0], self.received + _MAX_READ_BYTES, 0
-        try:
-            for _ in range(_MAX_READS):
-                data, segment, sender = receive(sock)
-                if sender[0] == self._source or sender[0].partition("%")[0] == self._source:
-                    receiver.receive_datagrams(data, segment)
-                    if self._foreign:
-                        self._report_forgeries(_number_in(data, receiver.feed))
-                elif number := _number_in(data, receiver.feed):
-                    # A publisher cannot get further ahead than the window, but a forger can claim any number.
-                    self._foreign.append((sender[0], min(number, receiver.heard + MAX_WINDOW)))
-                self.received += len(data)
-                if self.received >= limit:
-                    break
-        except OSError:
-            return not segment
-        return False
+        (arrivals, is_drained), segment = self._socket.read(), 0
+        for data, segment, sender in arrivals:
+            if sender[0] == self._source or sender[0].partition("%")[0] == self._source:
+                receiver.receive_datagrams(data, segment)
+                if self._foreign:
+                    self._report_forgeries(_number_in(data, receiver.feed))
+            elif number := _number_in(data, receiver.feed):
+                # A publisher cannot get further ahead than the window, but a forger can claim any number.
+                self._foreign.append((sender[0], min(number, receiver.heard + MAX_WINDOW)))
+            self.received += len(data)
+        if not self._needs_room and receiver.exceeds_window:
+            self._needs_room = True
+            self._set_window(receiver, self._socket)
+        return is_drained and not segment
 
     def _report_forgeries(self, genuine: int) -> None:
         while self._foreign and self._foreign[0][1] < genuine:
@@ -215,7 +221,7 @@ class FeedReader:
     def disconnect(self) -> None:
         """Deliver the last datagrams and close the socket, because the connection is gone."""
         self._is_connected = False
-        self._reads_due = MAX_WINDOW // _MAX_READS + 1
+        self._reads_due = _LAST_READS
         self._deliver()
         self.close()
 

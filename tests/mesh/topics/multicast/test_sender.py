@@ -181,6 +181,16 @@ def test_stalled_members_hold_up_the_others_only_briefly(stalled):
     feed.finish()
 
 
+def test_the_window_follows_the_room_that_a_member_reports():
+    feed = Simulation(1, window=178).start()
+    (subscriber,) = feed.subscribers
+    for room in (178, 819, 178):
+        subscriber.receiver.window = room
+        feed.stream(3, 2_000_000)
+        feed.finish()
+        assert subscriber.member.window == room
+
+
 def test_a_short_stall_within_the_window_costs_nothing():
     feed = Simulation().start()
     feed.subscribers[0].is_stalled = True
