@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import Final
 
@@ -67,9 +67,9 @@ class DatagramSender:
         """Datagrams that were dropped because the system refused them."""
         return self._output.refused
 
-    def send(self, data: bytes, segment: int, *, singly: bool = False) -> bool:
-        """Send `data` in datagrams of `segment` bytes; return False if some must wait until `on_drained`."""
-        if self._output.send(data, segment, singly=singly):
+    def send(self, data: bytes, segment: int, later: Iterable[bytes] = (), *, singly: bool = False) -> bool:
+        """Send `data` and `later` in datagrams of `segment` bytes; return False if some wait until `on_drained`."""
+        if self._output.send(data, segment, later, singly=singly):
             return True
         self._wait()
         return False

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import errno
 import socket
+from collections import deque
+from collections.abc import Iterable
 
 from covey.system.datagrams import BUSY, UNSUPPORTED, can_send_runs, send_run
 
@@ -20,6 +22,8 @@ class OffloadedSender:
         self._wants_batches = batches
         self.use(sock)
         self._data = b""
+        self._later: deque[bytes] = deque()
+        """The runs that follow `_data`."""
         self._segment = 0
         self._position = 0
         self._sends_singly = False
@@ -41,19 +45,28 @@ class OffloadedSender:
     @property
     def waiting(self) -> int:
         """Datagrams that the kernel has not accepted yet."""
-        return -(-(len(self._data) - self._position) // max(self._segment, 1))
+        sizes = (len(self._data) - self._position, *map(len, self._later))
+        return sum(-(-size // max(self._segment, 1)) for size in sizes)
 
-    def send(self, data: bytes, segment: int, *, singly: bool = False) -> bool:
-        """Send `data` in datagrams of `segment` bytes; return False if some of them must wait.
+    def send(self, data: bytes, segment: int, later: Iterable[bytes] = (), *, singly: bool = False) -> bool:
+        """Send `data`, and then each of the `later` runs, in datagrams of `segment` bytes; return False if some wait.
 
         A queueing discipline may split a batch and drop part of it silently. It reports every drop if `singly` is set.
         """
         self._sends_singly = singly
         self._data, self._segment, self._position = data, segment, 0
+        self._later += later
         return self.flush()
 
     def flush(self) -> bool:
         """Continue sending; return False if datagrams remain."""
+        while self._flush_run():
+            if not self._later:
+                return True
+            self._data = self._later.popleft()
+        return False
+
+    def _flush_run(self) -> bool:
         while self._position < len(self._data):
             try:
                 self._send_some()

@@ -6,7 +6,8 @@ import asyncio
 import os
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
+from itertools import islice
 from math import inf
 
 from covey.errors import ResourceError
@@ -60,6 +61,8 @@ _LOSSY_FOR = 1.0
 """Seconds after a repair in which another one is expected."""
 _JOIN_TIME = 0.03
 """Seconds that members get to join a new group, and switches to learn of it."""
+_MAX_BATCH, _LARGE_RECORD = 16, 48 << 10
+"""The most records that are built before they are sent, and the average size at which a batch tests the link."""
 
 
 class MulticastFeed:
@@ -94,6 +97,7 @@ class MulticastFeed:
         self._traffic = traffic
         self._sent = 0
         """The bytes in its datagrams so far."""
+        self._batch_size = 1
         sealer = None
         if is_protected:
             from ..multicast.sealing import Sealer
@@ -404,7 +408,7 @@ class MulticastFeed:
         if self._is_closed:
             return
         self._check_yielding()
-        sender, now, taken, sent = self.sender, self._loop.time(), self.sender.queue.taken, 0
+        sender, now, taken = self.sender, self._loop.time(), self.sender.queue.taken
         # Asking the kernel about the link is not worth a system call for each small message.
         is_link_busy = self._is_loaded and self._sockets.is_busy
         self._resume_pace(now, is_link_busy=is_link_busy)
@@ -416,14 +420,7 @@ class MulticastFeed:
             # A switch would go on flooding the port of a former member for seconds, or for as long as it is stopped.
             self._move(int.from_bytes(os.urandom(4)))
         sender.is_current = sender.queue.age(now) < _CURRENT_FOR and not self.is_postponed
-        socket, has_room = self._sockets.current, not self._yields and now >= self._moving_until
-        while not socket.is_blocked and (datagrams := sender.next_datagrams(has_room=has_room)):
-            if sender.output:
-                self._flush_output()  # Behind a burst, a key would wait at a slow port, or be dropped there.
-            sent += len(datagrams)
-            if not socket.send(datagrams, sender.size, singly=self._is_contended):
-                self._blocked_at = self._loop.time()
-        self.write_output()
+        sent = self._send_records(has_room=not self._yields and now >= self._moving_until)
         self._sent += sent
         # Behind a full link, a message would only age in the queue. In the conflator, a newer one can replace it.
         is_backed_up = now < self._scarce_until and self._has_backlog
@@ -432,7 +429,9 @@ class MulticastFeed:
         if not sender.queue or not (sent or is_link_busy or self._yields):
             self.pace.share.reset()
         is_heavy = sent > (sender.size if sender.queue else CONGESTED_BYTES)
-        self._is_loaded = is_link_busy or (is_heavy and (socket.is_blocked or self._sockets.is_busy))
+        self._is_loaded = is_link_busy or (
+            is_heavy and (self._sockets.current.is_blocked or self._sockets.is_busy)
+        )
         if self.pace.is_too_slow and sender.queue:
             self.give_up(self._cause_of_delay)
         self.pace.suspend(self._loop.time(), sent, is_waiting=bool(sender.queue))
@@ -444,6 +443,27 @@ class MulticastFeed:
         if self._is_waited_for and sender.queue.taken > taken:
             self._is_waited_for = False
             self._on_room(self)
+
+    def _send_records(self, *, has_room: bool) -> int:
+        """Send what is due, and return its size.
+
+        Records that leave together wake the members only once. So their number doubles whenever the link takes them
+        at once. On a slower link, they would wait outside the queue, where `latest` cannot skip them.
+        """
+        sender, socket, sent = self.sender, self._sockets.current, 0
+        records = iter(partial(sender.next_datagrams, has_room=has_room), None)
+        while not socket.is_blocked and (batch := [*islice(records, self._batch_size)]):
+            if sender.output:
+                self._flush_output()  # Behind a burst, a key would wait at a slow port, or be dropped there.
+            sent += (size := sum(map(len, batch)))
+            if not socket.send(batch[0], sender.size, batch[1:], singly=self._is_contended):
+                self._blocked_at = self._loop.time()
+            if socket.is_blocked or (size > CONGESTED_BYTES and socket.is_busy):
+                self._batch_size = 1
+            elif size > self._batch_size * _LARGE_RECORD:
+                self._batch_size = min(2 * self._batch_size, _MAX_BATCH)
+        self.write_output()
+        return sent
 
     @property
     def _has_backlog(self) -> bool:

@@ -55,6 +55,25 @@ def test_runs_arrive_as_datagrams(gro: bool, batches: bool) -> None:
         assert datagrams(drain(sink)) == CUT
 
 
+def test_later_runs_wait_behind_a_blocked_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    source, sink = pair()
+    with source, sink:
+        sender, send, room = OffloadedSender(source, batches=False), socket.socket.send, iter(range(15))
+
+        def send_some(sock: socket.socket, data: bytes) -> int:
+            if next(room, None) is None:
+                raise BlockingIOError(errno.EAGAIN, "the buffer is full")
+            return send(sock, data)
+
+        with monkeypatch.context() as patches:
+            patches.setattr(socket.socket, "send", send_some)
+            assert not sender.send(DATA, 100, [DATA, b"last"])
+        assert sender.is_blocked
+        assert sender.waiting == 8
+        assert sender.flush()
+        assert datagrams(drain(sink)) == [*CUT, *CUT, b"last"]
+
+
 class FakeSocket:
     """A socket that fails on demand."""
 

@@ -17,6 +17,7 @@ from covey.mesh.topics.subscribing.reader import TopicReader
 from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.wire import NODE_PROPERTY, published_in
 from covey.security.trust.patterns import Patterns
+from covey.transports.multicast.group import GroupSender
 from tests.mesh.topics.multicast.loopback import multicast_on_loopback
 from tests.waiting import until
 
@@ -119,6 +120,23 @@ async def test_a_topic_enters_a_feed_only_while_all_members_may_read_it(link):
     assert await read(trusted, 4) == sent
     assert await read(narrowed, 2) == sent[1::2]
     assert (b"t/secret", 2) not in link.multicast
+
+
+@pytest.mark.parametrize("is_busy", [False, True])
+async def test_records_leave_together_only_while_the_link_takes_them_at_once(link, monkeypatch, is_busy):
+    batches, send = [], GroupSender.send
+
+    def recorded(sender, data, segment, later=(), **options):
+        batches.append(1 + len(later))
+        return send(sender, data, segment, later, **options)
+
+    monkeypatch.setattr(GroupSender, "send", recorded)
+    monkeypatch.setattr(GroupSender, "is_busy", is_busy)
+    _, subscription = await link.subscribe("t")
+    await link.publish_until("t", 1)
+    link.publisher.publish("t", bytes(1_000_000))
+    assert await read(subscription, 1) == [("t", bytes(1_000_000))]
+    assert (max(batches) == 1) == is_busy
 
 
 async def test_drops_from_a_full_feed_are_counted_at_both_ends(link, monkeypatch):
