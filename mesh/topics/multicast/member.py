@@ -173,7 +173,7 @@ class Member:
                 ranges.append((begin, end))
                 self._lost += end - begin
                 self._repaired_until = end
-        self._adjust_window(_max_window_in(report), is_prompt=age <= _PROMPT and not self.holding)
+        self._adjust_window(_max_window_in(report), is_prompt=age <= _PROMPT)
         return ranges
 
     def handle_complete(self, report: Report, sent: int) -> bool:

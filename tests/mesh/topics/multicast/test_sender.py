@@ -181,6 +181,18 @@ def test_stalled_members_hold_up_the_others_only_briefly(stalled):
     feed.finish()
 
 
+def test_a_member_is_not_dismissed_for_a_window_that_an_early_stall_has_kept_small():
+    feed = Simulation(window=819).start()
+    for subscriber in feed.subscribers:
+        subscriber.reads_per_step = 1
+    feed.stream(8, 1_000_000, steps=0)
+    feed.subscribers[0].is_stalled = True
+    feed.step(10)
+    feed.subscribers[0].is_stalled = False
+    feed.finish()
+    assert len(feed.admitted) == 4
+
+
 def test_the_window_follows_the_room_that_a_member_reports():
     feed = Simulation(1, window=178).start()
     (subscriber,) = feed.subscribers
