@@ -249,7 +249,11 @@ def _overload(scenario, max_bytes):
 def run(scenario, *, multicast):
     """Run a scenario until everything is delivered."""
     world = World(scenario.seed)
-    with patch("covey.transports.multicast.stripes.select_stripes", _select_stripes):
+    with (
+        patch("covey.transports.multicast.stripes.select_stripes", _select_stripes),
+        # This shortcut lets a packet overtake a queued one on the same cable, which TCP takes for a loss.
+        patch("tests.simulation.world.network._SHORT_QUEUE", 0),
+    ):
         result = world.run(_Play(scenario, multicast).run, time_limit=600)
     assert not world.errors, world.errors
     return result
