@@ -20,7 +20,7 @@ from covey.transports.link import Message, message_size
 from ..host import TopicHost
 from ..multicast.grouping import group
 from ..multicast.member import Failure
-from ..multicast.pace import MAX_TIMER_DELAY, Flow
+from ..multicast.pace import MAX_TIMER_DELAY, PAUSE, Flow
 from ..properties import WAITED
 from .eligibility import Eligibility
 from .feed import MulticastFeed
@@ -131,6 +131,8 @@ class Feeds:
         self._is_leaving = self._wants_measurement = False
         self._unblocked_at = -inf
         """When the event loop last ran again after it was blocked."""
+        self._loop_delay = 0.0
+        """The seconds for which it was blocked after the last message that was checked."""
         self._explained: set[str] = set()
         """The busy topics for which the log has said why they bypass the feeds."""
         self._sent_all_at: dict[MulticastFeed, float] = {}
@@ -229,7 +231,10 @@ class Feeds:
                 self._admit_newcomers()
         if self._wants_measurement and self._busy:
             self._wants_measurement = False
-            self._loop.call_soon(self._eligibility.measure)
+            # While the program blocks, the result would be the length of its calls. The extra frames would also
+            # disturb the round trips by which a `latest` subscriber's window is set.
+            if self._loop_delay <= PAUSE:
+                self._loop.call_soon(self._eligibility.measure)
             due = self._loop.time() + _LOOP_CHECK_AFTER
             self._loop.call_at(due, self._check_loop_after_write, due)
         if self._timer is None:
@@ -257,8 +262,9 @@ class Feeds:
 
     def _check_loop_after_write(self, due: float) -> None:
         self._check_loop(due)
+        self._loop_delay = self._loop.time() - due
         for feed in self._feeds.copy():
-            feed.note_loop_delay(self._loop.time() - due)
+            feed.note_loop_delay(self._loop_delay)
 
     def _check_loop(self, due: float) -> None:
         if (now := self._loop.time()) > due + MAX_TIMER_DELAY:

@@ -13,6 +13,7 @@ _LIMITS = (
     (member, "_MAX_STALLED", 400),
     (feed, "PAUSE", 60.0),
     (feed, "_DRAIN_GRACE", 60.0),
+    (feeds, "PAUSE", 60.0),
     (feeds, "_NEW_FOR", 10.0),
     (feeds, "_BUSY_FOR", 60.0),
     (feed, "MAX_TIMER_DELAY", 60.0),
