@@ -217,6 +217,11 @@ def test_the_log_names_a_topic_that_bypasses_the_feed(log):
     assert log.text.count("topic 't/b' goes by TCP to 4 subscribers") == 1
 
 
+def test_the_log_does_not_repeat_reasons_that_alternate_on_a_full_link(log):
+    run(generate(6047), multicast=True)
+    assert len(log.messages) == len(set(log.messages)) > 5
+
+
 class Studio:
     """A publisher, and four processes that get its topic "t" from a feed."""
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from math import inf
@@ -27,6 +27,8 @@ _RETRY_IF_SKIPPING = 30.0
 it would keep up now, but on a link that copies have filled, only an attempt can tell."""
 _INTERFACES_MAX_AGE = 3.0
 """Seconds for which the list of this machine's interfaces is reused."""
+_REMEMBERED_REASONS = 4
+"""On a full link, the reason why a subscriber uses TCP can change with every review."""
 
 
 class _Candidate:
@@ -39,7 +41,8 @@ class _Candidate:
         self.failure: Failure | str = ""
         self.failed_at = self.retry_at = -inf
         self.retry_delay = 0.0
-        self.logged = ""
+        self.logged: deque[str] = deque(maxlen=_REMEMBERED_REASONS)
+        """The reasons that were logged since it was last in a feed."""
 
     def must_wait(self, now: float) -> bool:
         """Return whether its last failure is too recent for another offer."""
@@ -183,14 +186,15 @@ class Eligibility:
     def record_admission(self, subscriber: TopicSubscriber, link: Interface) -> None:
         """Log that a subscriber has entered a feed."""
         candidate = self._candidates[subscriber]
-        candidate.logged, candidate.lag = "", None
+        candidate.logged.clear()
+        candidate.lag = None
         _log.debug("subscriber %s enters a feed on %s", self._describe(subscriber), link.name)
 
     def explain(self, subscriber: TopicSubscriber, reason: str) -> None:
         """Log why a subscriber gets no multicast, unless it was already logged."""
         candidate = self._candidates[subscriber]
-        if candidate.logged != reason:
-            candidate.logged = reason
+        if reason not in candidate.logged:
+            candidate.logged.append(reason)
             _log.info("subscriber %s gets its topics by TCP: %s", self._describe(subscriber), reason)
 
     def _describe(self, subscriber: TopicSubscriber) -> str:
