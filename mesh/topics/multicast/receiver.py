@@ -46,6 +46,8 @@ _FLAGS_AT: Final = _HEADER - 1
 _LOW_BYTES: Final = bytes(range(256)) * 2
 _REPORT_STEP: Final = MAX_AHEAD // 4
 """A member that catches up reports after this many datagrams, even if it was not asked."""
+_USUAL_WINDOW: Final = 4 * MAX_PIECES
+"""The datagrams that a feed can usually send at once, whatever this member's own window."""
 _MAX_EPOCHS: Final = 4096
 """Maximum number of future epochs whose keys a member stores."""
 
@@ -122,9 +124,10 @@ class FeedReceiver:
     def is_receiving(self) -> bool:
         """Whether more of a message is on its way, so that `latest` may wait for it.
 
-        A message that exceeds the window always waits for the slowest member, which would thus set this one's pace.
+        A larger message may have to wait for the slowest member, which would thus set this one's pace.
         """
-        return self.is_in_record or not (self._decoder.is_between_messages or self.exceeds_window)
+        fits = self._split_size <= min(self.window, _USUAL_WINDOW) * self._size
+        return self.is_in_record or (fits and not self._decoder.is_between_messages)
 
     @property
     def exceeds_window(self) -> bool:
