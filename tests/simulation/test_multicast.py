@@ -106,7 +106,9 @@ def test_a_burst_is_sent_once_and_completely():
 def test_a_megabyte_needs_about_one_report_with_small_socket_buffers(monkeypatch):
     decode = Mock(wraps=Report.decode)
     monkeypatch.setattr(Report, "decode", decode)
-    tested = run(Scenario((Stream(size=1_000_000, interval=0.1, count=12),), (FAST,) * 4, 1000), multicast=True)
+    tested = run(
+        Scenario((Stream(size=1_000_000, interval=0.1, count=12),), (FAST,) * 4, 1000), multicast=True
+    )
     assert tested.members == 4
     assert tested.copies < 1.3
     assert decode.call_count < 4 * 30  # With one socket, each member sends about 50.

@@ -80,6 +80,7 @@ class FeedReceiver:
     """
 
     def __init__(self, offer: bytes) -> None:
+        self._size: int
         _, self.member, self.feed, self._size = wire.OFFER.unpack_from(offer)
         if not wire.MIN_DATAGRAM_SIZE <= self._size <= wire.MAX_DATAGRAM_SIZE:
             raise ProtocolError(f"a feed with datagrams of {self._size} bytes")
