@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 _DIAL_BACK_TIMEOUT = 2.0
 """Seconds for a dial-back by datagram, both to wait for the connection and to make it."""
+_LOOKUP_INTERVAL = 1.0
+"""Seconds between the lookups of an evasive peer that a hub knows, although its port is closed."""
 _POLL_INTERVAL = 0.3
 """Seconds until a dial-back is considered again, after it was held back, refused or not answered."""
 
@@ -131,17 +133,23 @@ class Dialer:
         """Probe a silent peer. Implements `ProbeRoute`."""
         if (record := self.driver.table.records.get(uuid)) is None:
             return Evidence.SILENT
-        if (plan := self._dialing.plan_probe(record)).at_port:
+        while (plan := self._dialing.plan_probe(record)).at_port:
             found, plan = await at_port(), self._dialing.plan_probe(record)
             if found is not Evidence.REFUSED or not plan.asks_hubs:
                 return found
             # The hub of another mesh is no peer, so only the relay client knows how distant it is.
             hubs = self.driver.relays.hubs if self.driver.relays else ()
             limit = self._dialing.lookup_timeout(record, [hub.rtt for hub in hubs if hub.send is None])
-            if await self.is_at_hub(uuid, asks_peers=plan.asks_peers, timeout=limit):
-                self._dialing.found_at_hub(record)
+            if not await self.is_at_hub(uuid, asks_peers=plan.asks_peers, timeout=limit):
+                return found
+            self._dialing.found_at_hub(record)
+            if (
+                record.is_evasive
+            ):  # No connection stays open that would break if it dies, so the probe goes on.
+                interim(Evidence.ACCEPTS)
+                await asyncio.sleep(_LOOKUP_INTERVAL)
+            if not record.is_evasive:
                 return Evidence.ACCEPTS
-            return found
         if plan.is_silent and (client := self.driver.relays) and (hub := client.own_hub_of(uuid)):
             # A dial-back would also time out if this process is starved of CPU.
             if not await hub.probe(uuid, timeout):

@@ -43,6 +43,21 @@ def is_syn(packet, *, but_to):
     return packet.protocol is TCP and packet.header.kind is SYN and packet.destination[1] != but_to
 
 
+def reject_between(world, first, second):
+    """Let a firewall reset all connections between two members, and drop their datagrams."""
+
+    def rejects(packet, host):
+        is_between = {packet.sender, host} == {first.host, second.host}
+        if is_between and packet.protocol == TCP:
+            if packet.header.kind is RESET:
+                return False
+            reset = Packet(TCP, packet.destination, packet.source, b"", None, Segment(RESET, 0, 0, 0))
+            asyncio.get_running_loop().call_soon(host.network.send, host, reset)
+        return is_between
+
+    world.drop(rejects)
+
+
 async def keeps_flowing(received):
     count = len(received)
     await asyncio.sleep(2)
@@ -536,22 +551,24 @@ async def test_a_rejecting_firewall_causes_no_exit_if_the_lookup_takes_long(worl
     await asyncio.sleep(40)
     if connected:
         await mesh.call_each_other()
-
-    def rejects(packet, host):
-        is_between = {packet.sender, host} == {first.host, second.host}
-        if is_between and packet.protocol == TCP:
-            if packet.header.kind is RESET:
-                return False
-            reset = Packet(TCP, packet.destination, packet.source, b"", None, Segment(RESET, 0, 0, 0))
-            asyncio.get_running_loop().call_soon(host.network.send, host, reset)
-        return is_between
-
-    world.drop(rejects)
+    reject_between(world, first, second)
     await asyncio.sleep(20)
     assert not mesh.exits
 
 
 # -- a dead peer exits in time
+
+
+@simulated
+async def test_a_stopped_peer_behind_a_rejecting_firewall_exits_once_it_is_killed(world):
+    mesh = await Mesh(world, "routed").start(2)
+    observer, victim = mesh.members
+    victim.stop()
+    reject_between(world, observer, victim)
+    await asyncio.sleep(15)
+    assert not mesh.exits
+    victim.kill()
+    await mesh.loses(victim, 2)
 
 
 @pytest.mark.parametrize("seed_is", ["stopped", "out of reach"])
