@@ -249,23 +249,11 @@ def _overload(scenario, max_bytes):
 def run(scenario, *, multicast):
     """Run a scenario until everything is delivered."""
     world = World(scenario.seed)
-    with (
-        patch("covey.transports.multicast.stripes.select_stripes", _select_stripes),
-        # This shortcut lets a packet overtake a queued one on the same cable, which TCP takes for a loss.
-        patch("tests.simulation.world.network._SHORT_QUEUE", 0),
-    ):
+    # This shortcut lets a packet overtake a queued one on the same cable, which TCP takes for a loss.
+    with patch("tests.simulation.world.network._SHORT_QUEUE", 0):
         result = world.run(_Play(scenario, multicast).run, time_limit=600)
     assert not world.errors, world.errors
     return result
-
-
-def _select_stripes(sock, offset, stripe, count, index):
-    """Imitate the socket filter, which the simulated kernel lacks."""
-    accepts = sock.accepts
-    sock.accepts = lambda packet, interface: (
-        int.from_bytes(packet.data[offset : offset + 4]) // stripe % count == index
-        and accepts(packet, interface)
-    )
 
 
 class _Play:

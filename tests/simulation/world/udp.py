@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import socket
 import struct
@@ -19,11 +20,12 @@ _MULTICAST_ALL = IPPROTO_IP, 49
 _MULTICAST_IF = IPPROTO_IP, socket.IP_MULTICAST_IF
 _MULTICAST_LOOP = IPPROTO_IP, socket.IP_MULTICAST_LOOP
 _BINDTODEVICE = SOL_SOCKET, 25
+_FILTER = SOL_SOCKET, 26
 _RXQ_OVFL = SOL_SOCKET, 40
 _SEGMENT = 17, 103
 _SIOCGSTAMPNS, _TIOCOUTQ = 0x8907, 0x5411
 _PKTINFO_FORMAT = struct.Struct("@i4s4s")
-_MAX_SIZE = 65_507
+_MAX_SIZE, _HEADER_SIZE = 65_507, 8
 _OVERHEAD = 768
 """Bytes that a datagram takes in a socket's buffer beyond its data."""
 
@@ -47,6 +49,24 @@ def receive(host, packet, interface):
         host.network.send(host, Packet(ICMP, packet.destination, packet.source, b""))
 
 
+class _StripeFilter:
+    """A socket filter. Only the program of `select_stripes` is supported, because interpreting one would be slow."""
+
+    OPERATIONS = 0x20, 0x34, 0x94, 0x15, 0x06, 0x06
+
+    def __init__(self, program):
+        length, address = struct.unpack("@HP", program)
+        operations, operands = zip(
+            *struct.iter_unpack("@H2xI", ctypes.string_at(address, 8 * length)), strict=True
+        )
+        assert operations == self.OPERATIONS
+        offset, self._stripe, self._count, self._index = operands[:4]
+        self._number = slice(offset - _HEADER_SIZE, offset - _HEADER_SIZE + 4)
+
+    def accepts(self, data):
+        return int.from_bytes(data[self._number]) // self._stripe % self._count == self._index
+
+
 class DatagramSocket(Socket):
     """`overflows` counts the datagrams that did not fit in the receive buffer."""
 
@@ -57,7 +77,7 @@ class DatagramSocket(Socket):
         self.overflows = 0
         self._received = deque()
         self._received_size = 0
-        self._last_arrival = None
+        self._last_arrival = self._filter = None
         self._leaving = deque()
         """The departure time and size of each datagram that still takes room in the send buffer."""
         self._leaving_size = 0
@@ -91,10 +111,14 @@ class DatagramSocket(Socket):
             self._set_membership(value, joins=name == socket.IP_ADD_MEMBERSHIP)
         elif (level, name) == _MULTICAST_IF:
             self.options[_MULTICAST_IF] = self._interface_in(value[4:] or value)
+        elif (level, name) == _FILTER:
+            self._filter = _StripeFilter(value)
         else:
             super().setsockopt(level, name, value)
 
     def getsockopt(self, level, name, size=0):
+        if (level, name) == _FILTER and self._filter:
+            return bytes(len(self._filter.OPERATIONS))  # Linux gives the length in instructions.
         return MTU if (level, name) == _MTU else super().getsockopt(level, name, size)
 
     def ioctl(self, request):
@@ -227,6 +251,8 @@ class DatagramSocket(Socket):
         return bool(self.options.get(_MULTICAST_ALL, 1) and interface.groups.get(address))
 
     def enqueue(self, packet, interface):
+        if self._filter and not self._filter.accepts(packet.data):
+            return
         if self._received_size >= self.buffer_size(SO_RCVBUF):
             self.overflows += 1
             return
