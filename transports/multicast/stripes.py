@@ -29,7 +29,7 @@ _MAX_SOCKETS: Final = 8
 _MAX_RUN: Final = 44
 """The full datagrams that receive offload joins. The filter sees only the first, so a run may overshoot its stripe."""
 _MAX_READ_BYTES, _MAX_READS = 2 << 20, 512
-"""Limits for one read step, so that other tasks get to run. The number of reads is per socket."""
+"""Limits for one read step, so that other tasks get to run. The reads are in addition to what the stripes hold."""
 _UDP_HEADER_SIZE: Final = 8
 _SO_FILTER: Final = 26
 """SO_ATTACH_FILTER, which is SO_GET_FILTER for reading."""
@@ -118,7 +118,8 @@ class StripedReceiver(GroupReceiver):
         """
         sockets, arrivals = self.sockets, list[Arrival]()
         count, turn, size, empty = len(sockets), self._turn, 0, 0
-        while empty < count and size < _MAX_READ_BYTES and len(arrivals) < _MAX_READS * count:
+        max_reads = _MAX_READS + self._stripe * count
+        while empty < count and size < _MAX_READ_BYTES and len(arrivals) < max_reads:
             try:
                 arrivals.append(arrival := receive(sockets[turn]))
             except OSError:

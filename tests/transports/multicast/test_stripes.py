@@ -75,6 +75,15 @@ async def test_a_widened_receiver_holds_its_capacity_wherever_that_begins(stream
         assert await stream.read(count) == [*range(stream.sent - count, stream.sent)]
 
 
+async def test_one_read_returns_all_that_the_stripes_hold(stream, monkeypatch):
+    monkeypatch.setattr(stripes, "_MAX_READS", 10)
+    stream.receiver.widen(768)
+    stream.send(31)
+    await stream.read(31)
+    stream.send(count := stream.receiver.capacity)
+    assert await stream.read(count) == [*range(31, 31 + count)]
+
+
 async def test_a_datagram_that_arrives_during_a_read_is_not_overtaken(stream, monkeypatch):
     stream.receiver.widen(768)
     count, receive = stream.receiver.capacity // len(stream.receiver.sockets) + 1, stripes.receive
