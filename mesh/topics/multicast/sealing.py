@@ -3,15 +3,13 @@
 ::
 
     sealed  ciphertext tag(16) proof
-    keys    cipher(1) tags(1) slot(1) shared key(32) proof key(32) [tags(1) slot(1) digest key(32)]
+    keys    cipher(1) tags(1) slot(1) shared key(32) proof key(32)
 
 All members have the shared key, so any of them could forge the tag. The proof authenticates the publisher. In a small
 feed it is a list of 8-byte MACs, each under a key that only one member has. That is a hundred times faster to check
 than a signature. Short MACs suffice because a member leaves the feed, and discards the key, on the first invalid MAC.
 In a larger feed the list would outweigh small messages, so the proof is an Ed25519 signature unless its records are
 large. A signature needs a digest, which without SHA instructions costs each member several times as much as decrypting.
-
-The optional part of the keys comes only from earlier publishers, whose large records have MACs of their digest.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ from struct import Struct
 from typing import Final, cast
 
 from covey.errors import OptionError, ProtocolError
-from covey.security.noise.ciphers import Aead, aead_by_code, fast_cipher, suite_by_names, tag_errors
+from covey.security.noise.ciphers import aead_by_code, fast_cipher, suite_by_names, tag_errors
 from covey.security.trust.signing import SIGNATURE_SIZE, Signer, is_signed
 
 MAX_MACS: Final = 16
@@ -33,19 +31,12 @@ MAX_MACS_IF_LARGE: Final = 64
 _MAC_SHARE_TO_START, _MAC_SHARE_TO_STOP = 0.05, 0.1
 """The part of an average record that the MACs of a larger feed may take. Two limits keep changes of keys rare."""
 _AVERAGED_RECORDS: Final = 128
-LARGE_RECORD: Final = 16 << 10
-"""The bytes of ciphertext and tag from which digest keys apply."""
 _TAG_SIZE, _MAC_SIZE, _KEY_SIZE = 16, 8, 32
-_KEYS, _DIGEST_KEYS = Struct("!BBB32s32s"), Struct("!BB32s")
+_KEYS = Struct("!BBB32s32s")
 _NONCE = Struct("!IQ")
 _RECORD, _HEARTBEAT = 0, 1
 """The first field of a nonce, which keeps the two kinds apart."""
 _PURPOSE: Final = "feed record"
-
-
-def _has_mac(key: Aead, slot: int, nonce: bytes, data: bytes | memoryview, proof: bytes) -> bool:
-    expected = key.encrypt(nonce, b"", cast("bytes", data))[:_MAC_SIZE]
-    return compare_digest(expected, proof[_MAC_SIZE * slot : _MAC_SIZE * (slot + 1)])
 
 
 class Sealer:
@@ -109,13 +100,10 @@ class Opener:
     """One member's keys for one epoch. Raises ProtocolError or struct.error if they are invalid."""
 
     def __init__(self, keys: bytes) -> None:
-        code, macs, self._slot, shared, self._proof_key = _KEYS.unpack_from(keys)
-        optional = keys[_KEYS.size :] or bytes(_DIGEST_KEYS.size)
-        self._digest_macs, self._digest_slot, digest_key = _DIGEST_KEYS.unpack(optional)
+        code, macs, self._slot, shared, self._proof_key = _KEYS.unpack(keys)
         try:
             self._aead = aead_by_code(code, shared)
             self._mac_key = aead_by_code(code, self._proof_key) if macs else None
-            self._digest_key = aead_by_code(code, digest_key) if self._digest_macs else None
         except OptionError as error:
             raise ProtocolError(f"a feed has an unknown cipher: {error}") from error
         self._proof_size = _MAC_SIZE * macs or SIGNATURE_SIZE
@@ -123,14 +111,7 @@ class Opener:
     def open(self, number: int, record: memoryview) -> bytes | None:
         """Return the content of a record, or None if the publisher did not send it."""
         end, nonce = len(record) - self._proof_size, _NONCE.pack(_RECORD, number)
-        # The proof of a large record is never the shorter one, so the total size tells the two kinds apart.
-        if self._digest_key is not None and end >= LARGE_RECORD:
-            end = len(record) - _MAC_SIZE * self._digest_macs
-            digest, proof = sha256(record[:end]).digest(), bytes(record[end:])
-            is_proven = _has_mac(self._digest_key, self._digest_slot, nonce, digest, proof)
-        else:
-            is_proven = end >= _TAG_SIZE and self._is_proven(nonce, record[:end], bytes(record[end:]))
-        if not is_proven:
+        if end < _TAG_SIZE or not self._is_proven(nonce, record[:end], bytes(record[end:])):
             return None
         try:
             return self._aead.decrypt(nonce, record[:end], None)
@@ -144,4 +125,5 @@ class Opener:
     def _is_proven(self, nonce: bytes, data: bytes | memoryview, proof: bytes) -> bool:
         if self._mac_key is None:
             return is_signed(self._proof_key, proof, _PURPOSE, nonce + sha256(data).digest())
-        return _has_mac(self._mac_key, self._slot, nonce, data, proof)
+        expected = self._mac_key.encrypt(nonce, b"", cast("bytes", data))[:_MAC_SIZE]
+        return compare_digest(expected, proof[_MAC_SIZE * self._slot : _MAC_SIZE * (self._slot + 1)])

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import os
-from hashlib import sha256
 
 import pytest
 
 from covey.mesh.topics.multicast import sealing
-from covey.mesh.topics.multicast.sealing import LARGE_RECORD, MAX_MACS, MAX_MACS_IF_LARGE, Opener, Sealer
+from covey.mesh.topics.multicast.sealing import MAX_MACS, MAX_MACS_IF_LARGE, Opener, Sealer
 from covey.security.noise.ciphers import aead_by_code
 from tests.mesh.topics.multicast.simulation import Simulation
 
@@ -69,17 +68,6 @@ def test_a_large_feed_has_macs_only_while_they_take_few_of_its_bytes():
             opener = Opener(sealer.rotate(40)[-1])
             rotations.append((size, sealer.overhead))
     assert rotations == [(64_000, 16 + 40 * 8), (1000, 16 + 64)]
-
-
-def test_a_member_opens_the_large_records_of_a_publisher_with_digest_keys():
-    sealer, digest_key, nonce = Sealer(os.urandom), os.urandom(32), (5).to_bytes(12)
-    keys = sealer.rotate(6)[0]
-    opener = Opener(keys + bytes((6, 5)) + digest_key)
-    assert opener.open(5, sealer.seal(5, bytes(LARGE_RECORD - 17))) == bytes(LARGE_RECORD - 17)
-    sealed = aead_by_code(keys[0], keys[3:35]).encrypt(nonce, bytes(LARGE_RECORD - 16), None)
-    mac = aead_by_code(keys[0], digest_key).encrypt(nonce, b"", sha256(sealed).digest())[:8]
-    assert opener.open(5, sealed + bytes(40) + mac) == bytes(LARGE_RECORD - 16)
-    assert opener.open(5, sealed + mac + bytes(40)) is None
 
 
 def test_datagrams_contain_no_clear_text():
