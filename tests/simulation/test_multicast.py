@@ -37,7 +37,7 @@ def test_no_subscriber_does_worse_in_a_generated_scenario(seed):
 
 FAILED_BEFORE = [
     305, 402, 423, 430, 674, 700, 5251, 20222, 20246, 40045, 40046, 50156, 83082, 91015, 91016, 130120, 130151, 131081,
-    131160, 140177, 140452, 141073, 910045,
+    131160, 140177, 140452, 141073, 910045, 910241,
 ]  # fmt: skip
 
 
@@ -219,6 +219,26 @@ def test_overlapping_topics_share_a_feed(log):
 def test_the_log_names_a_topic_that_bypasses_the_feed(log):
     check([Stream("t/a", 20_000), Stream("t/b", 500)], [Subscriber("t/a"), *[FAST] * 4])
     assert log.text.count("topic 't/b' goes by TCP to 4 subscribers") == 1
+
+
+def test_the_key_of_a_new_feed_does_not_wait_behind_a_topic_that_bypasses_it(log):
+    streams = [Stream(size=500_000, interval=0.1, count=3), Stream("t/b", 8000, interval=0.01, count=120)]
+    check(streams, [Subscriber("t/a"), *[FAST] * 4], uplink=20)
+    assert "their backlog would hold up multicast" in log.text
+
+
+def test_repairs_do_not_wait_behind_a_burst_that_bypasses_the_feed():
+    streams = [
+        Stream(size=25_000, interval=0.1, count=30),
+        Stream("t/b", 20_000, count=1, burst=50, start=2.001),
+    ]
+    check(streams, [Subscriber("t/a"), Subscriber(loss=0.1), *[FAST] * 3], uplink=20)
+
+
+def test_large_messages_may_bypass_a_feed_on_a_fast_link(log):
+    streams = [Stream(size=300_000, interval=0.1, count=15), Stream("t/b", 200_000, interval=0.5, count=3)]
+    assert check(streams, [Subscriber("t/a"), *[FAST] * 4], uplink=1000).members == 5
+    assert "would hold up multicast" not in log.text
 
 
 def test_the_log_does_not_repeat_reasons_that_alternate_on_a_full_link(log):

@@ -61,6 +61,10 @@ class Failure(enum.Enum):
         "multicast was slower than TCP, because other connections took most of this machine's link; "
         "publish less, or let their subscribers use multicast too"
     )
+    BYPASSED = (
+        "its other topics go by TCP, and their backlog would hold up multicast; "
+        "publish less, or let all subscribers get the same topics"
+    )
     LOSSY = "it loses too many datagrams"
     CANNOT_JOIN = "it cannot join the multicast group"
     FORGED = "it received forged datagrams"

@@ -290,6 +290,26 @@ class MulticastFeed:
         self._on_change(slot)
         self._send_soon()
 
+    def check_bypass(self, slot: FeedSlot, size: int) -> None:
+        """Dismiss a member if a message for its connection could hold up the feed's frames.
+
+        This must precede the write, so that the rest of the feed goes ahead of the message.
+        """
+        sender, member = self.sender, slot.member
+        if sender.queue and not member.is_started:
+            self.send()  # Its key then precedes the message.
+        if member not in self.slots:
+            return
+        now, end = self._loop.time(), sender.queue.frames
+        first = next((entry.number for entry in sender.unacknowledged(member)), end)
+        is_needed = not member.is_started or now < slot.repaired_at + _LOSSY_FOR
+        if slot.bypass.would_hold_up(range(first, end), size, now, is_needed=is_needed):
+            member.failure = Failure.BYPASSED
+            self.dismiss(slot)
+        elif slot.bypass.is_busy and first < end:
+            sender.request_reports()  # Frames that it has reported cannot be held up.
+            self._send_soon()
+
     def handle_report(self, slot: FeedSlot, report: Report) -> None:
         """Handle a member's report."""
         sender, member = self.sender, slot.member
@@ -312,7 +332,7 @@ class MulticastFeed:
             self._send_soon()
 
     def _note_loss(self, slot: FeedSlot, number: int) -> None:
-        self._repaired_at = now = self._loop.time()
+        self._repaired_at = slot.repaired_at = now = self._loop.time()
         if now < self._blocked_at + _FULL_FOR:
             self._is_contended, self._contended_at = True, now
         # On a full link, its connection would skip messages too.

@@ -152,7 +152,7 @@ class Feeds:
         if len(topic.pipes) < self._min_members and not self._feeds:
             return topic.pipes, 0
         audience = topic.pipes, topic.conflated
-        self._add_load(topic, audience, sum(map(message_size, frames)))
+        self._add_load(topic, audience, size := sum(map(message_size, frames)))
         route, receivers = self._routes.get(audience) or self._route(topic), 0
         for feed, members, is_conflated in route.feeds:
             if is_conflated:
@@ -168,6 +168,9 @@ class Feeds:
                 feed.write(frames, messages, at_once=at_once)
             receivers += len(members)
         for slot in route.fenced:
+            # Messages for `latest` cannot pile up on a connection.
+            if slot.pipe not in topic.conflated and slot.bypass.add(size):
+                slot.feed.check_bypass(slot, size)
             slot.before_direct()
         return route.direct, receivers
 

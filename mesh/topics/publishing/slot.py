@@ -17,6 +17,7 @@ from ..multicast.send_queue import Entry
 from ..multicast.sender import FeedSender
 from ..multicast.wire import Report, as_skipped
 from ..wire import MULTICAST_PROPERTY, Kind, published_in
+from .bypass import Bypass
 from .conflation import FeedConflator, HeldMessages
 from .lag import SMALL_BACKLOG, backlog_of, delivered_by
 from .subscriber import TopicSubscriber
@@ -55,6 +56,10 @@ class Feed(Protocol):
         """Handle a member's report."""
         ...
 
+    def check_bypass(self, slot: FeedSlot, size: int) -> None:
+        """Dismiss a member if a message for its connection could hold up the feed's frames."""
+        ...
+
     def dismiss(self, slot: FeedSlot) -> None:
         """Move a subscriber back to its connection."""
         ...
@@ -77,6 +82,9 @@ class FeedSlot:
         """Until then, an answer to the offer admits it without a probe."""
         self._urgent_bytes = 0
         self.offered_at, self._delivered_before = asyncio.get_running_loop().time(), delivered_by(pipe)
+        self.bypass = Bypass(pipe, self.offered_at)
+        self.repaired_at = -inf
+        """When it last reported a gap."""
 
     def rate(self, now: float, extra: int = 0) -> float:
         """Return the bytes per second that its connection has delivered since the offer, given `extra` more bytes."""
