@@ -35,6 +35,8 @@ _MAX_NEWCOMER_WAIT = 0.1
 _AHEAD_BLAME, _URGENT_BLAME = 0.5, 2.5
 """How much holding up the feed counts if connections would be far behind anyway, and if little time is left:
 the node is leaving, or an earlier hold-up has used up part of the permitted delay."""
+_MAX_LATE_BLAME = 4
+"""The most ticks that a late one counts for, while the program blocks its event loop."""
 _FULL_FOR, _CONTENDED_FOR = 0.2, 30.0
 """Seconds for which the link counts as full after the socket has blocked, and as contended after a loss during that
 time. Such a loss may have happened in the interface's own queue, which reports it only for single datagrams."""
@@ -556,6 +558,9 @@ class MulticastFeed:
         is_ahead = self.pace.is_ahead and not any(slot.subscriber.latest for slot in self.slots.values())
         is_urgent = self.is_leaving or (self.pace.is_recovering and self.pace.delay > 0)
         blame = _URGENT_BLAME if is_urgent else _AHEAD_BLAME if is_ahead else 1.0
+        if self.is_postponed:
+            # Ticks are then rare, so the whole feed would give up before a stopped member is dismissed.
+            blame *= min(1 + (now - due) / TICK, _MAX_LATE_BLAME)
         if not any(member.has_joined for member in self.slots):
             self.pace.forgive()  # Subscribers that cannot answer an offer would not have read their connections either.
         can_send = not (self._sockets.current.is_blocked or self._yields)
