@@ -85,7 +85,8 @@ ACKS_PROPERTY: Final = "X-Covey-Topic-Acks"
 BUNDLES_PROPERTY: Final = "X-Covey-Topic-Bundles"
 """Handshake property of subscribers that read BUNDLE frames."""
 MULTICAST_PROPERTY: Final = "X-Covey-Multicast"
-"""Handshake property of subscribers that accept the offer of a multicast feed. "2" adds MOVE, and "3" digest keys."""
+"""Handshake property of subscribers that accept the offer of a multicast feed. "2" adds MOVE. Any higher
+value would make some earlier publishers send keys that this node cannot use."""
 MAX_SUBSCRIPTIONS: Final = 10_000
 MAX_WATCHES: Final = 100
 MAX_TOTAL_PATTERN_BYTES: Final = 64 << 20
