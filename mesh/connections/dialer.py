@@ -133,29 +133,40 @@ class Dialer:
         """Probe a silent peer. Implements `ProbeRoute`."""
         if (record := self.driver.table.records.get(uuid)) is None:
             return Evidence.SILENT
-        while (plan := self._dialing.plan_probe(record)).at_port:
+        if (plan := self._dialing.plan_probe(record)).at_port:
             found, plan = await at_port(), self._dialing.plan_probe(record)
             if found is not Evidence.REFUSED or not plan.asks_hubs:
                 return found
             # The hub of another mesh is no peer, so only the relay client knows how distant it is.
             hubs = self.driver.relays.hubs if self.driver.relays else ()
             limit = self._dialing.lookup_timeout(record, [hub.rtt for hub in hubs if hub.send is None])
-            if not await self.is_at_hub(uuid, asks_peers=plan.asks_peers, timeout=limit):
-                return found
-            self._dialing.found_at_hub(record)
-            if (
-                record.is_evasive
-            ):  # No connection stays open that would break if it dies, so the probe goes on.
-                interim(Evidence.ACCEPTS)
-                await asyncio.sleep(_LOOKUP_INTERVAL)
-            if not record.is_evasive:
-                return Evidence.ACCEPTS
+            if await self.is_at_hub(uuid, asks_peers=plan.asks_peers, timeout=limit):
+                return await self._watch_at_hub(record, interim, asks_peers=plan.asks_peers)
+            return found
         if plan.is_silent and (client := self.driver.relays) and (hub := client.own_hub_of(uuid)):
             # A dial-back would also time out if this process is starved of CPU.
             if not await hub.probe(uuid, timeout):
                 return Evidence.SILENT
             interim(Evidence.ACCEPTS)
         return await self._probe_by_dial_back(record, timeout, interim, asks_peers=plan.asks_peers)
+
+    async def _watch_at_hub(
+        self, record: PeerRecord, interim: Callable[[Evidence], None], *, asks_peers: bool
+    ) -> Evidence:
+        """Look up a peer for as long as it is evasive, because no connection is open that would break if it died."""
+        self._dialing.found_at_hub(record)
+        if record.is_evasive:
+            interim(Evidence.ACCEPTS)
+        while record.is_evasive:
+            await asyncio.sleep(_LOOKUP_INTERVAL)
+            if await self.is_at_hub(record.uuid, asks_peers=asks_peers):
+                self._dialing.found_at_hub(record)
+            # A lookup also fails if the hubs are stalled, which is no evidence.
+            elif (
+                (forwarding := self.driver.membership.forwarding) and forwarding.has_hub and record.is_evasive
+            ):
+                return Evidence.REFUSED
+        return Evidence.ACCEPTS
 
     async def _probe_by_dial_back(
         self, record: PeerRecord, timeout: float, interim: Callable[[Evidence], None], *, asks_peers: bool

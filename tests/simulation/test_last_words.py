@@ -127,3 +127,36 @@ async def test_last_words_follow_what_the_kernel_of_a_killed_publisher_still_sen
         watcher.resume()
     await asyncio.sleep(30)
     assert {tuple(values[topic]) for topic in topics} - {("offline",)} == {("online", "offline")}
+
+
+@pytest.mark.parametrize(("sizes", "delay"), [([220_000], 1.1), ([10_000] * 15, 0.3)], ids=["large", "burst"])
+@simulated
+async def test_no_value_follows_the_last_words_of_a_publisher_with_a_backlog(world, sizes, delay):
+    lan = world.link(bandwidth=100_000)
+    robot = await start_robot(world.host("robot", lan), "starting")
+    _, values = await watch(world.host("watcher", lan))
+    for size in sizes:
+        await robot.run(robot.node.publish("picture", bytes(size)))
+    await robot.run(robot.node.publish("status", "online", keep=True))
+    await asyncio.sleep(delay)
+    robot.kill()
+    await asyncio.sleep(20)
+    assert values["status"][-1] == "offline"
+
+
+@simulated
+async def test_last_words_that_wait_for_a_backlog_do_not_also_come_from_a_keeper(world, tmp_path):
+    lan = world.link()
+    keeper, slow = await world.host("keeper", lan).start_node(), world.host("watcher", lan)
+    slow.interface.bandwidth, slow.interface.queue_size, slow.tcp_buffer_size = 100_000, 4 << 20, 32 << 10
+    await keeper.enter(keeper.call(keeper.node.keeper, "status", tmp_path / "kept.db"))
+    robot = await start_robot(world.host("robot", lan), "starting")
+    for number in range(60):
+        await robot.run(robot.node.publish(f"tiles/{number}", bytes(10_000), keep=True))
+    await robot.run(robot.node.publish("status", "online", keep=True))
+    await asyncio.sleep(3)
+    _, values = await watch(slow)
+    robot.kill()
+    await asyncio.sleep(20)
+    assert values["status"].count("offline") == 1
+    assert values["status"][-1] == "offline"

@@ -559,13 +559,18 @@ async def test_a_rejecting_firewall_causes_no_exit_if_the_lookup_takes_long(worl
 # -- a dead peer exits in time
 
 
+@pytest.mark.parametrize("stall", [0, 1, 12])
 @simulated
-async def test_a_stopped_peer_behind_a_rejecting_firewall_exits_once_it_is_killed(world):
+async def test_a_stopped_peer_behind_a_rejecting_firewall_exits_once_it_is_killed(world, stall):
     mesh = await Mesh(world, "routed").start(2)
     observer, victim = mesh.members
     victim.stop()
     reject_between(world, observer, victim)
     await asyncio.sleep(15)
+    mesh.seeds[0].stop()
+    await asyncio.sleep(stall)
+    mesh.seeds[0].resume()
+    await asyncio.sleep(8)
     assert not mesh.exits
     victim.kill()
     await mesh.loses(victim, 2)
