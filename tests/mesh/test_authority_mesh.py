@@ -302,7 +302,7 @@ async def test_last_words_need_permission_too(
         await cheat.wait_subscribed("temp/kitchen", timeout=60)
         await cheat.publish("temp/kitchen", "online")
         assert [message.value for message in await take(heard)] == ["online"]
-        a._runtime.topics._reader.peer_exited(cheat.uuid, has_died=True)
+        a._runtime.topics._reader.peer_exited(cheat.uuid, at_once=True, has_died=True)
         assert [message.topic for message in heard.take_all()] == ["temp/kitchen"]
 
 
