@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import lru_cache
 
 HEADER_MESH = "X-COVEY-MESH"
 """HELLO header: the mesh's name, which plain ZRE does not have."""
@@ -56,6 +57,7 @@ def list_number_in(headers: Mapping[str, str]) -> int:
     return int(text) if text.isascii() and text.isdigit() and len(text) < 20 else 0
 
 
+@lru_cache(2048)
 def key_text(key: bytes) -> str:
     """Encode a public key for use in a header."""
     from covey.security.z85 import encode_z85

@@ -21,6 +21,7 @@ from typing import Final, Self
 from uuid import UUID
 
 from covey.errors import OptionError, ProtocolError
+from covey.fields import uuid_of
 from covey.values import Value
 
 from .secret import KeysInUse, Secret
@@ -209,4 +210,4 @@ class SealedBeacon(Value):
         uuid, public_key, sequence, port, flags = _BEACON.unpack(content)
         if not is_canonical_key(public_key):
             raise ProtocolError("a sealed beacon has an invalid public key")
-        return cls(UUID(bytes=uuid), port, public_key, sequence, flags)
+        return cls(uuid_of(uuid), port, public_key, sequence, flags)

@@ -379,9 +379,8 @@ class Announcer:
                 known.acked_version = max(known.acked_version, self._tokens.version_of(notice.echo))
                 self.census.handle_census(notice, self.link_of(uuid), now)
             self._follow(known, notice, place, now, is_proven=is_proven)
-            handshake_time = _HANDSHAKE_TIME if place.relay is None else _HUB_HANDSHAKE_TIME
-            if is_proven and notice.flags & WANTS_REPLY and now > known.met_at + handshake_time:
-                self._challenged_again(uuid, now)
+            if is_proven and notice.flags & WANTS_REPLY:
+                self._challenged_again(known, place, now)
             self._handle_known(known, notice, now)
         elif notice.kind == wire.KIND_ADVERTISEMENT and not self._departed.is_ignored(uuid, now):
             (self._meet if is_proven else self._challenge)(notice, place, now)
@@ -405,6 +404,7 @@ class Announcer:
             self.listener.said_goodbye(uuid)
         elif known and not is_past and is_opening and self._is_new_hub_path(known, place):
             # The node's own UDP datagrams keep overtaking a busy hub, so all its forwarded ones may look stale.
+            known.forwarded_at = now
             self._reroute(known, place)
             self._send_advertisement(uuid, place, 0, notice.token, now)
 
@@ -418,8 +418,12 @@ class Announcer:
             known.last_report = notice.sequence
             self.listener.reported(notice.uuid, *wire.decode_report(notice.content))
 
-    def _challenged_again(self, uuid: UUID, now: float) -> None:
-        """Handle a challenge from a known node, which shows that it has dropped us."""
+    def _challenged_again(self, known: ProvenNode, place: Place, now: float) -> None:
+        """Handle a challenge from a known node. It has dropped us, unless the two are still settling on a path."""
+        uuid = known.uuid
+        uses_hub = place.relay or known.forwarded_at > known.met_at or uuid in self.retries.meet
+        if now <= known.met_at + (_HUB_HANDSHAKE_TIME if uses_hub else _HANDSHAKE_TIME):
+            return
         self.returned(uuid, now)
         self.listener.dropped_by(uuid)
         if self._dropped_by.is_reached(uuid, now) and self._rejoin_limit.take(now):

@@ -19,6 +19,8 @@ _STAGGER_ABOVE, _STAGGER = 100, 0.005
 longer, so that a newcomer is not flooded; usually the newcomer queries first."""
 _OWNER_DELAY = 0.3
 """Extra seconds before a new node's open port is asked for its owner. The node is often just busy meeting everyone."""
+_HEALING_DELAY = 0.9
+"""Extra seconds before a port is checked while lost nodes return, which keeps all of them busy."""
 _MIN_SCAN_INTERVAL = 0.05
 
 
@@ -117,5 +119,6 @@ class Referrals:
         return True
 
     def _plan_check(self, referral: _Referral, now: float) -> None:
-        delay = self._unchecked.first + self._announcer.rtt.delay(now)
+        is_healing = self._announcer.retries.find.is_retrying_all(now)
+        delay = self._unchecked.first + max(self._announcer.rtt.delay(now), is_healing * _HEALING_DELAY)
         self._unchecked.add(referral.sighting.uuid, now, delay, referral)

@@ -13,9 +13,10 @@ from covey.bounded import BoundedTable
 from covey.rate_limits import TokenBucket
 
 _MAX_NODES = 20_000
-_MIN_SCAN_INTERVAL = 0.05
-_SPREAD = 2.0
-"""Seconds within which `retry_all` makes all attempts of a kind."""
+_SCAN_INTERVAL, _SLOW_SCAN_INTERVAL = 0.05, 0.25
+"""Minimum seconds between scans for due attempts; the second value is for kinds that wait over a second anyway."""
+_SPREAD, _BATCHES = 2.0, 4
+"""Seconds and batches in which `retry_all` makes all attempts of a kind. A wake-up costs more than an attempt."""
 
 
 class RetrySchedule:
@@ -92,6 +93,7 @@ class Retries:
         self.wake_at = inf
         self._entries: BoundedTable[UUID, _Entry] = BoundedTable(_MAX_NODES)
         self._rate, self.budget = budget[0], TokenBucket(*budget)
+        self._scan_interval = _SLOW_SCAN_INTERVAL if 1 < first < inf else _SCAN_INTERVAL
         self._scanned_at = self._unlimited_until = -inf
 
     def __contains__(self, uuid: UUID) -> bool:
@@ -150,13 +152,17 @@ class Retries:
             self.back_off(uuid, now)
         return is_allowed
 
+    def is_retrying_all(self, now: float) -> bool:
+        """Whether the attempts of `retry_all` are being made, or their answers may still be arriving."""
+        return now < self._unlimited_until + _SPREAD
+
     def retry_all(self, now: float) -> None:
         """Make all attempts soon and regardless of the budget, because the network may have recovered."""
         if now >= self._unlimited_until:
             self._unlimited_until = now + _SPREAD
             for number, (uuid, entry) in enumerate(self._entries.items()):
                 entry.due = entry.due if entry.due >= now else inf
-                self.hasten(uuid, now + _SPREAD * number / len(self._entries))
+                self.hasten(uuid, now + _SPREAD / _BATCHES * (_BATCHES * number // len(self._entries)))
 
     def pop_due(self, now: float) -> list[tuple[UUID, int]]:
         """Return the nodes to try now, each with the number of its attempt from 1, and plan the next attempts."""
@@ -169,7 +175,7 @@ class Retries:
                 break
             self._advance(entries[uuid], now)
             ready.append((uuid, entries[uuid].count))
-        pause = max(_MIN_SCAN_INTERVAL, 0.0 if len(ready) == len(overdue) else 1 / self._rate)
+        pause = max(self._scan_interval, 0.0 if len(ready) == len(overdue) else 1 / self._rate)
         self.wake_at = max(min((entry.due for entry in entries.values()), default=inf), now + pause)
         self._scanned_at = now
         return ready

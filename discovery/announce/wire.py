@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from uuid import UUID
 
 from covey.errors import ProtocolError
-from covey.fields import Fields
+from covey.fields import Fields, uuid_of
 from covey.values import Value
 
 if TYPE_CHECKING:
@@ -125,12 +125,6 @@ class Census(Value):
 
     count: int
     fingerprints: tuple[int, ...]
-
-
-@lru_cache(2048)
-def uuid_of(raw: bytes) -> UUID:
-    """Return the UUID with these bytes. Creating one is slow, and so is comparing two that are merely equal."""
-    return UUID(bytes=raw)
 
 
 class Notice:

@@ -10,12 +10,13 @@ from __future__ import annotations
 import enum
 import re
 from collections.abc import Callable
+from functools import lru_cache
 from hashlib import blake2s
 from typing import Final, Protocol
 from uuid import UUID
 
 from covey.errors import ProtocolError
-from covey.fields import Fields
+from covey.fields import Fields, uuid_of
 from covey.values import Value
 
 MAGIC: Final = b"CVL\x01"
@@ -145,6 +146,7 @@ Message = Sealed | JoinByCode | Forward | bytes
 _UNSEALED: Final = frozenset({HubMessage.ANSWER, HubMessage.JOIN, HubMessage.FORWARD})
 
 
+@lru_cache(2048)
 def member_digest(uuid: UUID) -> bytes:
     """Return the name of a member in FORWARD, which does not reveal its UUID to an eavesdropper."""
     return blake2s(uuid.bytes, digest_size=_DIGEST_SIZE).digest()
@@ -265,7 +267,7 @@ _READERS: dict[int, Callable[[Fields], Message]] = {
 
 
 def _sender(fields: Fields) -> tuple[UUID, int]:
-    return UUID(bytes=fields.take(16)), fields.number(8)
+    return uuid_of(fields.take(16)), fields.number(8)
 
 
 def _nonce(fields: Fields, kind: HubMessage) -> bytes | None:

@@ -242,7 +242,8 @@ class Connections(PeerDriver):
 
     def lacks_relay(self) -> bool:
         """Whether a connection to a peer was relayed by a hub that has exited."""
-        relays = (relay.uuid for record in self.table.peers.values() for relay in record.path.relays.values())
+        relayed = (record.path.relays for record in self.table.peers.values() if record.path.relays)
+        relays = (relay.uuid for relays in relayed for relay in relays.values())
         return self.is_open and any(hub != self.table.own and hub not in self.table for hub in relays if hub)
 
     def as_events(self) -> list[Event]:

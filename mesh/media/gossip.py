@@ -125,10 +125,9 @@ class PeerExchange:
 
     def entered(self, peer: Peer) -> None:
         """Publish a peer unless it soon registers itself; ask it for others if it is a hub."""
-        due = asyncio.get_running_loop().time() + _REGISTRATION_GRACE
+        now, announcer = asyncio.get_running_loop().time(), self._announcement.announcer
+        due = now + _REGISTRATION_GRACE + (announcer.rtt.delay(now) if announcer else 0.0)
         self._peers[peer.uuid], self._unregistered[peer.uuid] = peer, due
-        for source in self._sources:
-            source.release(peer.uuid)
         if self._context.wants_hubs and HEADER_HUB in peer.headers:
             hubs = self._on_link_hubs if peer.via == "beacon" else self._off_link_hubs
             hubs[peer.uuid] = f"{peer.endpoint.rpartition(':')[0]}:{peer.headers[HEADER_HUB]}"
@@ -173,7 +172,7 @@ class PeerExchange:
         now = asyncio.get_running_loop().time()
         sources = self._publishing
         for uuid, due in list(self._unregistered.items()) if sources else ():
-            delay = _RECONCILE_INTERVAL if now >= due else max(due - now, _REGISTRATION_GRACE / 4)
+            delay = _RECONCILE_INTERVAL if now >= due else max(due - now, _REGISTRATION_GRACE / 2)
             with contained("publishing a peer"):
                 if now >= due and self._keep_published(uuid, sources):
                     del self._unregistered[uuid]
@@ -200,6 +199,10 @@ class PeerExchange:
 
     def _keep_published(self, uuid: UUID, sources: Sequence[GossipSource]) -> bool:
         """Publish a peer where it has no tuple; return whether it needs no further checks."""
+        for source in sources:
+            source.release(
+                uuid
+            )  # Any sooner, all members would query a returning peer before it has registered.
         peer = self._peers[uuid]
         may_register = HEADER_HUB in peer.headers or peer.via not in _FOUND_LOCALLY
         if (node := self._locate(uuid)) is None:

@@ -50,7 +50,7 @@ _URGENT_RETRY = 6.0        # seconds     at most between attempts to find a node
 _MEMORY = 300.0            # seconds     after which a lost node is left to the backends, if those work
 _MAX_LINK_QUERIES = 3      # queries     to a node that was lost on the link; its announcements do the rest
 _MAX_LINK_DELAY = 3.0      # seconds     for which an overload may postpone them
-_HUB_RETRIES = (2.0, 16.0) # rate, burst of the queries through a hub for lost nodes whose port was unreachable
+_HUB_RETRIES = (2.0, 4.0)  # rate, burst of the queries through a hub for lost nodes whose port was unreachable
 _UDP_RETRIES = (0.2, 4.0)  # rate, burst of the direct queries to them, which would mostly fail again
 _HUB_LOOKUPS = (10.0, 100) # rate, burst of the whole mesh's lookups of other lost nodes at hubs
 _PEER_LOOKUPS = (0.2, 8.0) # rate, burst of the lookups that also go to peers that run a hub
@@ -244,15 +244,23 @@ class Finder:
             return False
         if path.hub is None and self.forwarding.datagrams.is_client(uuid):
             self._table.detector.monitor(record, now)  # The pings also keep its NAT mapping alive.
+        elif path.hub is None and not path.is_indirect:
+            return self.meet(uuid, now)
         elif path.hub is None:
-            is_queried = self.meet(uuid, now)
-            # A returning peer enters at once: after a partition, it answers by UDP before it is back at a hub.
-            if not path.is_indirect:
-                return is_queried
+            self._move_to_hub(record, now)  # A returning peer answers by UDP before it is back at a hub.
         if path.is_indirect and not record.is_ready and not self._has_hub:
-            self._recheck(record)  # It is back although no hub helped, so the network may have changed.
+            # It is back although no hub helped, so the network may have changed.
+            self.retries.check_port.add(uuid, now)
+            self.retries.check_port.hasten(uuid, now)
         self._block(record, now)
         return True
+
+    def _move_to_hub(self, record: PeerRecord, now: float) -> None:
+        """Query a peer that UDP reaches through a hub. After a partition, those that have no other path come first."""
+        if not self.retries.find.is_retrying_all(now):
+            self.meet(record.uuid, now)
+        elif self.forwarding is not None and self.forwarding.can_forward_to(record.uuid):
+            self.retries.meet.add(record.uuid, now)
 
     def _block(self, record: PeerRecord, now: float) -> None:
         record.path.change(Cause.PORT_BLOCKED)
@@ -275,7 +283,8 @@ class Finder:
         elif not self._announcer.has_met(uuid):
             self._greet(path)
         elif (
-            now < path.reported_at + _URGENT_RETRY
+            # While a partition heals, most reported nodes are about to answer a cheaper query.
+            (now < path.reported_at + _URGENT_RETRY and not self.retries.find.is_retrying_all(now))
             # All members lose the same nodes and ask the same hubs, so a lookup costs a token for each member.
             or self._hub_lookups.take(now, min(len(self._table.paths), int(_HUB_LOOKUPS[1])))
         ):
@@ -305,7 +314,7 @@ class Finder:
             self.meet_again(now)
         for record in list(self._table.peers.values()):
             if record.path.is_indirect and record.path.datagrams is Datagrams.UDP and not record.is_connected:
-                self.meet(record.uuid, now)
+                self._move_to_hub(record, now)
 
     # -- back to the direct path
 
@@ -313,9 +322,8 @@ class Finder:
         """Handle a node whose datagrams have moved to a hub, to another one, or back to UDP."""
         uuid, path = record.uuid, record.path
         if path.hub is None:
-            if (
-                not record.is_ready
-            ):  # The check that `admit` has begun counts only for the path through the hub.
+            # The check that `admit` has begun counts only for the path through the hub.
+            if not record.is_ready:
                 self._check_port(path, udp_place(record.endpoint), partial(self._new_node_checked, uuid))
             elif path.is_indirect and self._has_hub:
                 self._recheck(record)
@@ -395,6 +403,9 @@ class Finder:
         # An endpoint that only its HELLO has named may be older than the reported one.
         if record.place is not None or record.path.is_direct or not record.path.sightings:
             record.path.sighted(Sighting(record.uuid, record.via, record.endpoint, record.public_key))
+        if record.place is not None:
+            self.retries.referral_port.cancel(record.uuid)
+            self.retries.referral_reply.cancel(record.uuid)
         if not record.path.is_indirect or record.is_connected:
             self.retries.meet.cancel(record.uuid)
         if record.path.datagrams is Datagrams.NONE and self._announcer.is_served and announces(record.uuid):

@@ -224,9 +224,8 @@ class Membership(AnnouncementListener):
                 self.finder.look_elsewhere(record, now)  # Its HELLO may be older than its address.
             self._send_changes(record, now)
             if record.path.is_direct and self._host.has_incoming(uuid):
-                self._host.reach(
-                    uuid
-                )  # It may not know that it was dropped, which its next call would pay for.
+                # It may not know that it was dropped, which its next call would pay for.
+                self._host.reach(uuid)
         self._host.flush()
         return True
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+from uuid import UUID
+
 from covey.errors import ProtocolError
 
 
@@ -79,3 +82,9 @@ class Fields:
             raise ProtocolError(
                 f"{self._what} has a string that is not valid UTF-8: {error.reason}"
             ) from None
+
+
+@lru_cache(2048)
+def uuid_of(raw: bytes) -> UUID:
+    """Return the UUID with these bytes. Creating one is slow, and so is comparing two that are merely equal."""
+    return UUID(bytes=raw)

@@ -76,18 +76,24 @@ async def test_members_ask_who_owns_a_newcomers_port_only_if_it_stays_silent(
     assert askers & members == (members if is_asked else set())
 
 
-@simulated
-async def test_members_behind_nat_do_not_swamp_a_slow_seed(world, monkeypatch):
-    mesh, forward, due = await Mesh(world, "nat").start(0), DatagramSwitch.handle_forward, [0.0]
+def slow_down_hubs(monkeypatch, cost):
+    """Let each forwarded datagram take `cost` seconds."""
+    forward, due = DatagramSwitch.handle_forward, [0.0]
 
     def forward_slowly(switch, place, message, now):
         if message.datagram:
-            due.append(max(due[-1], now) + 0.025)
+            due.append(max(due[-1], now) + cost)
             asyncio.get_running_loop().call_at(due[-1], forward, switch, place, message, due[-1])
         else:
             forward(switch, place, message, now)
 
     monkeypatch.setattr(DatagramSwitch, "handle_forward", forward_slowly)
+
+
+@simulated
+async def test_members_behind_nat_do_not_swamp_a_slow_seed(world, monkeypatch):
+    mesh = await Mesh(world, "nat").start(0)
+    slow_down_hubs(monkeypatch, 0.025)
     for _ in range(20):
         await mesh.add()
     await mesh.heals(within=60)
@@ -123,6 +129,29 @@ async def test_a_partition_behind_nat_heals_with_few_connections(world):
     await asyncio.sleep(3)
     openings = [packet for _, packet in packets if packet.protocol is TCP and packet.header.kind is SYN]
     assert sum(packet.sender in cut_off for packet in openings) < 8 * len(private)
+
+
+@simulated
+async def test_after_a_partition_a_slow_seed_first_serves_the_pairs_that_need_it(world, monkeypatch):
+    mesh = await Mesh(world, "nat").start(0)
+    for number in range(4):
+        await mesh.add(world.host(f"public{number}", world.backbone))
+    public = [member.host for member in mesh.members]
+    private = [(await mesh.add()).host for _ in range(10)]
+    await asyncio.sleep(10)
+    with world.cut(private, mesh.seed_hosts + public):
+        await asyncio.sleep(30)
+    query, is_known = Announcer.query, []
+
+    def count_query(announcer, uuid, place, *arguments):
+        is_known.append(place.relay is not None and announcer.is_present(uuid))
+        query(announcer, uuid, place, *arguments)
+
+    monkeypatch.setattr(Announcer, "query", count_query)
+    slow_down_hubs(monkeypatch, 0.02)
+    await asyncio.sleep(3.5)
+    assert sum(is_known) <= 2 * len(public)
+    await mesh.heals(within=6.5)
 
 
 @simulated
