@@ -50,7 +50,8 @@ def gossip_media(discover: Discover, context: DiscoveryContext) -> Iterator[Medi
         network = GossipNetwork(tuple(discover.gossip_connect), discover.gossip_bind)
         yield partial(_source, context, network, "gossip")
     if discover.seeds:
-        network = GossipNetwork(tuple(discover.seeds), f"tcp://*:{SEED_PORT}", must_bind=False)
+        bind = "" if discover.gossip_bind.endswith(f":{SEED_PORT}") else f"tcp://*:{SEED_PORT}"
+        network = GossipNetwork(tuple(discover.seeds), bind, must_bind=False)
         yield partial(_source, context, network, "seed")
 
 
