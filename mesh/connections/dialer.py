@@ -137,10 +137,7 @@ class Dialer:
             found, plan = await at_port(), self._dialing.plan_probe(record)
             if found is not Evidence.REFUSED or not plan.asks_hubs:
                 return found
-            # The hub of another mesh is no peer, so only the relay client knows how distant it is.
-            hubs = self.driver.relays.hubs if self.driver.relays else ()
-            limit = self._dialing.lookup_timeout(record, [hub.rtt for hub in hubs if hub.send is None])
-            if await self.is_at_hub(uuid, asks_peers=plan.asks_peers, timeout=limit):
+            if await self.is_at_hub(uuid, asks_peers=plan.asks_peers, timeout=self._lookup_timeout(record)):
                 return await self._watch_at_hub(record, interim, asks_peers=plan.asks_peers)
             return found
         if plan.is_silent and (client := self.driver.relays) and (hub := client.own_hub_of(uuid)):
@@ -149,6 +146,11 @@ class Dialer:
                 return Evidence.SILENT
             interim(Evidence.ACCEPTS)
         return await self._probe_by_dial_back(record, timeout, interim, asks_peers=plan.asks_peers)
+
+    def _lookup_timeout(self, record: PeerRecord) -> float:
+        # The hub of another mesh is no peer, so only the relay client knows how distant it is.
+        hubs = self.driver.relays.hubs if self.driver.relays else ()
+        return self._dialing.lookup_timeout(record, [hub.rtt for hub in hubs if hub.send is None])
 
     async def _watch_at_hub(
         self, record: PeerRecord, interim: Callable[[Evidence], None], *, asks_peers: bool
@@ -159,12 +161,10 @@ class Dialer:
             interim(Evidence.ACCEPTS)
         while record.is_evasive:
             await asyncio.sleep(_LOOKUP_INTERVAL)
+            due = self.driver.clock() + self._lookup_timeout(record)
             if await self.is_at_hub(record.uuid, asks_peers=asks_peers):
                 self._dialing.found_at_hub(record)
-            # A lookup also fails if the hubs are stalled, which is no evidence.
-            elif (
-                (forwarding := self.driver.membership.forwarding) and forwarding.has_hub and record.is_evasive
-            ):
+            elif record.is_evasive and self._dialing.is_lookup_conclusive(due):
                 return Evidence.REFUSED
         return Evidence.ACCEPTS
 

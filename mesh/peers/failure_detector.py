@@ -92,6 +92,10 @@ class Peers(Protocol):
 class Hubs(Protocol):
     """The part of `Forwarding` that the detector uses."""
 
+    @property
+    def has_hub(self) -> bool:
+        """Whether a responsive hub forwards datagrams for this node."""
+
     def is_hub(self, member: UUID) -> bool:
         """Whether a member forwards datagrams for this node."""
 

@@ -6,6 +6,8 @@ import asyncio
 from collections import namedtuple
 
 from covey.mesh.events import Evasive, Exited
+from tests.simulation import TCP, Packet
+from tests.simulation.world.tcp import RESET, SYN, Segment
 
 LAYOUTS = ("link", "routed", "nat", "mixed", "sites")
 Report = namedtuple("Report", "at observer peer reason")
@@ -34,9 +36,9 @@ class Mesh:
         await asyncio.sleep(6 + self.world.random.random())
         return self
 
-    async def start_seed(self, host):
+    async def start_seed(self, host, **options):
         self.seeds = [seed for seed in self.seeds if seed.host is not host]
-        self.seeds.append(await self._start(host, gossip_bind="tcp://*:5670"))
+        self.seeds.append(await self._start(host, gossip_bind="tcp://*:5670", **options))
 
     async def add(self, host=None, **options):
         self._count += 1
@@ -113,3 +115,22 @@ class Mesh:
 
 def peer_of(observer, other):
     return next(peer for peer in observer.node.peers() if peer.uuid == other.node.uuid)
+
+
+def is_syn(packet, *, but_to):
+    return packet.protocol is TCP and packet.header.kind is SYN and packet.destination[1] != but_to
+
+
+def reject_between(world, first, second):
+    """Let a firewall reset all connections between two members, and drop their datagrams."""
+
+    def rejects(packet, host):
+        is_between = {packet.sender, host} == {first.host, second.host}
+        if is_between and packet.protocol == TCP:
+            if packet.header.kind is RESET:
+                return False
+            reset = Packet(TCP, packet.destination, packet.source, b"", None, Segment(RESET, 0, 0, 0))
+            asyncio.get_running_loop().call_soon(host.network.send, host, reset)
+        return is_between
+
+    world.drop(rejects)

@@ -1,0 +1,275 @@
+"""The promises of `docs/liveness.md` for a peer that has failed: it exits in time, and leaves nothing behind."""
+
+import asyncio
+import logging
+import time
+
+import pytest
+
+from covey.discovery.sighting import Sighting
+from tests.simulation import simulated
+from tests.simulation.meshes import Mesh, is_syn, peer_of, reject_between
+
+pytestmark = pytest.mark.integration
+both_states = pytest.mark.parametrize("connected", [False, True], ids=["idle", "connected"])
+
+
+# -- a dead peer exits in time
+
+
+@pytest.mark.parametrize("stall", [0, 1, 12])
+@pytest.mark.parametrize("options", [{}, {"mesh": "other"}], ids=["own seed", "seed of another mesh"])
+@simulated
+async def test_a_stopped_peer_behind_a_rejecting_firewall_exits_once_it_is_killed(world, stall, options):
+    mesh = Mesh(world, "routed")
+    await mesh.start_seed(mesh.seed_hosts[0], **options)
+    observer, victim = await mesh.add(), await mesh.add()
+    await asyncio.sleep(7)
+    victim.stop()
+    reject_between(world, observer, victim)
+    await asyncio.sleep(15)
+    mesh.seeds[0].stop()
+    await asyncio.sleep(stall)
+    mesh.seeds[0].resume()
+    await asyncio.sleep(8)
+    assert not mesh.exits
+    victim.kill()
+    await mesh.loses(victim, 2)
+
+
+@pytest.mark.parametrize("seed_is", ["stopped", "out of reach"])
+@simulated
+async def test_a_killed_peer_exits_in_time_although_the_seed_does_not_answer(world, seed_is):
+    mesh = await Mesh(world, "routed").start(3)
+    await mesh.call_each_other()
+    if seed_is == "stopped":
+        mesh.seeds[0].stop()
+    else:
+        world.cut(mesh.members[0].host, mesh.seed_hosts)
+    await asyncio.sleep(30)
+    mesh.members[2].kill()
+    await mesh.loses(mesh.members[2], 2.0)
+
+
+@simulated
+async def test_the_paths_of_a_distant_member_become_direct(world):
+    mesh = await Mesh(world, "routed").start(3)
+    far = world.host("far", mesh.new_link())
+    world.delay(0.35, lambda packet, host: far in (host, packet.sender))
+    distant = await mesh.add(far)
+    await asyncio.sleep(45)
+    assert [peer.path for peer in distant.node.peers()] == ["udp/direct"] * 4
+
+
+@simulated
+async def test_the_centre_of_a_star_notices_each_failure(world):
+    devices = []
+    world.cut(devices, devices)
+    mesh = Mesh(world, "routed", relay=False)
+    await mesh.start_seed(mesh.seed_hosts[0])
+    for number in range(12):
+        devices.append(world.host(f"device{number}", world.link(routed=True)))
+        await mesh.add(devices[-1])
+    await asyncio.sleep(6)
+    for victim in mesh.members[:6]:
+        mesh.exits.clear()
+        victim.host.interface.loss = 1
+        await mesh.loses(victim, 4.2, mesh.seeds)
+
+
+@pytest.mark.parametrize("layout", ["link", "routed"])
+@pytest.mark.parametrize("rtt", [0.7, 1.2])
+@simulated
+async def test_timeouts_follow_the_round_trip_time_of_each_peer(world, layout, rtt):
+    mesh = await Mesh(world, layout).start(2)
+    near, far = mesh.members[0], world.host("far", mesh.new_link())
+    world.delay(rtt / 2, lambda packet, host: far in (host, packet.sender))
+    distant = await mesh.add(far)
+    await mesh.heals(within=12)
+    await asyncio.sleep(3)
+    distant.block(15)
+    await asyncio.sleep(25)
+    # If the distant member heard a later packet, its slow indirect ack would restart the probes.
+    record = mesh.members[1].node._running.connections.table.records[near.node.uuid]
+    while time.monotonic() > record.health.heard_at + 0.01:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    near.host.interface.loss = 1
+    await mesh.loses(near, 4.0, [mesh.members[1]])
+    assert "far" not in [report.peer for report in mesh.exits]
+
+
+@simulated
+async def test_timeouts_shrink_again_once_a_path_is_no_longer_slow(world):
+    mesh = await Mesh(world, "link").start(7)  # Not all of them are neighbours, which ping each other anyway.
+    host = world.host("roaming", mesh.new_link())
+    with world.delay(1.0, lambda packet, receiver: host in (receiver, packet.sender)):
+        roaming = await mesh.add(host)
+        await asyncio.sleep(110)
+    await asyncio.sleep(40)
+    host.interface.loss = 1
+    await mesh.loses(roaming, 4.2)
+
+
+@pytest.mark.parametrize("layout", ["link", "routed"])
+@simulated
+async def test_a_busy_peer_is_kept_on_a_path_that_has_become_slow(world, layout):
+    mesh = await Mesh(world, layout).start(2)
+    busy = mesh.members[0]
+    world.delay(0.6, lambda packet, host: busy.host in (host, packet.sender))
+    await asyncio.sleep(5)
+    busy.block(15)
+    await asyncio.sleep(25)
+    assert not mesh.exits
+
+
+@pytest.mark.parametrize("layout", ["link", "routed"])
+@pytest.mark.parametrize("heir", ["same mesh", "another mesh"])
+@both_states
+@simulated
+async def test_a_killed_peer_exits_although_another_node_takes_its_port(world, layout, heir, connected):
+    mesh = await Mesh(world, layout).start(2)
+    observer, victim = mesh.members
+    if connected:
+        await mesh.call_each_other()
+    port = int(victim.call(lambda: victim.node.endpoint).rpartition(":")[2])
+    victim.kill()
+    options = {
+        "name": "heir",
+        "ports": f"{port}-{port + 1}",
+        **({"mesh": "other"} if heir != "same mesh" else {}),
+    }
+    successor = await mesh.add(victim.host, **options)
+    assert successor.call(lambda: successor.node.endpoint).endswith(f":{port}")
+    await mesh.loses(victim, 3.0, [observer])
+    if heir == "same mesh":
+        await mesh.call_each_other()
+
+
+@simulated
+async def test_a_tuple_that_is_repeated_does_not_revive_a_vanished_peer(world):
+    mesh = await Mesh(world, "routed").start(2)
+    observer, victim = mesh.members
+    await mesh.call_each_other()
+    sighting = Sighting(victim.node.uuid, "gossip", peer_of(observer, victim).endpoint)
+    victim.host.unplug()
+    for _ in range(4):
+        await asyncio.sleep(1)
+        observer.call(observer.node._running.sighted, sighting)
+    await mesh.loses(victim, 0)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True], ids=["stopped", "replaced"])
+@simulated
+async def test_a_hub_port_that_accepts_keeps_a_stopped_peer_but_not_a_replaced_one(world, is_replaced):
+    mesh = await Mesh(world, "routed").start(0)
+    observer, victim = [await mesh.add(gossip_connect=[], seeds=["seed0"]) for _ in range(2)]
+    with world.drop(lambda packet, _: packet.sender is observer.host and is_syn(packet, but_to=5670)):
+        await mesh.call_each_other()
+        for _ in range(4):  # The heir is then not among the hubs that the observer tries.
+            await mesh.add(gossip_connect=[], seeds=["seed0"])
+        await mesh.heals()
+    assert peer_of(observer, victim).path == "udp/dial-back"
+    if is_replaced:
+        observer.stop()
+        await asyncio.sleep(70)  # The seed drops the observer, and so reports nothing to it.
+        victim.kill()
+        await mesh.add(victim.host, gossip_connect=[], seeds=["seed0"])
+        await asyncio.sleep(10)
+        observer.resume()
+    else:
+        victim.stop()
+    await asyncio.sleep(12)
+    assert any(peer.uuid == victim.node.uuid for peer in observer.node.peers()) != is_replaced
+
+
+# -- nothing is left behind
+
+
+@pytest.mark.parametrize("layout", ["link", "routed", "nat"])
+@simulated
+async def test_departed_publishers_leave_nothing_behind(world, layout):
+    mesh = await Mesh(world, layout).start(1)
+    (observer,) = mesh.members
+    await observer.enter(observer.call(observer.node.subscribe, "tick"))
+    host, membership = world.host("visitor", mesh.new_link()), observer.node._running.connections.membership
+
+    async def visit(count):
+        for number in range(count):
+            visitor = await mesh.add(host)
+            await visitor.run(visitor.node.wait_subscribed("tick", timeout=20))
+            await visitor.run(visitor.node.publish("tick", 1))
+            await visitor.exit() if number % 2 else visitor.kill()
+        await asyncio.sleep(400)
+        return (
+            len(observer.sockets),
+            sum(len(list(kind)) for kind in vars(membership.finder.retries).values()),
+            len(membership.table.records),
+        )
+
+    assert await visit(2) == await visit(6)
+    assert not [task for task in world.loop.tasks if "relayed" in task.get_name()]
+
+
+# -- explicit timeouts
+
+
+@pytest.mark.parametrize(("layout", "connected"), [("link", True), ("routed", False), ("nat", True)])
+@simulated
+async def test_explicit_timeouts_let_a_member_roam(world, layout, connected):
+    mesh = await Mesh(world, layout, evasive=10, expired=40).start(3)
+    robot = mesh.members[0]
+    if connected:
+        await mesh.call_each_other()
+    for outage, suspected in ((7, False), (30, True)):
+        robot.host.interface.loss = 1
+        await asyncio.sleep(outage)
+        assert any(report.peer == robot.name for report in mesh.suspicions) == suspected
+        robot.host.interface.loss = 0
+        await asyncio.sleep(10)
+        await mesh.call_each_other()
+        assert not mesh.exits
+        mesh.suspicions.clear()
+    robot.host.interface.loss = 1
+    await asyncio.sleep(36)
+    assert not mesh.exits
+    await mesh.loses(robot, 7)
+
+
+@simulated
+async def test_a_killed_peer_exits_at_once_whatever_the_timeouts(world):
+    mesh = await Mesh(world, "link", evasive=60, expired=120).start(2)
+    mesh.members[0].kill()
+    await mesh.loses(mesh.members[0], 2.0)
+
+
+@simulated
+async def test_a_killed_public_peer_exits_at_once_behind_nat_whatever_the_timeouts(world):
+    mesh = await Mesh(world, "nat", evasive=10, expired=40).start(1)
+    public = await mesh.add(world.host("public", world.backbone))
+    await asyncio.sleep(20)
+    public.kill()
+    await mesh.loses(public, 2.5)
+
+
+@simulated
+async def test_a_seed_keeps_to_explicit_timeouts_for_a_member_behind_nat(world):
+    mesh = await Mesh(world, "nat", evasive=10, expired=30).start(1)
+    mesh.members[0].host.unplug()
+    await asyncio.sleep(12)
+    assert "seed0" in [report.observer for report in mesh.suspicions]
+    await mesh.loses(mesh.members[0], 20, mesh.seeds)
+
+
+@simulated
+async def test_the_debug_log_says_why_a_peer_exited_and_when_it_is_tried_again(world, caplog):
+    mesh = await Mesh(world, "routed").start(2)
+    caplog.set_level(logging.DEBUG, "covey.mesh.peers")
+    mesh.members[0].host.interface.loss = 1
+    await asyncio.sleep(8)
+    for text in (
+        "(m1) exits, expired: path udp/direct",
+        "datagrams udp -> none",
+        "(m1) will be tried again in 2 s",
+        "attempt 1 to find it again; the next in 2 s",
+    ):
+        assert text in caplog.text
