@@ -119,7 +119,8 @@ class Loop(BaseSelectorEventLoop):
         if self._iterations % _COLLECT_INTERVAL == 0:
             gc.collect(0)
         ready, computed = self._ready, {}
-        ready += self._advance()
+        if not ready or self.changed or (self._events and self._events[0][0] <= self.now):
+            ready += self._advance()
         for _ in range(len(ready)):
             handle = ready.popleft()
             if handle._cancelled:

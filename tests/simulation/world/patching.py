@@ -11,12 +11,15 @@ from types import FunctionType
 
 _PACKAGES = ("covey.mesh", "covey.discovery", "covey.messaging", "covey.transports", "covey.security")
 _NOT_SIMULATED = ("etcd", "mdns", "tipc", "windows", "os_key_store")
+_LAZY_MODULES = ("encodings.ascii", "encodings.idna", "pwd", "termios")
 _MISSING = object()
 
 
 @cache
 def import_covey():
     """Import what a node loads on demand, so that no module binds a replacement or changes a run by its import."""
+    for name in _LAZY_MODULES:
+        importlib.import_module(name)
     for name in _PACKAGES:
         for module in pkgutil.walk_packages(importlib.import_module(name).__path__, f"{name}."):
             if not any(word in module.name for word in _NOT_SIMULATED):

@@ -13,12 +13,12 @@ import socket
 import ssl  # noqa: F401 - It subclasses the real socket.
 import threading
 import time
-from functools import lru_cache
 
 import nacl.bindings
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from covey import unexpected
+from covey.bounded import BoundedTable
 from covey.mesh.trust import directory_watch
 from covey.security import sodium
 from covey.security.trust import node_ids
@@ -47,8 +47,7 @@ def simulated_system(world):
     _replace_threads(patches, world.loop)
     _replace_hashes(patches)
     patches.set(unexpected, "_logged", {})
-    # All receivers of an announcement verify the same signature.
-    patches.set(nacl.bindings, "crypto_sign_open", lru_cache(256)(nacl.bindings.crypto_sign_open))
+    _remember_signatures(patches)
     return patches
 
 
@@ -110,6 +109,26 @@ def _replace_randomness(patches, entropy):
     patches.set(random, "_urandom", entropy.randbytes)
     patches.replace(sodium, "new_key_pair", new_key_pair)
     patches.set(Ed25519PrivateKey, "generate", staticmethod(new_signing_key))
+
+
+def _remember_signatures(patches):
+    """Skip the verification of what this world has just signed with the same key. Anything else is verified."""
+    real_sign, real_open, messages = (
+        nacl.bindings.crypto_sign,
+        nacl.bindings.crypto_sign_open,
+        BoundedTable(1024),
+    )
+
+    def sign(message, secret):
+        signed = real_sign(message, secret)
+        messages[signed, nacl.bindings.crypto_sign_ed25519_sk_to_pk(secret)] = message
+        return signed
+
+    def open_signed(signed, public):
+        return messages.get((signed, public)) or real_open(signed, public)
+
+    patches.replace(nacl.bindings, "crypto_sign", sign)
+    patches.replace(nacl.bindings, "crypto_sign_open", open_signed)
 
 
 class _Poll:
