@@ -12,8 +12,9 @@ import sys
 import tempfile
 import time
 from collections import deque
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager
 from functools import partial
+from math import ceil
 from multiprocessing.connection import wait
 from pathlib import Path
 from typing import NamedTuple
@@ -28,6 +29,11 @@ from .world.patching import import_covey
 from .world.world import World
 
 _MAX_CPU_TIME = 600
+_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+class Stopped(BaseException):
+    """A signal has ended the exploration. The argument is its number."""
 
 
 class Outcome(NamedTuple):
@@ -76,7 +82,11 @@ def play_all(options):
     context, waiting, running = multiprocessing.get_context("fork"), deque(options.seeds), {}
 
     def work(seed, writer):
-        signal.signal(signal.SIGINT, signal.SIG_IGN)
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        signal.pthread_sigmask(
+            signal.SIG_UNBLOCK, [signal.SIGTERM]
+        )  # The parent handles the terminal's signals.
+        gc.disable()  # Otherwise the end of the world starts a collection, just before this process exits.
         writer.send(play(seed, options, root))
 
     with tempfile.TemporaryDirectory(prefix="covey-simulation-") as root:
@@ -84,15 +94,31 @@ def play_all(options):
             while waiting or running:
                 while waiting and len(running) < (1 if options.timeline else options.processes):
                     seed, (reader, writer) = waiting.popleft(), context.Pipe(duplex=False)
-                    with writer:
+                    with writer, _signals_deferred():
                         (process := context.Process(target=work, args=(seed, writer))).start()
-                    running[reader] = seed, process
+                        running[reader] = seed, process
                 for reader in wait(list(running)):
                     yield _outcome_of(reader, *running.pop(reader))
         finally:
             for _, process in running.values():
                 process.kill()
                 process.join()
+
+
+@contextmanager
+def _signals_deferred():
+    """Keep a signal from arriving between the start of a process and the record that allows killing it."""
+    previous = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, previous)
+
+
+def _stop(number, _frame):
+    for other in _STOP_SIGNALS:  # A second signal must not interrupt the cleanup.
+        signal.signal(other, lambda *_: None)
+    raise Stopped(number)
 
 
 def _outcome_of(reader, seed, process):
@@ -152,6 +178,31 @@ def parse_arguments():
     return options
 
 
+def explore(options, outcomes):
+    """Play the seeds, print their outcomes, and add them to a list."""
+    started, total, failed = time.monotonic(), len(options.seeds), 0
+
+    def show_progress(text=""):
+        if sys.stderr.isatty() and not options.timeline:
+            print(f"\r\x1b[K{text}", end="", file=sys.stderr, flush=True)
+
+    try:
+        show_progress(f"0 of {total} seeds")
+        with closing(play_all(options)) as played:
+            for done, outcome in enumerate(played, 1):
+                outcomes.append(outcome)
+                failed += bool(outcome.violations)
+                if outcome.violations or options.all or options.timeline:
+                    show_progress()
+                    print(outcome, flush=True)
+                if failed and options.first:
+                    break
+                minutes = ceil((time.monotonic() - started) / done * (total - done) / 60)
+                show_progress(f"{done} of {total} seeds, {failed} failed, about {minutes} min left")
+    finally:
+        show_progress()
+
+
 def main():
     options = parse_arguments()
     if os.environ.get("PYTHONHASHSEED") != "0":  # It decides the order in sets of strings.
@@ -163,14 +214,16 @@ def main():
     for name in options.undo:
         bring_back(name)
     gc.freeze()  # A collection would make each forked process copy the memory that it shares.
-    outcomes = []
-    with suppress(KeyboardInterrupt), closing(play_all(options)) as played:
-        for outcome in played:
-            outcomes.append(outcome)
-            if outcome.violations or options.all or options.timeline:
-                print(outcome, flush=True)
-            if outcome.violations and options.first:
-                break
+    outcomes, status = [], 0
+    try:
+        for number in _STOP_SIGNALS:
+            if (
+                number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN
+            ):  # `nohup` keeps working.
+                signal.signal(number, _stop)
+        explore(options, outcomes)
+    except Stopped as stopped:
+        status = 128 + stopped.args[0]
     failed = sorted(outcome.seed for outcome in outcomes if outcome.violations)
     print(
         f"{len(failed)} of {len(outcomes)} seeds broke a promise{': ' * bool(failed)}{','.join(map(str, failed))}"
@@ -178,9 +231,7 @@ def main():
     if six := [outcome for outcome in outcomes if outcome.nodes == 6]:
         speed = sum(outcome.seconds for outcome in six) / sum(outcome.cpu_seconds for outcome in six)
         print(f"Scenarios of six nodes ran at {speed:.0f} simulated seconds per CPU second.")
-    if not failed and len(outcomes) < len(options.seeds):
-        return 128 + signal.SIGINT
-    return int(bool(failed))
+    return 1 if failed else status
 
 
 if __name__ == "__main__":
