@@ -69,12 +69,12 @@ def play(seed, options, root):
             world, timeline, Path(folder), options.nodes, options.faults, is_brief=options.brief
         )
         try:
-            world.run(lambda _: scenario.play(), cleans_up=False)
+            world.run(lambda _: scenario.play_trial() if options.trial else scenario.play(), cleans_up=False)
         except (Exception, KeyboardInterrupt) as error:
             timeline.error("the scenario", error)
     sys.stdout.flush()
     cost = world.now, time.process_time() - started
-    return Outcome(seed, str(scenario), len(scenario.members), *cost, timeline.digest, timeline.violations)
+    return Outcome(seed, str(scenario), scenario.size, *cost, timeline.digest, timeline.violations)
 
 
 def play_all(options):
@@ -166,6 +166,9 @@ def parse_arguments():
         help=f"undo these of {', '.join(OLD_BUGS)}",
     )
     add("--brief", help="test only that small meshes heal after a few faults, which is much faster")
+    add(
+        "--trial", help="play only the last part of each scenario, in which a fault interrupts one transition"
+    )
     add("--first", help="stop at the first seed that breaks a promise")
     add("--all", help="also list the seeds that pass")
     add("--timeline", help="print what happens; this is the default for a single seed")
@@ -174,6 +177,8 @@ def parse_arguments():
     options = parser.parse_args()
     if options.processes < 1:
         parser.error("--processes must be at least 1")
+    if options.trial and (options.brief or options.faults):
+        parser.error("--trial cannot be combined with --brief or --faults")
     options.timeline |= len(options.seeds) == 1 or options.packets
     return options
 
@@ -228,7 +233,7 @@ def main():
     print(
         f"{len(failed)} of {len(outcomes)} seeds broke a promise{': ' * bool(failed)}{','.join(map(str, failed))}"
     )
-    if six := [outcome for outcome in outcomes if outcome.nodes == 6]:
+    if six := [outcome for outcome in outcomes if outcome.nodes == 6 and not options.trial]:
         speed = sum(outcome.seconds for outcome in six) / sum(outcome.cpu_seconds for outcome in six)
         print(f"Scenarios of six nodes ran at {speed:.0f} simulated seconds per CPU second.")
     return 1 if failed else status

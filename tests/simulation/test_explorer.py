@@ -1,6 +1,8 @@
 """A fixed set of the explorer's seeds keeps every promise, and a seed always gives the same run."""
 
+import os
 import re
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +12,7 @@ import pytest
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 SEEDS = [
+    "1-20 --trial",
     "1700",  # an outage of an hour
     # These have found faults, in covey or in the model.
     "2,3,40,103,120,122,129,206,254,9112,9177,70046",
@@ -23,12 +26,14 @@ SEEDS = [
     "405,451 --nodes 2 --faults flap congest stop silence",
 ]
 MODES = {"open": 4, "secret": 1, "pinned": 2, "authority": 3}
+BROKEN_PROMISES = {"41b5cbe6": "count", "4bf9a69a": "listeners", "dc2add13": "count", "daac907a": "delivery"}
+COMMAND = [sys.executable, "-m", "tests.simulation", "--processes", "1"]
+ROOT = Path(__file__).parents[2]
 
 
-def explore(*arguments):
-    command = [sys.executable, "-m", "tests.simulation", "--processes", "1", *map(str, arguments)]
-    done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout[-5000:] + done.stderr
+def explore(*arguments, status=0):
+    done = subprocess.run([*COMMAND, *map(str, arguments)], cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode == status, done.stdout[-5000:] + done.stderr
     return done.stdout
 
 
@@ -44,3 +49,25 @@ def test_a_seed_gives_the_same_run_with_and_without_the_debug_log(mode):
     assert summary in verbose
     assert "DEBUG" in verbose
     assert "FAULT" in plain
+
+
+@pytest.mark.parametrize("fix", BROKEN_PROMISES)
+def test_an_old_bug_is_found_again(fix):
+    output = explore("--seeds", "1-100", "--trial", "--nodes", 2, "--undo", fix, "--first", status=1)
+    assert f"    {BROKEN_PROMISES[fix]}: " in output
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_signal_leaves_no_process_and_no_folder(number, tmp_path):
+    command = [*COMMAND, "--seeds", "1-100", "--trial", "--nodes", "2", "--all"]
+    environment = {**os.environ, "TMPDIR": str(tmp_path)}
+    with subprocess.Popen(
+        command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, process_group=0
+    ) as explorer:
+        explorer.stdout.readline()
+        explorer.send_signal(number)
+        assert explorer.wait() == 128 + number
+        with pytest.raises(ProcessLookupError):
+            os.killpg(explorer.pid, 0)
+        assert b"seeds broke a promise" in explorer.stdout.read()
+    assert not list(tmp_path.glob("covey-simulation-*"))

@@ -6,6 +6,7 @@
 | `security.py` | the security mode, and when keys change |
 | `members.py`, `programs.py` | what each process does with its node |
 | `faults.py` | what goes wrong, and at which moment |
+| `trials.py` | a transition that is set up and interrupted on its own, at the end |
 
 `scenario.py` runs them, and `invariants.py` states what must hold. `old_bugs.py` brings fixed bugs back, to test
 the explorer itself.

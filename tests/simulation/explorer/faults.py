@@ -79,7 +79,7 @@ class Faults:
     async def long_outage(self, seconds):
         member = self._any_member()
         self._scenario.dozing_until = self._world.now + seconds - 10
-        await self._apply(self._random.choice(("unplug", "silence", "partition", "stop")), member, seconds)
+        await self.apply(self._random.choice(("unplug", "silence", "partition", "stop")), member, seconds)
 
     def may_separate(self, first, second):
         """Return whether recent faults can explain that one run has lost sight of another."""
@@ -114,10 +114,10 @@ class Faults:
         random = self._random
         [kind] = random.choices(self._kinds, [_WEIGHTS[kind] for kind in self._kinds])
         durations = _DURATIONS[:5] if self._scenario.is_brief else _DURATIONS
-        await self._apply(kind, member, random.choice(durations) * random.uniform(0.7, 1.2))
+        await self.apply(kind, member, random.choice(durations) * random.uniform(0.7, 1.2))
 
-    async def _apply(self, kind, member, seconds):
-        is_for_process = kind in ("stop", "block", "slow_down", "kill", "crash", "restart")
+    async def apply(self, kind, member, seconds):
+        is_for_process = kind in ("stop", "suspend", "block", "slow_down", "kill", "crash", "restart")
         claim = (member, "process") if is_for_process else (member.host, kind)
         if claim in self._taken:
             return
@@ -149,7 +149,7 @@ class Faults:
                 await self._strike(run.member if random.random() < 0.75 else self._any_member())
 
     async def _provoke(self, kind):
-        await self._apply(kind, self._any_member(), 6 if kind == "silence" else 0.1)
+        await self.apply(kind, self._any_member(), 6 if kind == "silence" else 0.1)
 
     def _watch_handshakes(self, packet):
         """Signal a handshake after a certain number of segments on the next connection."""
@@ -167,14 +167,14 @@ class Faults:
             self._scenario.signal("handshake", self._scenario.runs[process.name])
 
     @contextmanager
-    def _disturbing(self, *hosts, harm=Harm.SEVERE):
+    def disturbing(self, *hosts, harm=Harm.SEVERE):
         self._disturbances.append(fault := _Disturbance(hosts, harm, self._world.now))
         yield
         fault.ended = self._world.now
 
     async def _during(self, rule, seconds, *hosts, harm=Harm.SEVERE):
         # "A cable is unplugged for two seconds: nothing, or `Evasive` briefly."
-        with self._disturbing(*hosts, harm=harm if seconds > _BRIEF else Harm.MILD), rule:
+        with self.disturbing(*hosts, harm=harm if seconds > _BRIEF else Harm.MILD), rule:
             await asyncio.sleep(seconds)
 
     def _other_host(self, member):
@@ -196,7 +196,7 @@ class Faults:
         await self._during(self._world.drop(lambda packet, to: host in (packet.sender, to)), seconds, host)
 
     async def _lose(self, member, seconds):
-        with self._disturbing(member.host, harm=Harm.MILD):
+        with self.disturbing(member.host, harm=Harm.MILD):
             member.host.interface.loss = self._random.choice((0.03, 0.1, 0.3))
             await asyncio.sleep(seconds)
             member.host.interface.loss = 0.0
@@ -224,13 +224,13 @@ class Faults:
         await self._during(rule, seconds, *hosts)
 
     async def _reset(self, member, _seconds):
-        with self._disturbing(member.host, harm=Harm.MILD):
+        with self.disturbing(member.host, harm=Harm.MILD):
             self._scenario.signal("reset", member.run)
             member.host.reset_connections()
 
     async def _throttle(self, member, seconds):
         interface = member.host.interface
-        with self._disturbing(member.host, harm=Harm.MILD):
+        with self.disturbing(member.host, harm=Harm.MILD):
             usual = interface.bandwidth, interface.queue_size
             interface.bandwidth, interface.queue_size = self._random.choice((1e5, 1e6)), 65_536
             await asyncio.sleep(seconds)
@@ -244,21 +244,21 @@ class Faults:
             return packet.protocol is protocol and host in (packet.sender, to)
 
         with (
-            self._disturbing(host, harm=Harm.NONE),
+            self.disturbing(host, harm=Harm.NONE),
             self._world.delay(self._random.choice((0.02, 0.1)), matches),
         ):
             await asyncio.sleep(seconds)
 
     async def _move(self, member, _seconds):
         if not member.is_seed:
-            with self._disturbing(
+            with self.disturbing(
                 member.host, harm=Harm.severe_if(not self._scenario.layout.is_local, Harm.MILD)
             ):
                 member.host.interface.change_address()
 
     async def _disturb_router(self, member, _seconds):
         if (router := member.host.interface.link.router) is not None:
-            with self._disturbing(router):
+            with self.disturbing(router):
                 router.forget()
                 if router.nat and self._random.random() < 0.5:
                     router.outside.change_address()
@@ -282,17 +282,17 @@ class Faults:
         """Break a host's connections again and again, each time after a random number of bytes."""
         host, random = member.host, self._random
         deadline = self._world.now + min(seconds, 3 if self._scenario.is_large else 15)
-        with self._disturbing(host):
+        with self.disturbing(host):
             while self._world.now < deadline:
                 if random.random() < 0.15:
                     self._scenario.publishers[0].run.wants_burst.set()
-                with self._cut_after(host, int(10 ** random.uniform(2.5, 5.3))) as was_cut:
+                with self.cut_after(host, int(10 ** random.uniform(2.5, 5.3))) as was_cut:
                     await asyncio.wait([was_cut], timeout=1.5)
                     await asyncio.sleep(random.choice((0.1, 0.1, 1)))
                 await self._reset(member, 0)
 
     @contextmanager
-    def _cut_after(self, host, size):
+    def cut_after(self, host, size):
         """Let only this many more bytes of TCP through a host's port. Yields a future for the last of them."""
         was_cut = self._world.loop.create_future()
 
@@ -321,13 +321,13 @@ class Faults:
                 publisher.run.wants_burst.set()
                 await asyncio.sleep(self._random.uniform(0.5, 4))
 
-        await asyncio.gather(self._apply("throttle", member, min(seconds, 12)), publish_and_reset())
+        await asyncio.gather(self.apply("throttle", member, min(seconds, 12)), publish_and_reset())
 
     # Processes
 
     def _pausing(self, member, seconds=0):
         # "It is kept for `2 * expired`." Members behind NAT depend on their seeds.
-        return self._disturbing(member.host, harm=Harm.severe_if(seconds > 50 or member.is_seed, Harm.NONE))
+        return self.disturbing(member.host, harm=Harm.severe_if(seconds > 50 or member.is_seed, Harm.NONE))
 
     async def _stop(self, member, seconds):
         with self._pausing(member, seconds):
@@ -335,13 +335,19 @@ class Faults:
             await self._burst(member, seconds)
             member.run.process.resume()
 
+    async def _suspend(self, member, seconds):
+        """Freeze a whole machine. Its peers drop it, while it sees no reason to drop them."""
+        member.run.process.stop()
+        await self._silence(member, seconds)
+        member.run.process.resume()
+
     async def _block(self, member, seconds):
         with self._pausing(member, seconds):
             member.run.process.block(seconds)
             await asyncio.sleep(seconds)
 
     async def _slow_down(self, member, seconds):
-        with self._disturbing(member.host, harm=Harm.NONE):
+        with self.disturbing(member.host, harm=Harm.NONE):
             member.run.process.callback_time = self._random.choice((0.001, 0.01))
             await asyncio.sleep(seconds)
             member.run.process.callback_time = 0.0

@@ -194,7 +194,7 @@ class Invariants:
         scenario = self._scenario
         while True:
             await asyncio.sleep(max(0.25, scenario.dozing_until - scenario.now))
-            runs = [one.run for one in scenario.members if one.run.is_alive and one.revoked_at == inf]
+            runs = [run for run in scenario.runs.values() if run.is_alive and run.member.revoked_at == inf]
             for run, other in itertools.permutations(runs, 2):
                 if other.name in run.present:
                     continue
@@ -239,13 +239,13 @@ class Invariants:
     async def check_calls(self):
         await asyncio.sleep(self.MEETING_TIME)
         runs = [member.run for member in self._scenario.members if member.revoked_at == inf]
-        await asyncio.gather(*(run.process.run(self._call_others(run, runs)) for run in runs))
+        await asyncio.gather(*(run.process.run(self._call_others(run, runs, by_uuid=True)) for run in runs))
 
-    async def _call_others(self, run, runs):
+    async def _call_others(self, run, runs, *, by_uuid=False):
         others = [other for other in runs if other is not run]
         for other in run.random.sample(others, min(2, len(others))):
             # A node with long timeouts may still list an earlier run of the member.
-            peer = None if self._checked_at < inf else other.uuid
+            peer = other.uuid if by_uuid else None
             try:
                 answer = await run.node.call(f"echo/{other.member.name}", 7, peer=peer, timeout=10)
                 self.check_answer(run, 7, answer)

@@ -67,12 +67,18 @@ class Run:
         self.present, self.exits, self.whispers = set(), {}, {}
         self.streams, self.pending = [], {}
         self.wants_burst = asyncio.Event()
+        self._group, self._tasks = asyncio.TaskGroup(), []
         self._ending = asyncio.get_running_loop().create_future()
         self.process = self.host.start(self._main(), self.name)
 
     @property
     def is_alive(self):
         return not self.process.is_dead and self.left_at == inf
+
+    def add(self, program):
+        """Start another program on the running node, and return its task."""
+        self._tasks.append(task := self.process.call(self._group.create_task, program(self)))
+        return task
 
     async def leave(self, *, fails=False):
         """End the program in order, or with an exception, and wait for that."""
@@ -113,10 +119,11 @@ class Run:
             self.scenario.timeline.error(self.name, error)
 
     async def _run_programs(self):
-        async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(program(self)) for program in self.member.programs]
+        async with self._group:
+            for program in self.member.programs:
+                self.add(program)
             fails = await self._ending
-            for task in tasks:
+            for task in self._tasks:
                 task.cancel()
         if fails:
             raise ProgramFailure

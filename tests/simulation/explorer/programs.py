@@ -51,11 +51,16 @@ async def _publish(run, topic, size, **options):
     log.append((run.scenario.now, size))
 
 
+async def _go_online(run):
+    topic = f"k/{run.member.name}/online"
+    await run.node.last_words(topic, "offline")
+    await run.node.publish(topic, "online", keep=True)
+
+
 async def publish(run):
     name, random, node = run.member.name, run.random, run.node
     interval, size = random.choice(((0.3, 8), (0.5, 8), (0.5, 500), (0.3, 20_000), (1, 100_000)))
-    await node.last_words(f"k/{name}/online", "offline")
-    await node.publish(f"k/{name}/online", "online", keep=True)
+    await _go_online(run)
     while True:
         match random.choice(("left", "left", "right", "mixed", "mixed", "state", "three", "many", "private")):
             case "mixed":
@@ -101,6 +106,24 @@ async def publish_bursts(run):
         run.wants_burst.clear()
 
 
+async def publish_slowly(run):
+    """Publish just enough to reveal the gaps that a flood has left."""
+    await _go_online(run)
+    while True:
+        await _publish(run, f"k/{run.member.name}/state", 8, keep=True)
+        for number in range(2):
+            await _publish(run, f"s/{run.member.name}/flood{number}", 8)
+        await asyncio.sleep(4)
+
+
+async def flood(run):
+    """Publish 200 kB per second for five seconds, which is more than tight buffers hold."""
+    for number in range(250):
+        await _publish(run, f"s/{run.member.name}/flood{number % 2}", 4000)
+        if number % 5 == 4:
+            await asyncio.sleep(0.1)
+
+
 async def _read(run, stream, subscription, delay=0.0):
     while True:
         for message in await subscription.next_many() if delay else [await anext(subscription)]:
@@ -123,8 +146,7 @@ def subscribe(pattern, *, latest=False, delay=0.0, is_late=False):
     async def program(run):
         if is_late:
             await asyncio.sleep(run.random.uniform(0, 15))
-            with suppress(covey.CoveyError):  # The HELLO of this connection says that nothing is subscribed.
-                await run.node.call(f"echo/{run.scenario.publishers[0].name}", 7, timeout=1)
+            await call_publisher(run)  # The HELLO of this connection says that nothing is subscribed.
         async with run.node.subscribe(pattern, latest=latest) as subscription:
             run.streams.append(stream := Stream(run, subscription))
             await _read(run, stream, subscription, delay)
@@ -175,6 +197,11 @@ async def call(run):
             del run.pending["call"]
         if run.scenario.is_healed:
             return
+
+
+async def call_publisher(run):
+    with suppress(covey.CoveyError):
+        await run.node.call(f"echo/{run.scenario.publishers[0].name}", 7, timeout=1)
 
 
 async def work(run):

@@ -1,4 +1,4 @@
-"""One seed's scenario: members start, faults strike, the network heals, and most members depart."""
+"""One seed's scenario: members start, faults strike, the network heals, members depart, and two return for a trial."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from .invariants import Invariants
 from .layouts import BRIEF_KINDS, Layout, limits
 from .members import Member
 from .security import MODES
+from .trials import Trial
 
 _MODES = ("open", "secret", "pinned", "authority", "open", "secret", "open")
 _FAULT_TIME, _BRIEF_HEALING_TIME = 30.0, 15.0
@@ -42,6 +43,8 @@ class Scenario:
             self.layout = Layout(world, self.random, size or self.random.choice((3, 4)), BRIEF_KINDS)
         else:
             self.layout = Layout(world, self.random, size or usual_size)
+        self.size = len(self.layout.seeds) + len(self.layout.hosts)
+        self.has_trial = not (faults or self.is_large)
         self.mode = _MODES[self.seed % len(_MODES)]
         self.has_tight_limits = self.random.random() < 0.5
         self.faults = Faults(self, random.Random(f"faults {self.seed}"), faults)
@@ -52,7 +55,7 @@ class Scenario:
         self._waiters = defaultdict(list)
 
     def __str__(self):
-        return f"{self.layout.kind}, {self.mode}, {len(self.members)} nodes{', tight limits' * self.has_tight_limits}"
+        return f"{self.layout.kind}, {self.mode}, {self.size} nodes{', tight limits' * self.has_tight_limits}"
 
     @property
     def now(self):
@@ -61,11 +64,12 @@ class Scenario:
     @property
     def is_large(self):
         """Whether the mesh mainly tests membership. Its programs send less, because small meshes test delivery."""
-        return len(self.members) > 4
+        return self.size > 4
 
     @property
     def publishers(self):
-        return [member for member in self.members if programs.publish in member.programs] or self.members
+        publishing = {programs.publish, programs.publish_slowly}
+        return [member for member in self.members if publishing & set(member.programs)] or self.members
 
     def signal(self, moment, run):
         """Tell the faults that wait for a moment that a run has reached it."""
@@ -96,12 +100,41 @@ class Scenario:
                 self._kill(victim)
                 await self.invariants.check_removal(victim)
                 return
-            await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(self.invariants.HEALING_TIME))
-            watching.cancel()
-            self.timeline.note("CHECK")
-            await self.invariants.check_recovery()
+            await self._check_healing(watching)
             if not self.timeline.violations:
                 await self._depart()
+            if self.has_trial and not self.timeline.violations:
+                await self._hold_trial()
+
+    async def play_trial(self):
+        """Skip everything before the trial."""
+        self._create_members()
+        for member in self.members:
+            if member.is_seed:
+                member.start()
+        await asyncio.sleep(5)
+        await self._hold_trial()
+
+    async def _check_healing(self, watching):
+        await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(self.invariants.HEALING_TIME))
+        watching.cancel()
+        self.timeline.note("CHECK")
+        await self.invariants.check_recovery()
+
+    async def _hold_trial(self):
+        """End the surviving member, and take new runs of the first two through a trial."""
+        members = [member for member in self.members if not member.is_seed]
+        for member in members:
+            if member.runs and member.run.is_alive:
+                await member.run.leave()
+            member.host.plug()
+        self.members = [member for member in self.members if member not in members[2:]]
+        self.dozing_until = 0.0
+        with limits(self.world, tight=True):
+            watching = asyncio.create_task(self.invariants.watch_views())
+            await Trial(self, *members[:2]).play()
+            self.timeline.note("HEALED")
+            await self._check_healing(watching)
 
     def _create_members(self):
         layout, self.security = self.layout, MODES[self.mode](self.folder)
@@ -139,7 +172,7 @@ class Scenario:
         survivor = self.random.choice([member for member in members if member.revoked_at == inf])
         if self.random.random() < 0.5:  # Datagrams then overtake the goodbyes on connections.
             self.tcp_delay = self.random.choice((0.02, 0.1))
-            self.world.delay(self.tcp_delay, lambda packet, _: packet.protocol is TCP)
+        delay = self.world.delay(self.tcp_delay, lambda packet, _: packet.protocol is TCP)
         if visitors := [member for member in members if member is not survivor and member.revoked_at == inf]:
             await self._visit(self.random.choice(visitors))
         self.dozing_until = inf
@@ -149,6 +182,8 @@ class Scenario:
             elif member is not survivor:
                 self._kill(member.run)
         await self.invariants.check_cleanup([member.run for member in self.members if member.run.is_alive])
+        delay.remove()
+        self.tcp_delay = 0.0
 
     def _kill(self, run):
         run.kill(with_host=self.random.random() < 0.4)

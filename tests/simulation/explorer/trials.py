@@ -1,0 +1,152 @@
+"""The last part of a scenario: a new publisher and a newcomer go through one transition, and a fault interrupts it.
+
+Some bugs need several conditions at once, such as a long catch-up, a slow port and a busy publisher. Independent faults
+rarely bring those together, and a later restart often erases the damage. A *trial* sets up the conditions, leaves the
+fault, its victim and its timing to the seed, and lets nothing else happen before the invariants are checked.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from contextlib import contextmanager
+
+from ..world.network import TCP, UDP
+from ..world.tcp import SYN
+from . import programs
+from .faults import Harm
+
+_OUTAGES = ("silence", "unplug", "suspend")
+
+
+class Trial:
+    def __init__(self, scenario, publisher, newcomer):
+        self._scenario, self._world, self._faults = scenario, scenario.world, scenario.faults
+        self._publisher, self._newcomer = publisher, newcomer
+        self._random = random.Random(f"trial {scenario.seed}")
+
+    async def play(self):
+        """Start both members, and return when the fault has ended."""
+        transitions = [self._first_catch_up, self._first_catch_up, self._resumption, self._change_of_interest]
+        if not self._scenario.layout.is_local:  # On a link, beacons repair these at once.
+            transitions += [self._arrival, self._departure]
+        transition = self._random.choice(transitions)
+        self._scenario.timeline.note(f"TRIAL of{transition.__name__.replace('_', ' ')}")
+        self._publisher.programs = [programs.watch, programs.echo, programs.publish_slowly]
+        self._newcomer.programs = [programs.watch, programs.echo]
+        self._publisher.start()
+        await asyncio.sleep(2)
+        await transition()
+
+    # Transitions
+
+    async def _arrival(self):
+        """Let the newcomer start while packets pass in only one direction, and subscribe as soon as it has a peer."""
+        random = self._random
+        victim = random.choice((self._publisher, self._newcomer))
+        with self._blocking(random.choice((TCP, UDP)), victim, Harm.SEVERE):
+            await self._join()
+            self._subscribe()
+            await asyncio.sleep(random.choice((1, 8, 45)) * random.uniform(0.7, 1.2))
+
+    async def _first_catch_up(self):
+        """Interrupt a catch-up before the subscriber has a checkpoint from which to resume."""
+        await self._join()
+        with self._overload():
+            self._subscribe()
+            await self._faults.apply("silence", self._newcomer, 0.8)
+            await asyncio.wait([self._scenario.next_signal("catch-up")], timeout=3)
+            await self._interrupt()
+
+    async def _resumption(self):
+        """Let a subscriber catch up after a short outage while more is published, and sometimes interrupt that too."""
+        await self._join()
+        self._subscribe()
+        await asyncio.sleep(1)
+        with self._overload() as flood:
+            await asyncio.sleep(0.2)
+            await self._faults.apply("silence", self._newcomer, self._random.uniform(0.8, 1.8))
+            if self._random.random() < 0.5:
+                self._subscribe()
+                await asyncio.sleep(0)
+            await self._faults.apply("reset", self._newcomer, 0)
+            if self._random.random() < 0.3:
+                await self._interrupt()
+            await flood
+
+    async def _change_of_interest(self):
+        """Let a connected peer subscribe, which outdates its HELLO, before an outage that one side may not notice."""
+        await self._join()
+        await self._newcomer.run.add(programs.call_publisher)
+        self._subscribe()
+        await asyncio.sleep(self._random.choice((0, 0.5, 3)))
+        await self._faults.apply(
+            self._random.choice(("suspend", "suspend", "suspend", "silence")), self._newcomer, 12
+        )
+        if self._random.random() < 0.8:
+            await self._faults.apply("reset", self._newcomer, 0)
+
+    async def _departure(self):
+        """Let the newcomer leave while its path changes, and while datagrams overtake what hubs forward."""
+        await self._join()
+        if self._scenario.has_relays and self._random.random() < 0.5:
+            await asyncio.sleep(1)
+            with self._blocking(UDP, self._newcomer, Harm.MILD):
+                await asyncio.sleep(self._random.uniform(1.5, 3.5))
+                await self._leave_slowly()
+        else:
+            await self._leave_slowly()
+        await self._join()
+
+    # Steps
+
+    async def _join(self):
+        self._newcomer.start()
+        run, deadline = self._newcomer.run, self._world.now + 3
+        while run.node is None or (
+            self._publisher.run.name not in run.present and self._world.now < deadline
+        ):
+            await asyncio.wait([self._scenario.next_signal("entered")], timeout=1)
+
+    async def _leave_slowly(self):
+        """Delay the newcomer's last segments, but not its datagrams."""
+        host = self._newcomer.host
+        with self._world.delay(0.1, lambda packet, _: packet.protocol is TCP and packet.sender is host):
+            await self._newcomer.run.leave()
+
+    def _subscribe(self):
+        for pattern in self._random.choice(([""], ["k/**", "s/"], ["k/**", ""], ["s/", ""])):
+            self._newcomer.run.add(programs.subscribe(pattern))
+
+    async def _interrupt(self):
+        """Begin an outage after a random number of bytes. The connections do not survive it."""
+        random, newcomer = self._random, self._newcomer
+        size, seconds = int(10 ** random.uniform(3.5, 5)), random.choice((0.1, 3, 8, 12))
+        with self._faults.disturbing(newcomer.host), self._faults.cut_after(newcomer.host, size) as was_cut:
+            await asyncio.wait([was_cut], timeout=1.5)
+            await asyncio.sleep(0.5)  # The last bytes are still queued for the port.
+            await self._faults.apply(random.choice(_OUTAGES), newcomer, seconds)
+        await self._faults.apply("reset", newcomer, 0)
+
+    @contextmanager
+    def _overload(self):
+        """Publish faster than the newcomer's port carries. Yields the task that does so."""
+        interface = self._newcomer.host.interface
+        usual = interface.bandwidth, interface.queue_size
+        with self._faults.disturbing(interface.host, harm=Harm.MILD):
+            interface.bandwidth, interface.queue_size = self._random.uniform(1e5, 2e5), 65_536
+            yield self._publisher.run.add(programs.flood)
+            interface.bandwidth, interface.queue_size = usual
+
+    @contextmanager
+    def _blocking(self, protocol, member, harm):
+        """Let no datagram or no new connection reach a member, while its own pass."""
+
+        def matches(packet, to):
+            is_incoming = packet.protocol is protocol and to is member.host
+            return is_incoming and (protocol is UDP or packet.header.kind is SYN)
+
+        self._scenario.timeline.note(f"FAULT {member.name} accepts no {protocol}")
+        with self._faults.disturbing(member.host, harm=harm), self._world.drop(matches):
+            yield
+        self._scenario.timeline.note(f"END {member.name} accepts {protocol} again")
