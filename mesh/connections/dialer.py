@@ -36,6 +36,8 @@ if TYPE_CHECKING:
     from ..peers.record import PeerRecord
     from .driver import PeerDriver
 
+_PortProbe = Callable[[], Awaitable[Evidence]]
+_Interim = Callable[[Evidence], None]
 _DIAL_BACK_TIMEOUT = 2.0
 """Seconds for a dial-back by datagram, both to wait for the connection and to make it."""
 _LOOKUP_INTERVAL = 1.0
@@ -123,13 +125,7 @@ class Dialer:
 
     # -- probes
 
-    async def probe(
-        self,
-        uuid: UUID,
-        at_port: Callable[[], Awaitable[Evidence]],
-        timeout: float,
-        interim: Callable[[Evidence], None],
-    ) -> Evidence:
+    async def probe(self, uuid: UUID, at_port: _PortProbe, timeout: float, interim: _Interim) -> Evidence:
         """Probe a silent peer. Implements `ProbeRoute`."""
         if (record := self.driver.table.records.get(uuid)) is None:
             return Evidence.SILENT
@@ -138,7 +134,7 @@ class Dialer:
             if found is not Evidence.REFUSED or not plan.asks_hubs:
                 return found
             if await self.is_at_hub(uuid, asks_peers=plan.asks_peers, timeout=self._lookup_timeout(record)):
-                return await self._watch_at_hub(record, interim, asks_peers=plan.asks_peers)
+                return await self._watch_at_hub(record, at_port, interim)
             return found
         if plan.is_silent and (client := self.driver.relays) and (hub := client.own_hub_of(uuid)):
             # A dial-back would also time out if this process is starved of CPU.
@@ -152,24 +148,24 @@ class Dialer:
         hubs = self.driver.relays.hubs if self.driver.relays else ()
         return self._dialing.lookup_timeout(record, [hub.rtt for hub in hubs if hub.send is None])
 
-    async def _watch_at_hub(
-        self, record: PeerRecord, interim: Callable[[Evidence], None], *, asks_peers: bool
-    ) -> Evidence:
+    async def _watch_at_hub(self, record: PeerRecord, at_port: _PortProbe, interim: _Interim) -> Evidence:
         """Look up a peer for as long as it is evasive, because no connection is open that would break if it died."""
         self._dialing.found_at_hub(record)
         if record.is_evasive:
             interim(Evidence.ACCEPTS)
         while record.is_evasive:
             await asyncio.sleep(_LOOKUP_INTERVAL)
+            if (found := await at_port()) is not Evidence.REFUSED:
+                return found
             due = self.driver.clock() + self._lookup_timeout(record)
-            if await self.is_at_hub(record.uuid, asks_peers=asks_peers):
+            if await self.is_at_hub(record.uuid, asks_peers=self._dialing.plan_probe(record).asks_peers):
                 self._dialing.found_at_hub(record)
             elif record.is_evasive and self._dialing.is_lookup_conclusive(due):
                 return Evidence.REFUSED
         return Evidence.ACCEPTS
 
     async def _probe_by_dial_back(
-        self, record: PeerRecord, timeout: float, interim: Callable[[Evidence], None], *, asks_peers: bool
+        self, record: PeerRecord, timeout: float, interim: _Interim, *, asks_peers: bool
     ) -> Evidence:
         """A dial-back takes several round trips, so it continues while its timeouts count as failed probes."""
         clock, accepted = self.driver.clock, partial(interim, Evidence.ACCEPTS)

@@ -38,8 +38,8 @@ if TYPE_CHECKING:
 NewAnnouncer = Callable[[AnnouncementListener], Announcer]
 _BACKLOG_TIME = 10.0
 """Seconds allowed for reading the datagrams that piled up while the process was stalled."""
-_GOODBYE_TIMEOUT = 0.2
-"""Seconds for the hubs to confirm the goodbyes, which would be lost if the connection were reset first."""
+_GOODBYE_TIMEOUT = 1.0
+"""Seconds for the hubs to confirm the goodbyes, even after a retransmission. A reset would discard them."""
 _MAX_PORT_CHECKS = 128
 """Maximum concurrent port checks, each of which needs a file descriptor; the rest are queued."""
 

@@ -201,9 +201,8 @@ class PeerExchange:
     def _keep_published(self, uuid: UUID, sources: Sequence[GossipSource]) -> bool:
         """Publish a peer where it has no tuple; return whether it needs no further checks."""
         for source in sources:
-            source.release(
-                uuid
-            )  # Any sooner, all members would query a returning peer before it has registered.
+            # Any sooner, all members would query a returning peer before it has registered.
+            source.release(uuid)
         peer = self._peers[uuid]
         may_register = HEADER_HUB in peer.headers or peer.via not in _FOUND_LOCALLY
         if (node := self._locate(uuid)) is None:

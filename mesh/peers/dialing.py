@@ -148,8 +148,7 @@ class Dialing:
 
     def is_lookup_conclusive(self, due: float) -> bool:
         """Whether a failed lookup shows that a peer is dead. With stalled hubs it fails too, but only after `due`."""
-        is_prompt = self._host.clock() < due and self._host.has_relays(besides=self._table.own)
-        return is_prompt or (self._detector.hubs is not None and self._detector.hubs.has_hub)
+        return self._host.clock() < due or (self._detector.hubs is not None and self._detector.hubs.has_hub)
 
     def found_at_hub(self, record: PeerRecord) -> None:
         """Handle a peer whose port is closed although a hub knows it. A firewall may have begun to reject this node."""

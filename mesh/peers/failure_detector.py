@@ -67,6 +67,7 @@ _MOVE_GRACE = 0.3        # intervals    in which a connected peer that moved mus
 _OVERTAKING = 0.04       # seconds      by which the end of a dead peer's connection may overtake its last datagram
 _JUST_HEARD = (0.5, 1.2) # intervals    left on the timer of a peer that was heard a moment ago
 _SWEEP_LIMIT = (0.1, 1)  # rate, burst  of pings to all peers after a failure that nobody has reported
+_UNMET_REPORTS = (.7, 3) # seconds      until an unmet client is reported; others may still be checking its port
 _BATCH_SIZE = 25         # peers        that are pinged together when all have to be
 _BATCH_DELAY = 0.05      # seconds      between those batches
 _PAUSED = 0.5            # seconds      of timer lateness after which this process counts as having been paused
@@ -306,6 +307,12 @@ class FailureDetector:
                 record.health.silent_since = now  # That other members heard it earlier is no evidence.
             self.reported(record.uuid, "hub", Suspicion.UNREACHABLE, now)
 
+    def hung_up_unmet(self, uuid: UUID, now: float) -> None:
+        """Report a member that has left this node's hub without being its peer. Others may have met it there."""
+        for delay in _UNMET_REPORTS:
+            self._reporter.plan(uuid, now + delay)
+        self.wake_at = min(self.wake_at, self._reporter.next_timeout())
+
     def not_at_hub(self, record: PeerRecord) -> None:
         """Handle a suspect peer whose datagrams every hub returns."""
         record.silence.has_hung_up = True
@@ -436,12 +443,15 @@ class FailureDetector:
         record = self._peers.records.get(uuid)
         if record is None or not record.is_evasive or has_fixed_times(record):
             return
-        silence, silent_since = record.silence, record.health.silent_since
-        known_at = max(silent_since, silence.indirect_ack_at) + _NEWER * self.schedule.interval(record)
+        silence, health, interval = record.silence, record.health, self.schedule.interval(record)
+        known_at = max(health.silent_since, silence.indirect_ack_at) + _NEWER * interval
+        if silence.reporters and record.path.is_indirect and record.path.hub is None:
+            # A hub reports a peer that has hung up after one probe, so older news does not refute that.
+            known_at = max(known_at, health.reported_at - PROBE_TIMEOUT * interval)
         if heard_at > known_at and silence.evidence is not Evidence.REFUSED:
             silence.failed_probes, silence.indirect_ack_at, silence.reporters = 0, heard_at, ()
             self._try_detour(record)
-            last = silent_since + 2 * self._timings.expired
+            last = health.silent_since + 2 * self._timings.expired
             silence.deadline = max(silence.deadline, min(heard_at + self._timings.expired, last))
 
     # -- verdicts

@@ -220,18 +220,22 @@ class Finder:
 
     # -- through hubs
 
-    def meet(self, uuid: UUID, now: float) -> bool:
+    def meet(self, uuid: UUID, now: float, *, can_wait: bool = False) -> bool:
         """Query a node whose port is unreachable through a hub; return False if it needs a connection."""
         if self.forwarding is None or not self.forwarding.can_forward_to(uuid):
             return False
         if uuid not in self.retries.meet:
             self.retries.meet.add(uuid, now)
-            self._query_through_hub(uuid, 0, now)
+            # After a partition, the nodes that UDP does not reach come first.
+            if not (can_wait and self.retries.find.is_retrying_all(now)):
+                self._query_through_hub(uuid, 0, now)
         return True
 
     def _query_through_hub(self, uuid: UUID, number: int, now: float) -> None:
-        path = self._table.paths.get(uuid)
+        path, record = self._table.paths.get(uuid), self._table.records.get(uuid)
         if self.forwarding is not None and self.forwarding.datagrams.hubs and number < _MAX_QUERIES:
+            if number and record and record.place and record.path.failure and not record.is_ready:
+                self._block(record, now)  # A node that hears us on its link answers only by UDP.
             key = path.sightings[0].public_key if path and path.sightings else None
             self.forwarding.query(uuid, key, now)
         else:
@@ -244,23 +248,17 @@ class Finder:
             return False
         if path.hub is None and self.forwarding.datagrams.is_client(uuid):
             self._table.detector.monitor(record, now)  # The pings also keep its NAT mapping alive.
-        elif path.hub is None and not path.is_indirect:
-            return self.meet(uuid, now)
         elif path.hub is None:
-            self._move_to_hub(record, now)  # A returning peer answers by UDP before it is back at a hub.
+            is_queried = self.meet(uuid, now, can_wait=path.is_indirect)
+            # A returning peer enters at once: after a partition, it answers by UDP before it is back at a hub.
+            if not path.is_indirect:
+                return is_queried
         if path.is_indirect and not record.is_ready and not self._has_hub:
             # It is back although no hub helped, so the network may have changed.
             self.retries.check_port.add(uuid, now)
             self.retries.check_port.hasten(uuid, now)
         self._block(record, now)
         return True
-
-    def _move_to_hub(self, record: PeerRecord, now: float) -> None:
-        """Query a peer that UDP reaches through a hub. After a partition, those that have no other path come first."""
-        if not self.retries.find.is_retrying_all(now):
-            self.meet(record.uuid, now)
-        elif self.forwarding is not None and self.forwarding.can_forward_to(record.uuid):
-            self.retries.meet.add(record.uuid, now)
 
     def _block(self, record: PeerRecord, now: float) -> None:
         record.path.change(Cause.PORT_BLOCKED)
@@ -314,7 +312,7 @@ class Finder:
             self.meet_again(now)
         for record in list(self._table.peers.values()):
             if record.path.is_indirect and record.path.datagrams is Datagrams.UDP and not record.is_connected:
-                self._move_to_hub(record, now)
+                self.meet(record.uuid, now, can_wait=True)
 
     # -- back to the direct path
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Protocol
 from uuid import UUID
@@ -24,7 +25,7 @@ from covey.discovery.sighting import Place
 from ..peer import ExitReason
 from .host import MembershipHost
 from .hub_monitor import HubMonitor
-from .path import TOPICS, Datagrams
+from .path import TOPICS, Cause, Datagrams
 from .record import PeerRecord, PeerState
 from .table import PeerTable
 
@@ -136,11 +137,23 @@ class Forwarding(DatagramListener):
         """Query a suspect peer through every hub, because only its direct path may have failed."""
         uuid, now = record.uuid, self._clock()
         has_hub = self.datagrams.hubs or (self.datagrams.is_client(uuid) and not record.path.is_indirect)
-        is_possible = has_hub and record.path.hub is None and self._announcer.is_present(uuid)
+        has_relay = not record.path.is_indirect and self._host.has_relays(besides=self._table.own)
+        is_possible = (has_hub or has_relay) and record.path.hub is None and self._announcer.is_present(uuid)
         if is_possible and self._announcer.retries.detour.take(uuid, now):
             _log.debug("%s: silent on its direct path, so it is queried through hubs", uuid)
             record.path.tried_hubs()
-            self.query(uuid, None, now)
+            if has_hub:
+                self.query(uuid, None, now)
+            else:  # The hub of another mesh relays only connections.
+                self._host.ask_hubs(uuid, partial(self._connect_by_relay, record), asks_peers=False)
+
+    def _connect_by_relay(self, record: PeerRecord) -> None:
+        if record.is_suspect and not record.path.is_indirect:
+            record.path.change(Cause.PORT_BLOCKED)
+            self._announcer.retries.check_port.add(record.uuid, now := self._clock())
+            self._detector.handle_indirect_ack(record.uuid, now)
+            self._host.reroute(record)
+            self._host.reach(record.uuid)
 
     def _forward(self, uuid: UUID, datagram: bytes, hub: UUID) -> None:
         record = self._table.records.get(uuid)

@@ -15,6 +15,8 @@ from .host import MembershipHost
 from .table import PeerTable
 
 _MAX_MEMBERS = 20_000
+_HANG_UP_TIME = 5.0
+"""Seconds after its exit within which a member's connection times out. It has been reported by then."""
 
 
 class HubMonitor(SwitchListener):
@@ -62,9 +64,14 @@ class HubMonitor(SwitchListener):
 
     def hung_up(self, member: UUID) -> None:
         """Check a member whose connection to this hub has ended."""
-        if (record := self._table.records.get(member)) is not None and not self._is_closed:
-            self._detector.hung_up(record, self._clock())
-            self._host.flush()
+        if self._is_closed:
+            return
+        path, now = self._table.paths.get(member), self._clock()
+        if (record := self._table.peers.get(member)) is not None:
+            self._detector.hung_up(record, now)
+        elif member in self._served and path is not None and now > path.lost_at + _HANG_UP_TIME:
+            self._detector.hung_up_unmet(member, now)
+        self._host.flush()
 
     def report_to_clients(self, uuid: UUID, suspicion: Suspicion, recipients: Sequence[UUID]) -> list[UUID]:
         """Send a report over TCP to the recipients that this hub forwards for; return the other recipients."""

@@ -7,6 +7,7 @@ a hub are informed by that hub alone.
 
 from __future__ import annotations
 
+from bisect import insort
 from collections import deque
 from collections.abc import Mapping
 from math import inf
@@ -63,7 +64,11 @@ class FailureReporter:
     def departed(self, record: PeerRecord, now: float) -> None:
         """Plan to report a former neighbour to everyone, unless it has returned by then."""
         if self._is_credible(record, now):
-            self._repeats.append((now + _REPEAT_AFTER * self._schedule.interval(record), record.uuid))
+            self.plan(record.uuid, now + _REPEAT_AFTER * self._schedule.interval(record))
+
+    def plan(self, uuid: UUID, due: float) -> None:
+        """Report a node to everyone at a time, unless it is a peer then."""
+        insort(self._repeats, (due, uuid))
 
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`; infinite for never."""
@@ -73,7 +78,7 @@ class FailureReporter:
         """Send the repeats that are due."""
         while self.next_timeout() <= now:
             _, uuid = self._repeats.popleft()
-            if uuid not in self._records:
+            if uuid not in self._records or not self._records[uuid].is_ready:
                 self.tell_everyone(uuid, Suspicion.UNREACHABLE)
 
     def _is_credible(self, record: PeerRecord, now: float) -> bool:

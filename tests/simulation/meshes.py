@@ -134,3 +134,11 @@ def reject_between(world, first, second):
         return is_between
 
     world.drop(rejects)
+
+
+async def routed_pair(world, **seed_options):
+    mesh = Mesh(world, "routed")
+    await mesh.start_seed(mesh.seed_hosts[0], **seed_options)
+    pair = await mesh.add(), await mesh.add()
+    await asyncio.sleep(7)
+    return mesh, *pair

@@ -7,11 +7,22 @@ import time
 import pytest
 
 from covey.discovery.sighting import Sighting
-from tests.simulation import simulated
-from tests.simulation.meshes import Mesh, is_syn, peer_of, reject_between
+from tests.simulation import UDP, simulated
+from tests.simulation.meshes import Mesh, is_syn, peer_of, reject_between, routed_pair
+from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 both_states = pytest.mark.parametrize("connected", [False, True], ids=["idle", "connected"])
+
+
+def lists(observer, other):
+    return any(peer.uuid == other.node.uuid for peer in observer.node.peers())
+
+
+async def time_to_exit(mesh, victim):
+    start = mesh.world.now
+    await until(lambda: not any(lists(one, victim) for one in mesh.running), interval=0.1, timeout=200)
+    return round(mesh.world.now - start, 1)
 
 
 # -- a dead peer exits in time
@@ -21,10 +32,7 @@ both_states = pytest.mark.parametrize("connected", [False, True], ids=["idle", "
 @pytest.mark.parametrize("options", [{}, {"mesh": "other"}], ids=["own seed", "seed of another mesh"])
 @simulated
 async def test_a_stopped_peer_behind_a_rejecting_firewall_exits_once_it_is_killed(world, stall, options):
-    mesh = Mesh(world, "routed")
-    await mesh.start_seed(mesh.seed_hosts[0], **options)
-    observer, victim = await mesh.add(), await mesh.add()
-    await asyncio.sleep(7)
+    mesh, observer, victim = await routed_pair(world, **options)
     victim.stop()
     reject_between(world, observer, victim)
     await asyncio.sleep(15)
@@ -182,6 +190,66 @@ async def test_a_hub_port_that_accepts_keeps_a_stopped_peer_but_not_a_replaced_o
     assert any(peer.uuid == victim.node.uuid for peer in observer.node.peers()) != is_replaced
 
 
+@pytest.mark.parametrize(("size", "has_udp"), [(3, True), (3, False)])
+@simulated
+async def test_a_member_that_dies_before_it_is_the_seeds_peer_exits_in_time(world, size, has_udp):
+    world.drop(lambda packet, _: packet.protocol is UDP and not has_udp)
+    mesh = await Mesh(world, "nat").start(size)
+    victim = await mesh.add()
+    await asyncio.sleep(0.3 if has_udp else 0.7)
+    victim.kill()
+    await asyncio.sleep(1)
+    assert 1 + await time_to_exit(mesh, victim) <= 5
+
+
+@simulated
+async def test_a_member_that_dies_right_after_healing_exits_in_time(world):
+    world.drop(lambda packet, _: packet.protocol is UDP)
+    mesh = await Mesh(world, "nat").start(3)
+    with world.cut([member.host for member in mesh.members], mesh.seed_hosts):
+        await asyncio.sleep(30)
+    await mesh.heals()
+    victim = min(mesh.members, key=lambda member: lists(mesh.seeds[0], member))
+    victim.kill()
+    assert await time_to_exit(mesh, victim) <= 5
+
+
+@pytest.mark.parametrize("options", [{}, {"mesh": "other"}], ids=["own", "foreign"])
+@pytest.mark.parametrize("then", ["peer is killed", "seed returns"])
+@simulated
+async def test_the_port_counts_again_once_a_firewall_stops_rejecting(world, monkeypatch, options, then):
+    mesh, observer, victim = await routed_pair(world, **options)
+    victim.stop()
+    drop, lifted_at = world.drop, world.now + 10
+    monkeypatch.setattr(world, "drop", lambda rule: drop(lambda *both: world.now < lifted_at and rule(*both)))
+    reject_between(world, observer, victim)
+    await asyncio.sleep(15)
+    mesh.seeds[0].kill()
+    await asyncio.sleep(3)
+    if then == "peer is killed":
+        victim.kill()
+        assert await time_to_exit(mesh, victim) <= 2.5
+    else:
+        await mesh.start_seed(mesh.seed_hosts[0], **options)
+        await asyncio.sleep(10)
+        assert not mesh.exits_among_members()
+
+
+@pytest.mark.parametrize("seed", range(2))
+@simulated
+async def test_a_kill_right_after_healing_is_noticed_in_the_usual_time(world, seed):
+    mesh = await Mesh(world, "nat").start(0)
+    public = [(await mesh.add(world.host(f"public{n}", world.backbone))).host for n in range(8)]
+    victim = await mesh.add()
+    await asyncio.sleep(10)
+    with world.cut(victim.host, mesh.seed_hosts + public):
+        await asyncio.sleep(20 + seed)
+    await mesh.heals(members=mesh.seeds + mesh.members)
+    await asyncio.sleep(2)
+    victim.kill()
+    assert await time_to_exit(mesh, victim) <= 2.5
+
+
 # -- nothing is left behind
 
 
@@ -273,3 +341,15 @@ async def test_the_debug_log_says_why_a_peer_exited_and_when_it_is_tried_again(w
         "attempt 1 to find it again; the next in 2 s",
     ):
         assert text in caplog.text
+
+
+@simulated
+async def test_a_goodbye_through_the_seed_outlasts_a_retransmission(world):
+    mesh = await Mesh(world, "nat").start(2)
+    leaver = mesh.members[1]
+    with world.cut(leaver.host, mesh.seed_hosts):
+        leaving = asyncio.create_task(leaver.exit())
+        await asyncio.sleep(0.3)
+    await leaving
+    await asyncio.sleep(1)
+    assert [report.reason for report in mesh.exits_among_members()] == ["goodbye"]

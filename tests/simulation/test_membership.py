@@ -8,7 +8,7 @@ import pytest
 import covey
 from covey.mesh.config import MEDIA
 from tests.simulation import TCP, UDP, simulated
-from tests.simulation.meshes import LAYOUTS, Mesh, peer_of, reject_between
+from tests.simulation.meshes import LAYOUTS, Mesh, peer_of, reject_between, routed_pair
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -528,4 +528,16 @@ async def test_a_rejecting_firewall_causes_no_exit_if_the_lookup_takes_long(worl
         await mesh.call_each_other()
     reject_between(world, first, second)
     await asyncio.sleep(20)
+    assert not mesh.exits
+
+
+@pytest.mark.parametrize(("firewall", "connected"), [("drops", False), ("drops", True), ("rejects", False)])
+@simulated
+async def test_a_broken_path_moves_to_the_seed_of_another_mesh(world, firewall, connected):
+    mesh, first, second = await routed_pair(world, mesh="other")
+    if connected:
+        await mesh.call_each_other()
+    world.cut(first.host, second.host) if firewall == "drops" else reject_between(world, first, second)
+    await asyncio.sleep(70)
+    await mesh.call_each_other()  # The path through the seed works.
     assert not mesh.exits

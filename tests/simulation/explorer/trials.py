@@ -109,9 +109,9 @@ class Trial:
             await asyncio.wait([self._scenario.next_signal("entered")], timeout=1)
 
     async def _leave_slowly(self):
-        """Delay the newcomer's last segments, but not its datagrams."""
+        """Delay the newcomer's last segments as a retransmission would, but not its datagrams."""
         host = self._newcomer.host
-        with self._world.delay(0.1, lambda packet, _: packet.protocol is TCP and packet.sender is host):
+        with self._world.delay(0.3, lambda packet, _: packet.protocol is TCP and packet.sender is host):
             await self._newcomer.run.leave()
 
     def _subscribe(self):
