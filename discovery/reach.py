@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, ip_address
 
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError, OptionError
-from covey.system.sockets import open_socket
+from covey.system.interfaces import route_source
 from covey.transports.lookup import SocketAddress, lookup
 
 from .interfaces import routable_addresses
@@ -53,17 +53,10 @@ def own_address(pins: Sequence[str] = (), towards: Iterable[SocketAddress] = ())
 
 
 def source_towards(target: SocketAddress) -> str:
-    """Return our source address for reaching another address, without zone; empty if there is no route.
-
-    Looks up the route by connecting a UDP socket, which sends nothing.
-    """
-    family, address = target
-    try:
-        with open_socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect(address)
-            return str(probe.getsockname()[0]).partition("%")[0]
-    except OSError:
-        return ""
+    """Return our source address for reaching another address, without zone; empty if there is no route."""
+    host, _, *scope = target[1]
+    zoned = f"{host}%{scope[1]}" if scope and scope[1] and "%" not in str(host) else str(host)
+    return (route_source(zoned) or "").partition("%")[0]
 
 
 def check_host(host: str) -> None:

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Sequence
 from contextlib import suppress
 
-from covey.system.interfaces import zone_number, zone_of
-
-_DISCARD_PORT = 9
-"""Connecting a UDP socket only consults the routing table; nothing is sent to this port."""
+from covey.system.interfaces import route_source
 
 
 class OwnAddresses:
@@ -41,21 +37,3 @@ class OwnAddresses:
 def is_local_address(host: str) -> bool:
     """Whether a numeric address belongs to this machine."""
     return host.startswith("127.") or (route_source(host) or "").partition("%")[0] == host.partition("%")[0]
-
-
-def route_source(host: str) -> str | None:
-    """Return our source address towards a numeric one; None if there is no route or no free descriptor."""
-    address, _, zone = host.partition("%")
-    family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    try:
-        socket.inet_pton(family, address)  # fails for a name, which `connect` would resolve
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.setblocking(False)
-            if family is socket.AF_INET:
-                probe.connect((address, _DISCARD_PORT))
-                return str(probe.getsockname()[0])
-            probe.connect((address, _DISCARD_PORT, 0, zone_number(zone) if zone else 0))
-            source, _, _, index = probe.getsockname()
-            return f"{source}%{zone_of(index)}" if index else str(source)
-    except (OSError, ValueError):
-        return None

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from covey.bounded import BoundedTable
 from covey.mesh.catalog.machine import LocalAddress, Networks
 from covey.mesh.catalog.wire import is_loopback
-from covey.mesh.connections.addresses import route_source
+from covey.system.interfaces import route_source
 
 _MAX_REMEMBERED = 8192
 _NEAR, _ROUTED, _FORWARDED, _UNREACHABLE = range(4)

@@ -13,7 +13,10 @@ from collections.abc import Iterator
 from ipaddress import ip_address
 
 from .interface import Flag, Hardware, Interface
+from .sockets import open_socket
 
+_DISCARD_PORT = 9
+"""Connecting a UDP socket only consults the routing table; nothing is sent to this port."""
 _PEER_TO_PEER = r"(?:awdl|llw|anpi|ap)\d"
 """Names of macOS' peer-to-peer interfaces, which are reserved for the system."""
 _TUNNEL = r"(?:utun|ipsec|gif|stf)\d"
@@ -111,3 +114,20 @@ def _prefix_length(netmask: str) -> int:
     """Return the prefix length of `255.255.255.0` or `ffff:ffff:ffff:ffff::/64`."""
     mask, _, length = netmask.partition("/")
     return int(length) if length else int(ip_address(mask or "255.255.255.255")).bit_count()
+
+
+def route_source(host: str) -> str | None:
+    """Return our source address towards a numeric one; None if there is no route or no free descriptor."""
+    address, _, zone = host.partition("%")
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    try:
+        socket.inet_pton(family, address)  # This fails for a name, which `connect` would resolve.
+        with open_socket(family, socket.SOCK_DGRAM) as probe:
+            if family is socket.AF_INET:
+                probe.connect((address, _DISCARD_PORT))
+                return str(probe.getsockname()[0])
+            probe.connect((address, _DISCARD_PORT, 0, zone_number(zone) if zone else 0))
+            source, _, _, index = probe.getsockname()
+            return f"{source}%{zone_of(index)}" if index else str(source)
+    except (OSError, ValueError):
+        return None
