@@ -27,9 +27,9 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.discovery.announce.wire import uuid_of
 from covey.discovery.sighting import Sighting
 from covey.errors import ProtocolError
+from covey.fields import uuid_of
 from covey.rate_limits import RateLimits
 from covey.security.z85 import encode_z85
 from covey.unexpected import note
