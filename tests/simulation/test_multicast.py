@@ -227,17 +227,18 @@ def test_the_key_of_a_new_feed_does_not_wait_behind_a_topic_that_bypasses_it(log
     assert "their backlog would hold up multicast" in log.text
 
 
-def test_repairs_do_not_wait_behind_a_burst_that_bypasses_the_feed():
+def test_the_first_repair_does_not_wait_behind_a_burst_that_bypasses_the_feed():
     streams = [
         Stream(size=25_000, interval=0.1, count=30),
         Stream("t/b", 20_000, count=1, burst=50, start=2.001),
     ]
-    check(streams, [Subscriber("t/a"), Subscriber(loss=0.1), *[FAST] * 3], uplink=20)
+    tested = check(streams, [Subscriber("t/a"), Subscriber(cut=(1.99, 2.02)), *[FAST] * 3], uplink=20)
+    assert tested.outcomes[1].arrival("t/a", 20) < 2.5  # The comparison allows 2 s after a cut.
 
 
-def test_large_messages_may_bypass_a_feed_on_a_fast_link(log):
+def test_large_messages_may_bypass_a_feed_on_a_fast_link_with_some_loss(log):
     streams = [Stream(size=300_000, interval=0.1, count=15), Stream("t/b", 200_000, interval=0.5, count=3)]
-    assert check(streams, [Subscriber("t/a"), *[FAST] * 4], uplink=1000).members == 5
+    assert check(streams, [Subscriber("t/a"), *[Subscriber(loss=0.002)] * 4], uplink=1000).members == 5
     assert "would hold up multicast" not in log.text
 
 

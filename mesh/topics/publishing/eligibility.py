@@ -15,7 +15,7 @@ from ..host import TopicHost
 from ..multicast import network
 from ..multicast.member import OF_WHOLE_FEED, SLOWNESS, Failure
 from ..multicast.pace import MAX_DELAY
-from .lag import ConnectionLag, FeedSpeed, keeps_up
+from .lag import ConnectionLag, FeedSpeed, RateMeter, keeps_up
 from .subscriber import TopicSubscriber
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
@@ -38,6 +38,7 @@ class _Candidate:
         self.link: Interface | None = None
         self.lag: ConnectionLag | None = None
         """None until its connection is measured, and while it is admitted to a feed."""
+        self.meter: RateMeter | None = None
         self.failure: Failure | str = ""
         self.failed_at = self.retry_at = -inf
         self.retry_delay = 0.0
@@ -96,6 +97,13 @@ class Eligibility:
         candidate = self._candidates[subscriber]
         candidate.lag = candidate.lag or ConnectionLag(subscriber)
         return candidate.lag
+
+    def meter_of(self, subscriber: TopicSubscriber) -> RateMeter:
+        """Return the meter of a subscriber's connection, which remembers its rate from one feed to the next."""
+        assert subscriber.pipe is not None
+        candidate = self._candidates[subscriber]
+        candidate.meter = candidate.meter or RateMeter(subscriber.pipe)
+        return candidate.meter
 
     def measure(self) -> None:
         """Measure the connections that no feed has admitted. This is most telling just after a write."""

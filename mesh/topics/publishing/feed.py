@@ -20,7 +20,7 @@ from ..multicast.pace import MAX_TIMER_DELAY, PAUSE, Flow, Pace
 from ..multicast.sender import FeedSender
 from ..multicast.wire import MIN_DATAGRAM_SIZE, Report
 from .conflation import FeedConflator
-from .lag import SMALL_BACKLOG, LagMeter, backlog_of, delivered_by
+from .lag import SMALL_BACKLOG, LagMeter, RateMeter, backlog_of, delivered_by
 from .slot import CONGESTED_BYTES, FeedSlot, can_move
 from .subscriber import TopicSubscriber
 
@@ -171,14 +171,15 @@ class MulticastFeed:
         queue, now = self.sender.queue, self._loop.time()
         return queue.age(now) <= _MAX_NEWCOMER_WAIT or 2 * backlog_of(subscriber.pipe) >= queue.size
 
-    def offer(self, subscriber: TopicSubscriber, member_id: int) -> None:
+    def offer(self, subscriber: TopicSubscriber, member_id: int, meter: RateMeter) -> None:
         """Invite a subscriber. It is admitted when it has reported a probe."""
         assert subscriber.pipe is not None
         if self._sockets.group != self.sender.feed and not can_move(subscriber.pipe):
             self._move(self.sender.feed)
             if self._sockets.group != self.sender.feed:
                 return
-        subscriber.feed_slot = slot = FeedSlot(self, subscriber, subscriber.pipe, member_id)
+        subscriber.feed_slot = slot = FeedSlot(self, subscriber, subscriber.pipe, member_id, meter)
+        meter.watch()  # The last copies before its admission show how much may bypass the feed later.
         self.slots[slot.member] = slot
         self.sender.offer(slot.member)
         if self._sockets.group != self.sender.feed:
@@ -302,13 +303,14 @@ class MulticastFeed:
             self.send()  # Its key then precedes the message.
         if member not in self.slots:
             return
-        now, end = self._loop.time(), sender.queue.frames
+        end = sender.queue.frames
         first = next((entry.number for entry in sender.unacknowledged(member)), end)
-        is_needed = not member.is_started or now < slot.repaired_at + _LOSSY_FOR
-        if slot.bypass.would_hold_up(range(first, end), size, now, is_needed=is_needed):
+        # A connection that is slower than the feed would have fallen behind without it, unless it skips messages.
+        min_rate = 0.0 if self.rate == inf or slot.subscriber.latest else self.rate
+        if slot.bypass.would_hold_up(range(first, end), size, min_rate):
             member.failure = Failure.BYPASSED
             self.dismiss(slot)
-        elif slot.bypass.is_busy and first < end:
+        elif slot.bypass.meter.is_busy and first < end:
             sender.request_reports()  # Frames that it has reported cannot be held up.
             self._send_soon()
 
@@ -334,7 +336,7 @@ class MulticastFeed:
             self._send_soon()
 
     def _note_loss(self, slot: FeedSlot, number: int) -> None:
-        self._repaired_at = slot.repaired_at = now = self._loop.time()
+        self._repaired_at = now = self._loop.time()
         if now < self._blocked_at + _FULL_FOR:
             self._is_contended, self._contended_at = True, now
         # On a full link, its connection would skip messages too.

@@ -343,7 +343,7 @@ class Feeds:
             if newcomers and (feed := existing or self._open(link, newcomers)) is not None:
                 for subscriber in newcomers:
                     if feed.can_serve(subscriber):
-                        feed.offer(subscriber, next(self._member_ids))
+                        feed.offer(subscriber, next(self._member_ids), self._eligibility.meter_of(subscriber))
                 if existing is None:
                     feed.opened_at = self._loop.time()  # On a busy machine, the offers may have taken long.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from math import inf
 from time import monotonic_ns
@@ -28,6 +29,11 @@ _SAMPLES = 3
 _MIN_RATE_SHARE, _MIN_RATE_PERIOD = 0.5, 0.4
 """A connection that skips messages must deliver this part of a feed's rate, measured over this many seconds. One
 that was too slow for a feed must deliver all of it."""
+_BUSY_BYTES = 32 << 10
+"""A connection with more unacknowledged bytes is delivering as fast as it can."""
+_SAMPLE_INTERVAL, _MIN_BUSY_TIME = 0.05, 0.1
+"""Seconds between two looks at a backlog, and for which it must last to show the connection's full rate. Shorter times
+would measure the bursts in which connections take turns on a link."""
 
 
 class FeedSpeed(NamedTuple):
@@ -53,6 +59,48 @@ def backlog_of(pipe: Pipe | None) -> int:
     if pipe is None or not isinstance(link := pipe.link, StreamLink):
         return 0
     return link.unacknowledged + sum(map(message_size, (*link.messages_in_flight, *pipe.outbox)))
+
+
+class RateMeter:
+    """Measures how fast a connection delivers what is written to it.
+
+    Attributes:
+        rate: a lower bound in bytes per second. Quick deliveries raise it, and only a lasting backlog lowers it.
+        is_busy: whether the connection had a backlog at the last look.
+    """
+
+    def __init__(self, pipe: Pipe) -> None:
+        self._pipe, self._loop = pipe, asyncio.get_running_loop()
+        self.rate = 0.0
+        self.is_busy = self._is_scheduled = False
+        self._since, self._delivered_before = self._loop.time(), delivered_by(pipe)
+
+    def watch(self) -> None:
+        """Update the attributes, and time the delivery of what is about to be written."""
+        if not self._is_scheduled:
+            # The connection may have been idle since the last look.
+            self._since, self._delivered_before = self._loop.time(), delivered_by(self._pipe)
+            self._schedule()
+        self._sample()
+
+    def _schedule(self) -> None:
+        self._is_scheduled = True
+        self._loop.call_later(_SAMPLE_INTERVAL, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._is_scheduled = False
+        self._sample()
+        if self.is_busy and self._loop.time() < self._since + _MIN_RATE_PERIOD:
+            self._schedule()
+
+    def _sample(self) -> None:
+        link, now, delivered = self._pipe.link, self._loop.time(), delivered_by(self._pipe)
+        self.is_busy = isinstance(link, StreamLink) and link.sent - delivered > _BUSY_BYTES
+        rate = (delivered - self._delivered_before) / max(now - self._since, _SAMPLE_INTERVAL)
+        if not self.is_busy:
+            self.rate, self._since, self._delivered_before = max(self.rate, rate), now, delivered
+        elif now >= self._since + _MIN_BUSY_TIME:
+            self.rate = rate
 
 
 class LagMeter:

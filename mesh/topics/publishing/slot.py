@@ -19,7 +19,7 @@ from ..multicast.wire import Report, as_skipped
 from ..wire import MULTICAST_PROPERTY, Kind, published_in
 from .bypass import Bypass
 from .conflation import FeedConflator, HeldMessages
-from .lag import SMALL_BACKLOG, backlog_of, delivered_by
+from .lag import SMALL_BACKLOG, RateMeter, backlog_of, delivered_by
 from .subscriber import TopicSubscriber
 
 _MAX_URGENT_BYTES = 16 << 20
@@ -68,7 +68,9 @@ class Feed(Protocol):
 class FeedSlot:
     """A subscriber's place in a feed. Implements `subscriber.FeedSlot`."""
 
-    def __init__(self, feed: Feed, subscriber: TopicSubscriber, pipe: Pipe, member_id: int) -> None:
+    def __init__(
+        self, feed: Feed, subscriber: TopicSubscriber, pipe: Pipe, member_id: int, meter: RateMeter
+    ) -> None:
         self.feed, self.subscriber, self.pipe = feed, subscriber, pipe
         self.member = Member(member_id)
         self.is_connected = True
@@ -82,9 +84,7 @@ class FeedSlot:
         """Until then, an answer to the offer admits it without a probe."""
         self._urgent_bytes = 0
         self.offered_at, self._delivered_before = asyncio.get_running_loop().time(), delivered_by(pipe)
-        self.bypass = Bypass(pipe, self.offered_at)
-        self.repaired_at = -inf
-        """When it last reported a gap."""
+        self.bypass = Bypass(pipe, meter)
 
     def rate(self, now: float, extra: int = 0) -> float:
         """Return the bytes per second that its connection has delivered since the offer, given `extra` more bytes."""
