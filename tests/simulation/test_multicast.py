@@ -37,7 +37,7 @@ def test_no_subscriber_does_worse_in_a_generated_scenario(seed):
 
 FAILED_BEFORE = [
     305, 402, 423, 430, 674, 700, 5251, 20222, 20246, 40045, 40046, 50156, 83082, 91015, 91016, 130120, 130151, 131081,
-    131160, 140177, 140452, 141073, 910045, 910241, 920008,
+    131160, 140177, 140452, 141073, 910045, 910241, 920008, 920199,
 ]  # fmt: skip
 
 
@@ -56,6 +56,13 @@ def test_a_lossy_member_does_not_make_the_others_look_slow_on_a_full_link(log):
     viewers.append(Subscriber(latest=True, multicast=False))
     assert check([Stream(size=30_000, interval=0.004, count=300)], viewers, uplink=20).members >= 5
     assert "slower" not in log.text
+
+
+def test_a_loss_at_the_end_of_a_message_is_repaired_before_the_next_one_replaces_it():
+    viewers = (Subscriber(latest=True, loss=0.05),) * 4
+    tested = run(Scenario((Stream(size=1000, interval=0.02, count=100),), viewers), multicast=True)
+    assert tested.members == 4
+    assert sum(outcome.received for outcome in tested.outcomes) >= 395  # About 20 are lost.
 
 
 def test_a_latest_subscriber_leaves_a_feed_whose_repairs_come_after_newer_messages(log):

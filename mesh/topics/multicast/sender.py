@@ -100,6 +100,7 @@ class FeedSender:
         queue: the frames that have not been sent yet.
         output: frames for the members' connections, in order.
         is_current: set by the owner while the queue is young and it reads reports promptly, so that fewer will do.
+        guards_tail: set by the owner if a heartbeat must follow the last record at once, to reveal its loss.
     """
 
     def __init__(self, feed: int, size: int, sealer: Sealer | None) -> None:
@@ -132,7 +133,8 @@ class FeedSender:
         the current burst."""
         self._limit = self._window = self._announced_messages = self._ask_until = 0
         self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
-        self._wants_heartbeat = self._wants_probe = self._has_new_reports = self.is_current = False
+        self._wants_heartbeat = self._wants_probe = self._has_new_reports = False
+        self.is_current = self.guards_tail = False
 
     # -- members
 
@@ -410,6 +412,7 @@ class FeedSender:
             self._announced = self._asked = self._next
             self._marks.append(self._next)
             self._ask_at = self._ticks + _REPORT_REQUEST_INTERVAL
+        self._wants_heartbeat |= self.guards_tail and not queue
         datagrams = _split(self.feed, first, record, piece, flags)
         self._held.append(_Record(first, self._next, datagrams, entries, self._ticks))
         return datagrams

@@ -61,6 +61,9 @@ _CURRENT_FOR = 0.05
 """Seconds for which frames may wait before a feed asks for more reports in order to keep the link busy."""
 _LOSSY_FOR = 1.0
 """Seconds after a repair in which another one is expected."""
+_GUARDED_FOR = 60.0
+"""Seconds after a `latest` member's loss in which a heartbeat follows each message. Otherwise only the next message
+would reveal a loss at the end, and replace the repaired one. This costs too much for a link that loses nothing."""
 _JOIN_TIME = 0.03
 """Seconds that members get to join a new group, and switches to learn of it."""
 _MAX_BATCH, _LARGE_RECORD = 16, 48 << 10
@@ -132,7 +135,7 @@ class MulticastFeed:
         self._is_scheduled = self._is_closed = self._is_waited_for = self._must_move = False
         self._is_full = self._is_contended = self._is_loaded = self._is_queueing = self.is_leaving = False
         self._blocked_at = self._contended_at = self._moving_until = self._scarce_until = -inf
-        self._repaired_at = -inf
+        self._repaired_at = self._guarded_until = -inf
         self._overdraft = self._overdraft_since = 0
         """The weight of the `wait=True` messages admitted to a long queue, and the frame at which that count began."""
 
@@ -184,8 +187,11 @@ class MulticastFeed:
         self.sender.offer(slot.member)
         if self._sockets.group != self.sender.feed:
             self.sender.move([slot.member], self._sockets.group)
+        # An offer must not change when messages leave, because that shifts which ones `latest` skips.
+        is_flush_due = bool(slot.pipe.outbox)
         self.write_output()
-        slot.pipe.flush()  # A message that follows in this iteration would otherwise not be sent at once.
+        if not is_flush_due:
+            slot.pipe.flush()  # A message that follows in this iteration would otherwise not be sent at once.
 
     def admit(self, slot: FeedSlot) -> None:
         """Send a subscriber's messages through the feed from now on. If it has not answered yet, they wait for that."""
@@ -340,8 +346,10 @@ class MulticastFeed:
         if now < self._blocked_at + _FULL_FOR:
             self._is_contended, self._contended_at = True, now
         # On a full link, its connection would skip messages too.
-        minds_gaps = slot.subscriber.latest and now >= self._scarce_until
-        if minds_gaps and self.sender.has_overtaken(number, cache(slot.subscriber.conflates)):
+        if not slot.subscriber.latest or now < self._scarce_until:
+            return
+        self._guarded_until = now + _GUARDED_FOR
+        if self.sender.has_overtaken(number, cache(slot.subscriber.conflates)):
             slot.member.note_skip(self.sender.queue.published, Failure.LOSSY)
 
     def write_output(self) -> None:
@@ -444,6 +452,7 @@ class MulticastFeed:
             # A switch would go on flooding the port of a former member for seconds, or for as long as it is stopped.
             self._move(int.from_bytes(os.urandom(4)))
         sender.is_current = sender.queue.age(now) < _CURRENT_FOR and not self.is_postponed
+        sender.guards_tail = now < self._guarded_until
         sent = self._send_records(has_room=not self._yields and now >= self._moving_until)
         self._sent += sent
         # Behind a full link, a message would only age in the queue. In the conflator, a newer one can replace it.
