@@ -101,7 +101,8 @@ class MulticastFeed:
         self.link, self._on_change, self._on_room = link, on_change, on_room
         self._traffic = traffic
         self._sent = 0
-        """The bytes in its datagrams so far."""
+        """The bytes in its datagrams so far, except for the probes while it yields. Behind a long queue, those would
+        look like a tiny share of the link, and the feed would give up before its first record has had its turn."""
         self._batch_size = 1
         sealer = None
         if is_protected:
@@ -165,7 +166,7 @@ class MulticastFeed:
 
     def flow(self) -> Flow:
         """Return its traffic so far. As for a connection, what waits for the link does not count yet."""
-        return Flow(self._sent - self._sockets.backlog, len(self.slots))
+        return Flow(max(0, self._sent - self._sockets.backlog), len(self.slots))
 
     # -- members
 
@@ -454,7 +455,7 @@ class MulticastFeed:
         sender.is_current = sender.queue.age(now) < _CURRENT_FOR and not self.is_postponed
         sender.guards_tail = now < self._guarded_until
         sent = self._send_records(has_room=not self._yields and now >= self._moving_until)
-        self._sent += sent
+        self._sent += 0 if self._yields else sent
         # Behind a full link, a message would only age in the queue. In the conflator, a newer one can replace it.
         is_backed_up = now < self._scarce_until and self._has_backlog
         self.conflator.set_paused(is_paused=self._yields or is_backed_up)
