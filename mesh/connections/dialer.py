@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from .driver import PeerDriver
 
 _PortProbe = Callable[[], Awaitable[Evidence]]
+_Notified = Callable[[], None]
 _Interim = Callable[[Evidence], None]
 _DIAL_BACK_TIMEOUT = 2.0
 """Seconds for a dial-back by datagram, both to wait for the connection and to make it."""
@@ -66,7 +67,7 @@ class Dialer:
         uuid: UUID,
         target: Target,
         timeout: float = _DIAL_BACK_TIMEOUT,
-        notified: Callable[[], None] = lambda: None,
+        notified: _Notified = lambda: None,
         *,
         asks_peers: bool = True,
     ) -> tuple[socket.socket, Hub | None]:
@@ -100,14 +101,16 @@ class Dialer:
                 sock = await connect((await lookup(address.host, address.port))[0], encode(ticket))
             self.driver.adopt(sock, target, str(address))
 
-    async def is_at_hub(self, uuid: UUID, *, asks_peers: bool, timeout: float | None = None) -> bool:
+    async def is_at_hub(
+        self, uuid: UUID, *, asks_peers: bool, timeout: float | None = None, notified: _Notified | None = None
+    ) -> bool:
         """Whether a node is registered at a hub, even if it does not answer now. `timeout` applies only to the hubs."""
         if (client := self.driver.relays) is None:
             return False
         others = self._hubs_among_peers() if asks_peers else ()
         try:
             async with asyncio.timeout(timeout) as limit:
-                sock, _ = await client.call(uuid, Target.MAILBOX, others, partial(_lift, limit))
+                sock, _ = await client.call(uuid, Target.MAILBOX, others, notified or partial(_lift, limit))
         except OSError as error:
             return isinstance(error, ConnectionAbortedError)
         sock.close()

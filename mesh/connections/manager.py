@@ -361,7 +361,7 @@ class Connections(PeerDriver):
 
     def ask_hubs(self, uuid: UUID, on_found: Callable[[], None], *, asks_peers: bool) -> None:
         async def ask() -> None:
-            if await self.open().dialer.is_at_hub(uuid, asks_peers=asks_peers):
+            if await self.open().dialer.is_at_hub(uuid, asks_peers=asks_peers, notified=on_found):
                 on_found()
 
         self._spawn("a lookup at hubs", uuid, ask, _MAX_LOOKUPS)

@@ -96,8 +96,9 @@ class Forwarding(DatagramListener):
         return has_peers and bool(self.datagrams.hubs)
 
     def await_confirmations(self, then: Callable[[], None]) -> None:
-        """Call `then` once all hubs have handled what was sent so far."""
-        self._unconfirmed, self._on_confirmed = set(self.datagrams.hubs.values()), then
+        """Call `then` once all responsive hubs have handled what was sent so far."""
+        self._unconfirmed = set(filter(self.is_responsive, self.datagrams.hubs.values()))
+        self._on_confirmed = then
         for send in self.datagrams.hubs:
             self.datagrams.opt_in(send)
 
@@ -214,7 +215,8 @@ class Forwarding(DatagramListener):
         has_fallen_back = is_on_udp and not self.datagrams.is_client(record.uuid)
         for hub, (ended_at, until) in self._restarting.items():
             is_unheard = record.uuid != hub and record.health.heard_at < ended_at + _JUST_HEARD
-            if path.uses(hub) or (has_fallen_back and is_unheard and not self.has_hub):
+            was_last = ended_at < self._reconnected_at or not self.has_hub
+            if path.uses(hub) or (has_fallen_back and is_unheard and was_last):
                 kept.append(until)
         return max(kept)
 

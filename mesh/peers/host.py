@@ -77,7 +77,7 @@ class MembershipHost:
         return False
 
     def ask_hubs(self, uuid: UUID, on_found: Callable[[], None], *, asks_peers: bool) -> None:
-        """Ask the hubs whether a node is registered; `asks_peers` includes some peers that run one."""
+        """Ask the hubs for a node, and with `asks_peers` some peers that run one. `on_found` may be called twice."""
 
     # -- news
 

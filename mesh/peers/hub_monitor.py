@@ -66,15 +66,20 @@ class HubMonitor(SwitchListener):
         """Check a member whose connection to this hub has ended."""
         if self._is_closed:
             return
-        path, now = self._table.paths.get(member), self._clock()
         if (record := self._table.peers.get(member)) is not None:
-            self._detector.hung_up(record, now)
-        elif member in self._served and path is not None and now > path.lost_at + _HANG_UP_TIME:
-            self._detector.hung_up_unmet(member, now)
+            self._detector.hung_up(record, self._clock())
+        elif self._is_unmet(member):
+            self._detector.hung_up_unmet(member, self._clock())
         self._host.flush()
+
+    def _is_unmet(self, member: UUID) -> bool:
+        path = None if member in self._table else self._table.paths.get(member)
+        return member in self._served and path is not None and self._clock() > path.lost_at + _HANG_UP_TIME
 
     def report_to_clients(self, uuid: UUID, suspicion: Suspicion, recipients: Sequence[UUID]) -> list[UUID]:
         """Send a report over TCP to the recipients that this hub forwards for; return the other recipients."""
+        if self._is_unmet(uuid) and self._datagrams.is_client(uuid):
+            return []  # It has reconnected since the report was planned.
         monitored = {record.uuid for record in self._detector.ring.hub_clients}
         if monitored.isdisjoint(recipients):
             return list(recipients)

@@ -353,3 +353,15 @@ async def test_a_goodbye_through_the_seed_outlasts_a_retransmission(world):
     await leaving
     await asyncio.sleep(1)
     assert [report.reason for report in mesh.exits_among_members()] == ["goodbye"]
+
+
+@simulated
+async def test_leaving_does_not_wait_for_a_stopped_second_seed(world):
+    mesh = await Mesh(world, "nat", seeds=2).start(2)
+    mesh.seeds[0].stop()
+    await asyncio.sleep(4)
+    start = world.now
+    await mesh.members[0].exit()
+    assert world.now - start < 0.3
+    await asyncio.sleep(1)
+    assert [report.reason for report in mesh.exits_among_members()] == ["goodbye"]

@@ -541,3 +541,44 @@ async def test_a_broken_path_moves_to_the_seed_of_another_mesh(world, firewall, 
     await asyncio.sleep(70)
     await mesh.call_each_other()  # The path through the seed works.
     assert not mesh.exits
+
+
+@pytest.mark.parametrize("pause", [0.5, 1])
+@simulated
+async def test_a_busy_newcomer_that_is_back_at_its_seed_is_not_reported(world, pause):
+    world.drop(lambda packet, _: packet.protocol is UDP)
+    mesh = await Mesh(world, "nat").start(2)
+    newcomer = await mesh.add()
+    await asyncio.sleep(0.7)
+    newcomer.host.reset_connections()
+    await asyncio.sleep(pause)
+    newcomer.block(8)
+    await asyncio.sleep(20)
+    assert not mesh.exits
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("downtime", [3, 8, 13])
+@simulated
+async def test_a_pair_with_a_broken_path_outlasts_a_restart_of_its_seed(world, downtime, seed):
+    mesh, first, second = await routed_pair(world)
+    await asyncio.sleep(5)
+    world.cut(first.host, second.host)
+    await asyncio.sleep(20)
+    mesh.seeds[0].kill()
+    await asyncio.sleep(downtime)
+    await mesh.start_seed(mesh.seed_hosts[0])
+    await asyncio.sleep(15)
+    assert not mesh.exits_among_members()
+
+
+@pytest.mark.parametrize(("rtt", "busy"), [(0.1, 0), (0.2, 0), (0.3, 0), (0, 12)])
+@simulated
+async def test_a_slow_answer_through_the_seed_of_another_mesh_causes_no_exit(world, rtt, busy):
+    world.delay(rtt / 2, lambda packet, host: "seed0" in (getattr(packet.sender, "name", ""), host.name))
+    mesh, first, second = await routed_pair(world, mesh="other")
+    await asyncio.sleep(5)
+    second.block(busy)
+    world.cut(first.host, second.host)
+    await asyncio.sleep(25)
+    assert not mesh.exits
