@@ -1,7 +1,10 @@
 """No subscriber does worse with multicast than without. `fan_out.py` runs further seeds."""
 
 import asyncio
+import sys
+import time
 from dataclasses import replace
+from types import ModuleType
 from unittest.mock import Mock
 
 import pytest
@@ -396,6 +399,22 @@ async def test_repairs_do_not_count_as_skips_if_only_another_topic_has_latest(wo
     await asyncio.sleep(3)
     assert "it loses too many datagrams" not in log.text
     assert studio.publisher.node.statistics().multicast_subscribers == 4
+
+
+@pytest.mark.parametrize("imports", [True, False])
+@simulated
+async def test_slow_imports_do_not_end_a_feed_as_other_blocking_calls_do(world, monkeypatch, imports):
+    async def block():
+        for number in range(10):
+            if imports:
+                monkeypatch.setitem(sys.modules, f"slow_{number}", ModuleType("slow"))
+            time.sleep(0.3)  # noqa: ASYNC251 - that is the point
+            await asyncio.sleep(0.301)
+
+    publisher = (await Studio().start(world)).publisher
+    await publisher.run(block())
+    await asyncio.sleep(0.3)
+    assert publisher.node.statistics().multicast_subscribers == (4 if imports else 0)
 
 
 @simulated

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -131,6 +132,8 @@ class Feeds:
         self._is_leaving = self._wants_measurement = False
         self._unblocked_at = -inf
         """When the event loop last ran again after it was blocked."""
+        self._module_count = len(sys.modules)
+        """The number of imported modules when the event loop was last checked."""
         self._loop_delay = 0.0
         """The seconds for which it was blocked after the last message that was checked."""
         self._explained: set[str] = set()
@@ -270,8 +273,10 @@ class Feeds:
             feed.note_loop_delay(self._loop_delay)
 
     def _check_loop(self, due: float) -> None:
+        # A node loads its modules just after it has started. That can block the loop, but does not recur.
+        has_imported, self._module_count = len(sys.modules) > self._module_count, len(sys.modules)
         if (now := self._loop.time()) > due + MAX_TIMER_DELAY:
-            if self._unblocked_at <= due < self._unblocked_at + _BLOCKED_AGAIN_WITHIN:
+            if not has_imported and self._unblocked_at <= due < self._unblocked_at + _BLOCKED_AGAIN_WITHIN:
                 for feed in self._feeds.copy():
                     feed.give_up(Failure.LOOP_BLOCKED)
             self._unblocked_at = now
