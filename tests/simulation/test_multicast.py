@@ -109,6 +109,11 @@ def test_no_frame_waits_for_a_publisher_that_computes_for_a_second(size, log):
     assert "this program blocks its event loop" in log.text
 
 
+def test_a_subscriber_that_answers_its_first_offer_late_is_admitted():
+    starting = Subscriber(stall=(0, 0.8))
+    assert check([Stream(size=1024, interval=0.01, count=120)], [starting, *[FAST] * 4]).members == 5
+
+
 def test_a_burst_is_sent_once_and_completely():
     assert check([Stream(size=65_536, count=1, burst=40)], [FAST] * 4, uplink=20).copies < 1.2
 

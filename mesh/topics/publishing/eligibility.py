@@ -15,7 +15,8 @@ from ..host import TopicHost
 from ..multicast import network
 from ..multicast.member import OF_WHOLE_FEED, SLOWNESS, Failure
 from ..multicast.pace import MAX_DELAY
-from .lag import ConnectionLag, FeedSpeed, RateMeter, keeps_up
+from .lag import ConnectionLag, FeedSpeed, RateMeter, backlog_of, keeps_up
+from .slot import FeedSlot
 from .subscriber import TopicSubscriber
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
@@ -25,6 +26,9 @@ while."""
 _RETRY_IF_SKIPPING = 30.0
 """The delay for one that left because it or its feed was slow, while its connection skips messages. Nothing shows that
 it would keep up now, but on a link that copies have filled, only an attempt can tell."""
+_ANSWER_TIME, _IDLE_BACKLOG = 1.25, 32 << 10
+"""Seconds for which an offer stays open despite a lag, if no more than so many bytes are undelivered. The port is then
+not the cause, and a subscriber that has just started must import its multicast code before it can answer."""
 _INTERFACES_MAX_AGE = 3.0
 """Seconds for which the list of this machine's interfaces is reused."""
 _REMEMBERED_REASONS = 4
@@ -85,13 +89,22 @@ class Eligibility:
             candidate, link = self._candidates[subscriber], links[subscriber]
             was_slow, rate = candidate.failure in SLOWNESS, feeds.get(link, FeedSpeed()).rate
             is_fast = self._lag_of(subscriber).could_take(rate, was_slow=was_slow)
+            is_prompt = keeps_up(lag, best[link], was_slow=was_slow) or self._may_be_starting(subscriber, now)
             if candidate.must_wait(now):
                 del links[subscriber]
-            elif not (is_fast and keeps_up(lag, best[link], was_slow=was_slow)):
+            elif not (is_fast and is_prompt):
                 del links[subscriber]
                 if not self.has_failed(subscriber):
                     self.explain(subscriber, Failure.SLOW.value)
         return links
+
+    def _may_be_starting(self, subscriber: TopicSubscriber, now: float) -> bool:
+        return (
+            isinstance(slot := subscriber.feed_slot, FeedSlot)
+            and now < slot.offered_at + _ANSWER_TIME
+            and not (self.has_failed(subscriber) or self._lag_of(subscriber).is_skipping)
+            and backlog_of(subscriber.pipe) <= _IDLE_BACKLOG
+        )
 
     def _lag_of(self, subscriber: TopicSubscriber) -> ConnectionLag:
         candidate = self._candidates[subscriber]
