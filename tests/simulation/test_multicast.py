@@ -251,6 +251,12 @@ def test_the_first_repair_does_not_wait_behind_a_burst_that_bypasses_the_feed():
     assert tested.outcomes[1].arrival("t/a", 20) < 2.5  # The comparison allows 2 s after a cut.
 
 
+def test_members_return_although_their_other_topics_make_them_lag(log):
+    streams = [Stream(size=50_000, count=90), Stream("t/b", 500_000, interval=1, count=4, start=1.001)]
+    assert check(streams, [*[Subscriber("t/a")] * 4, FAST, FAST]).members == 6
+    assert "would hold up multicast" in log.text
+
+
 def test_large_messages_may_bypass_a_feed_on_a_fast_link_with_some_loss(log):
     streams = [Stream(size=300_000, interval=0.1, count=15), Stream("t/b", 200_000, interval=0.5, count=3)]
     assert check(streams, [Subscriber("t/a"), *[Subscriber(loss=0.002)] * 4], uplink=1000).members == 5

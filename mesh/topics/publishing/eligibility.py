@@ -29,6 +29,8 @@ it would keep up now, but on a link that copies have filled, only an attempt can
 _ANSWER_TIME, _IDLE_BACKLOG = 1.25, 32 << 10
 """Seconds for which an offer stays open despite a lag, if no more than so many bytes are undelivered. The port is then
 not the cause, and a subscriber that has just started must import its multicast code before it can answer."""
+_BYPASS_LAG = 0.1
+"""Seconds of lag that are excused for one that left because of its other topics, which the feed does not carry."""
 _INTERFACES_MAX_AGE = 3.0
 """Seconds for which the list of this machine's interfaces is reused."""
 _REMEMBERED_REASONS = 4
@@ -89,10 +91,11 @@ class Eligibility:
             candidate, link = self._candidates[subscriber], links[subscriber]
             was_slow, rate = candidate.failure in SLOWNESS, feeds.get(link, FeedSpeed()).rate
             is_fast = self._lag_of(subscriber).could_take(rate, was_slow=was_slow)
-            is_prompt = keeps_up(lag, best[link], was_slow=was_slow) or self._may_be_starting(subscriber, now)
+            excused = _BYPASS_LAG if candidate.failure is Failure.BYPASSED else 0.0
+            is_prompt = keeps_up(lag - excused, best[link], was_slow=was_slow)
             if candidate.must_wait(now):
                 del links[subscriber]
-            elif not (is_fast and is_prompt):
+            elif not (is_fast and (is_prompt or self._may_be_starting(subscriber, now))):
                 del links[subscriber]
                 if not self.has_failed(subscriber):
                     self.explain(subscriber, Failure.SLOW.value)
