@@ -139,6 +139,7 @@ class Invariants:
         self._scenario = scenario
         self._note, self._fail = scenario.timeline.note, scenario.timeline.violation
         self._checked_at = inf
+        self._expulsions = set()
 
     # While the scenario runs
 
@@ -157,6 +158,8 @@ class Invariants:
         run.present.discard(name)
         run.exits[name] = scenario.now
         peer = scenario.runs[name]
+        if event.reason in ("revoked", "unpinned"):
+            self._expulsions.add((run, peer))
         if run.is_alive and peer.killed_at < inf:
             self._check_death(run, peer)
         if not run.is_alive or scenario.faults.may_separate(run, peer):
@@ -381,6 +384,8 @@ class Invariants:
                     one.name
                     for one in stream.online.values()
                     if one and one.killed_at < one.member.revoked_at
+                    # "A subscriber discards the last words of a node whose key it no longer accepts."
+                    if (run, one) not in self._expulsions
                 ]:
                     self._fail(
                         "deaths",
