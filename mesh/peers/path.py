@@ -172,6 +172,11 @@ class Path:
         """Whether a hub carries its datagrams or one of its connections."""
         return self.hub == hub or any(relay.uuid == hub for relay in self.relays.values())
 
+    def is_only_through(self, hub: UUID) -> bool:
+        """Whether a hub carries its datagrams and all of its connections."""
+        needs_relay = self.connections in (Route.BLOCKED, Route.RELAYED)
+        return self.hub == hub and needs_relay and all(relay.uuid == hub for relay in self.relays.values())
+
     def close(self) -> None:
         """Handle the removal of its record."""
         self.relays = {}

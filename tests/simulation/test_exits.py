@@ -7,7 +7,7 @@ import time
 import pytest
 
 from covey.discovery.sighting import Sighting
-from tests.simulation import UDP, simulated
+from tests.simulation import TCP, UDP, simulated
 from tests.simulation.meshes import Mesh, is_syn, peer_of, reject_between, routed_pair
 from tests.waiting import until
 
@@ -248,6 +248,20 @@ async def test_a_kill_right_after_healing_is_noticed_in_the_usual_time(world, se
     await asyncio.sleep(2)
     victim.kill()
     assert await time_to_exit(mesh, victim) <= 2.5
+
+
+@simulated
+async def test_a_late_message_through_the_seed_does_not_revive_a_peer_there(world):
+    mesh = await Mesh(world, "nat").start(2)
+    witness, victim = mesh.members
+    await mesh.call_each_other()
+    await victim.run(victim.node.whisper("seed0", b"connect"))
+    await asyncio.sleep(2)
+    with world.delay(1.0, lambda packet, host: packet.protocol is TCP and host is witness.host):
+        await victim.run(victim.node.whisper(witness.name, b"last"))
+        await asyncio.sleep(0.1)
+    victim.kill()
+    await mesh.loses(victim, 2.5, mesh.seeds)
 
 
 # -- nothing is left behind
