@@ -257,11 +257,11 @@ async def test_a_late_message_through_the_seed_does_not_revive_a_peer_there(worl
     await mesh.call_each_other()
     await victim.run(victim.node.whisper("seed0", b"connect"))
     await asyncio.sleep(2)
-    with world.delay(1.0, lambda packet, host: packet.protocol is TCP and host is witness.host):
+    with world.delay(0.9, lambda packet, host: packet.protocol is TCP and host is witness.host):
         await victim.run(victim.node.whisper(witness.name, b"last"))
         await asyncio.sleep(0.1)
     victim.kill()
-    await mesh.loses(victim, 2.5, mesh.seeds)
+    await mesh.loses(victim, 2.0, mesh.seeds)
 
 
 # -- nothing is left behind
