@@ -428,15 +428,19 @@ class FailureDetector:
             # A stopped process gets this time only once, however often it is probed.
             silence.deadline = max(silence.deadline, record.health.suspected_at + 2 * self._timings.expired)
 
-    def confirmed_at(self, uuid: UUID, now: float) -> float | None:
+    def confirmed_at(self, uuid: UUID, asker: UUID, now: float) -> float | None:
         """Return when a peer was last known to be alive, for an indirect ack; None if it may be dead.
 
         An open port counts, because the backlog of a stopped process may have no room for the asker's probe.
         """
         record = self._peers.records.get(uuid)
-        if record is not None and record.is_evasive:
+        if record is None or record.path.is_only_through(asker):
+            return (
+                None  # A hub has heard the peer first, and a retransmission would make old news look fresh.
+            )
+        if record.is_evasive:
             return now if record.silence.is_open else None
-        return record.health.heard_at if record is not None and record.is_ready else None
+        return record.health.heard_at if record.is_ready else None
 
     def handle_indirect_ack(self, uuid: UUID, heard_at: float) -> None:
         """Give an evasive peer more time if another member heard it during its silence; a closed port overrules."""

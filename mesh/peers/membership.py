@@ -355,10 +355,8 @@ class Membership(AnnouncementListener):
 
     def handle_indirect_probe(self, member: UUID, uuid: UUID) -> None:
         """Answer an indirect probe with the time at which this node last heard the peer."""
-        path, now = self.table.paths.get(uuid), self._clock()
-        if path is not None and path.is_only_through(member):
-            return  # That hub has heard the peer first, and a retransmission would make old news look fresh.
-        if (heard_at := self._detector.confirmed_at(uuid, now)) is not None:
+        now = self._clock()
+        if (heard_at := self._detector.confirmed_at(uuid, member, now)) is not None:
             self.announcer.send_indirect_ack(member, uuid, max(0.0, now - heard_at), now)
             self._host.flush()
 
