@@ -1,9 +1,11 @@
 """Connections to a publisher break at every step of a catch-up, and no gap goes uncounted."""
 
 import asyncio
+from copy import copy
 from itertools import pairwise
 
 import pytest
+from msgspec.structs import replace
 
 from covey.mesh.topics.subscribing.requests import Requests
 from covey.mesh.topics.wire import Kind
@@ -13,15 +15,17 @@ from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 
+HELLO = bytes((0, 41, Kind.HELLO))
+
 
 class Pair:
     """A publisher of numbers on two topics, and a subscriber."""
 
     @classmethod
-    async def start(cls, world, size=0, interval=0.2):
+    async def start(cls, world, size=0, interval=0.2, **options):
         self, lan = cls(), world.link()
         self.world, self.count, self.size, self.streams = world, 0, size, []
-        self.publisher = await world.host("publisher", lan).start_node()
+        self.publisher = await world.host("publisher", lan).start_node(**options)
         self.publisher.run(self._publish_forever(interval))
         await asyncio.sleep(4)
         self.subscriber = await world.host("subscriber", lan).start_node()
@@ -45,6 +49,9 @@ class Pair:
         self.streams.append(received := [])
         self.subscriber.run(read())
         return received
+
+    def has_hello(self, packet):
+        return packet.protocol is TCP and packet.process is self.subscriber and HELLO in packet.data
 
     async def outage(self, seconds):
         self.subscriber.host.unplug()
@@ -88,26 +95,68 @@ async def test_a_session_survives_a_connection_that_breaks_right_after_its_hello
     pair.subscribe()
     await asyncio.sleep(3)
     await pair.outage(80)
-    hello, topics_port, cut = bytes((0, 41, Kind.HELLO)), pair.publisher.node.topics_port, []
+    cut = []
 
     def truncate_after_hello(packet):
-        if (
-            packet.protocol is TCP
-            and packet.destination[1] == topics_port
-            and not cut
-            and hello in packet.data
-        ):
+        if not cut and pair.has_hello(packet):
             cut.append(packet.source)
-            packet.data = packet.data[: packet.data.index(hello) + 43]
+            packet.data = packet.data[: packet.data.index(HELLO) + 43]
 
     def follows_hello(packet, _):
-        return packet.source in cut and packet.data and hello not in packet.data
+        return packet.source in cut and packet.data and HELLO not in packet.data
 
     world.network.taps.append(truncate_after_hello)
     with world.drop(follows_hello):
         await until(lambda: cut, interval=0.001)
         await asyncio.sleep(0.01)
         pair.publisher.host.reset_connections()
+    assert await pair.check() > 0
+
+
+@pytest.mark.parametrize("withheld", range(10, 130, 20))
+@simulated
+async def test_a_subscription_gets_no_live_message_before_its_replay(world, withheld):
+    """The end of the requests is late, so one subscription can be live while the others are still unknown."""
+    pair = await Pair.start(world, size=20_000, interval=0.1)
+    pair.subscriber.host.interface.bandwidth = 1e6
+    streams = [pair.subscribe() for _ in range(3)]
+    await until(lambda: all(streams), interval=0.001)
+
+    def split(packet):
+        if pair.has_hello(packet):
+            world.network.taps.remove(split)
+            rest = copy(packet)
+            packet.data, rest.data = packet.data[:-withheld], packet.data[-withheld:]
+            rest.header = replace(packet.header, sequence=packet.header.sequence + len(packet.data))
+            world.loop.schedule(world.loop.now + 0.3, world.network.send, packet.sender, rest)
+
+    world.network.taps.append(split)
+    pair.subscriber.host.reset_connections()
+    pair.subscriber.host.interface.bandwidth = None
+    await asyncio.sleep(3)
+    assert split not in world.network.taps
+    assert await pair.check() == 0
+
+
+@simulated
+async def test_the_late_hello_of_a_replaced_connection_does_not_take_the_session_back(world):
+    pair, held = await Pair.start(world), []
+    pair.subscribe()
+    await asyncio.sleep(3)
+
+    def is_held(packet, _):
+        if not held and pair.has_hello(packet):
+            held.append((packet.source, packet.destination))
+        return (packet.source, packet.destination) in held
+
+    world.delay(3, is_held)
+    pair.publisher.host.reset_connections()
+    await until(lambda: held, interval=0.001)
+    pair.subscriber.call(
+        pair.subscriber.node._running.topics._reader.reconnect_peer, pair.publisher.node.uuid
+    )
+    await asyncio.sleep(2.9)
+    await pair.outage(80)
     assert await pair.check() > 0
 
 
@@ -173,6 +222,29 @@ async def test_messages_dropped_before_a_subscription_began_are_not_its_loss(wor
         assert late.missed == 0
 
 
+@pytest.mark.parametrize(("outage", "is_replayed"), [(15, True), (80, False)])
+@simulated
+async def test_a_gap_in_a_feed_does_not_count_twice_when_its_publisher_returns(world, outage, is_replayed):
+    pair = await Pair.start(world, size=3000, interval=5, multicast=True)
+    other = await world.host("other", pair.publisher.host.interface.link).start_node()
+    await other.enter(other.call(other.node.subscribe, "t/"))
+    pair.subscribe()
+    await asyncio.sleep(3)
+    for _ in range(300):
+        await pair.publisher.run(pair.publish())
+        await asyncio.sleep(0.003)
+    assert pair.publisher.node.statistics().multicast_subscribers == 2
+    with world.cut(pair.publisher.host, pair.subscriber.host, protocol=TCP):
+        with world.drop(lambda packet, to: packet.is_multicast and to is pair.subscriber.host):
+            await pair.publisher.run(pair.publish(4))
+            await asyncio.sleep(0.01)
+        await pair.publisher.run(pair.publish(2))
+        await asyncio.sleep(0.01)
+        pair.subscriber.host.reset_connections()
+        await pair.outage(outage)
+    assert (await pair.check() == 0) == is_replayed
+
+
 @pytest.mark.parametrize("turns", range(2))
 @simulated
 async def test_a_subscription_that_opens_as_the_connection_breaks_gets_nothing_twice(world, turns):
@@ -227,3 +299,16 @@ async def test_a_goodbye_that_overtakes_a_replay_causes_no_false_losses(world):
     pair.subscriber.call(reader.peer_exited, pair.publisher.node.uuid)
     await asyncio.sleep(3)
     assert subscription.missed == 0
+
+
+@simulated
+async def test_traffic_rates_fall_to_zero_when_a_publisher_is_stopped(world):
+    pair = await Pair.start(world)
+    pair.subscribe()
+    watcher = await world.host("watcher", pair.publisher.host.interface.link).start_node()
+    traffic = await watcher.enter(watcher.call(watcher.node.traffic))
+    await until(traffic.links, interval=0.1)
+    pair.publisher.stop()
+    await asyncio.sleep(10)
+    assert not traffic.links()
+    assert [topic.messages_per_second for topic in traffic.topics()] == [0, 0]
