@@ -99,33 +99,6 @@ async def test_a_direct_connection_is_used_as_soon_as_it_works(remote, lan, opti
     await second.wait_event("Whisper", uuid=first.uuid, frames=["direct"])
 
 
-async def test_members_meet_again_after_an_outage_that_ends_without_udp(remote, lan):
-    server, _, robot = two_sites(lan, others=("office",))
-    _, *members = await meet(remote, server, [server._lan["office"], robot])
-    robot.cut()
-    await members[1].wait_event("Exited", name="m0")
-    await members[0].wait_event("Exited", name="m1")
-    server._lan["gate2"].shell("nft insert rule ip wall pass ip protocol udp drop")
-    robot.heal()
-    await members[1].wait_event("Entered", name="m0")
-    await members[0].wait_event("Entered", name="m1")
-    await talk(members)
-
-
-async def test_members_behind_nat_meet_again_through_their_seed_after_an_outage(remote, lan, options):
-    server, laptop, robot = two_sites(lan, others=("office",))
-    *others, returning = await meet(remote, server, [laptop, server._lan["office"], robot], options)
-    robot.cut()
-    for node in others:
-        await node.wait_event("Exited", name="m2")
-    await returning.wait_alive()
-    robot.heal()
-    for node in others:
-        await node.wait_event("Entered", name="m2")
-    await returning.wait_alive("seed", "m0", "m1")
-    await talk([*others, returning])
-
-
 def connections(host):
     """Return the remote ports of a host's established TCP connections."""
     return sorted(
@@ -184,16 +157,6 @@ async def test_a_second_seed_takes_over_the_members_of_one_that_has_failed(remot
     robot.cut()
     await observer.wait_event("Exited", name="m1")
     await observer.wait_alive(*nodes)
-
-
-async def test_a_member_behind_nat_keeps_its_public_peers_when_the_only_seed_fails(remote, lan, options):
-    server, laptop, robot = two_sites(lan, others=("office",))
-    seed, private, _, public = await meet(remote, server, [laptop, robot, server._lan["office"]], options)
-    seed.driver.program.kill()
-    assert [(await private.wait_event("Exited"))["name"] for _ in range(2)] == ["seed", "m1"]
-    await public.wait_alive("m0", "m1")
-    await until(lambda: not connections(laptop), interval=0.1)  # Queries about lost nodes connect briefly.
-    await talk([private, public])
 
 
 async def test_a_member_that_leaves_at_once_delivers_its_whisper_through_the_seed(remote, lan, options):

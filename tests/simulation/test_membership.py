@@ -582,3 +582,32 @@ async def test_a_slow_answer_through_the_seed_of_another_mesh_causes_no_exit(wor
     world.cut(first.host, second.host)
     await asyncio.sleep(25)
     assert not mesh.exits
+
+
+@simulated
+async def test_members_meet_again_after_an_outage_that_ends_without_udp(world):
+    mesh = Mesh(world, "nat")
+    await mesh.add(world.host("public", world.backbone))
+    _, private = (await mesh.start(1)).members
+    private.host.unplug()
+    await asyncio.sleep(30)
+    assert len(mesh.exits_among_members()) == 2
+    world.cut(private.host, list(world.hosts.values()), protocol=UDP)
+    private.host.plug()
+    await mesh.heals()
+    await mesh.call_each_other()
+
+
+@simulated
+async def test_a_member_behind_nat_keeps_its_public_peers_when_the_only_seed_fails(world):
+    mesh = await Mesh(world, "nat").start(2)
+    public = await mesh.add(world.host("public", world.backbone))
+    await asyncio.sleep(7)
+    mesh.seeds[0].kill()
+    await asyncio.sleep(40)
+    assert sorted((one.observer, one.peer) for one in mesh.exits_among_members()) == [
+        ("m1", "m2"),
+        ("m2", "m1"),
+    ]
+    await until(lambda: not mesh.members[0].host.connections, interval=0.1)  # Queries connect briefly.
+    await mesh.call_each_other([mesh.members[0], public])

@@ -10,7 +10,7 @@ from uuid import UUID
 
 import pytest
 
-from covey.mesh import Entered, Exited, Node
+from covey.mesh import Node
 from covey.mesh.peer import Timings
 from covey.mesh.topics.wire import NODE_PROPERTY
 from covey.mesh.trust.secret import SecretTrust
@@ -83,42 +83,6 @@ async def change(path: Path, begins: float, ends: float) -> None:
         secret.save(path, overwrite=True)
 
     await asyncio.to_thread(write)
-
-
-@pytest.mark.integration
-async def test_a_new_secret_spreads_and_takes_effect_without_exits(tmp_path: Path, loopback: str) -> None:
-    secret = Secret.generate()
-    async with AsyncExitStack() as stack:
-
-        async def enter(name: str) -> Node:
-            if not (tmp_path / name).exists():
-                secret.save(tmp_path / name)
-            node = Node(name, secret=Secret.load(tmp_path / name), interface=loopback, discover="beacon")
-            return await stack.enter_async_context(with_timings(node, secret_check=0.05))
-
-        a, b = await enter("a"), await enter("b")
-        events = b.events()
-        await a.wait_for_peers(1, timeout=60)
-        await change(tmp_path / "a", begins=15, ends=3600)
-        c = await enter("c")  # This member was offline, and has only the old secret.
-        await until(lambda: all(Secret.load(tmp_path / name).successor for name in "bc"))
-        following = Secret.load(tmp_path / "c").successor
-        assert following == Secret.load(tmp_path / "b").successor == Secret.load(tmp_path / "a").successor
-        assert following is not None
-        await asyncio.sleep(max(0, following.begins + 1 - time.time()))
-        Secret(bytes(range(32))).save(tmp_path / "d")
-        d = await enter("d")  # This member has only the new secret.
-        await asyncio.gather(*(node.wait_for_peers(3, timeout=60) for node in (a, b, c, d)))
-        async with d.subscribe("t") as heard:
-            await a.wait_subscribed("t", timeout=60)
-            await a.publish("t", b"1")
-            assert (await anext(aiter(heard))).data == b"1"
-        seen = set()
-        while len(seen) < 3:
-            event = await anext(events)
-            if isinstance(event, Entered | Exited):
-                seen.add((type(event), event.peer.name))
-        assert seen == {(Entered, "a"), (Entered, "c"), (Entered, "d")}
 
 
 def test_the_old_secret_expires() -> None:

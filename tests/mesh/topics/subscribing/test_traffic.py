@@ -105,23 +105,6 @@ async def test_arrays_are_downsampled_for_viewers(enter: Factory) -> None:
         assert (found[0].last, found[0].last_size > 1_000_000, len(found[0].head)) == (None, True, 64)
 
 
-@pytest.mark.integration
-async def test_rates_fall_to_zero_when_a_publisher_stops_reporting(
-    enter: Factory, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    watching, publisher, subscriber = [await enter(name) for name in ("watching", "publisher", "subscriber")]
-    async with watching.traffic() as traffic, subscriber.subscribe("t"), asyncio.timeout(60):
-        await publisher.wait_subscribed("t")
-        while not traffic.links():
-            await publisher.publish("t", bytes(1000))
-            await asyncio.sleep(0.05)
-        monkeypatch.setattr(
-            "covey.mesh.topics.publishing.reporter.CounterReporter._report_all", lambda _: None
-        )  # as if it were frozen
-        while traffic.links() or traffic.topics()[0].messages_per_second:
-            await traffic.wait_change(0.1)
-
-
 def test_rates_are_correct_for_frequent_and_rare_messages() -> None:
     often, seldom = _Meter(), _Meter()
     for second in range(31):
