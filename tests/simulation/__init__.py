@@ -10,7 +10,9 @@
         assert not first.node.peers()
 
 The test itself belongs to no process. It may read a node's state, but whatever sends, subscribes or sets a timer must
-run in the node's process: pass the coroutine to `process.run`. Sleeping costs no real time.
+run in the node's process: pass a coroutine to `process.run`, a plain function to `process.call`, and a context manager
+to `process.enter`. A keeper needs the last two: `await process.enter(process.call(node.keeper, "t/", path))`. The test
+fails if a task raises an exception that nobody retrieves. Sleeping costs no real time.
 
 - `World` creates links and hosts, and cuts, drops, delays or watches packets.
 - `Link` has latency, loss and reordering. Its `router` may translate addresses or act as a firewall.

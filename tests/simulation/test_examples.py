@@ -103,3 +103,16 @@ async def test_a_node_is_found_at_its_new_address(world):
     server.host.interface.change_address()
     await asyncio.sleep(30)
     assert await client.run(client.node.call("echo", 1)) == 1
+
+
+def test_an_exception_that_nobody_retrieves_fails_the_test():
+    @simulated
+    async def scenario(world):
+        async def program():
+            raise LookupError
+
+        world.host("machine", world.link()).start(program())
+        await asyncio.sleep(1)
+
+    with pytest.raises(AssertionError, match="never retrieved"):
+        scenario()

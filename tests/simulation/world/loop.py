@@ -6,6 +6,7 @@ import asyncio
 import gc
 import itertools
 import selectors
+import weakref
 from asyncio.selector_events import BaseSelectorEventLoop
 from contextvars import ContextVar, copy_context
 from heapq import heappop, heappush
@@ -77,6 +78,7 @@ class Loop(BaseSelectorEventLoop):
         """Seconds that the running thread has slept; None outside of threads."""
         self._random = random
         self._events = []
+        self._failed = weakref.WeakSet()
         self._iterations = 0
         self.set_task_factory(self._create_task)
 
@@ -111,8 +113,20 @@ class Loop(BaseSelectorEventLoop):
     def _create_task(self, loop, coroutine, **options):
         task = _Task(coroutine, loop=loop, **options)
         self.tasks[task] = (options.get("context") or copy_context()).get(PROCESS)
-        task.add_done_callback(self.tasks.pop)
+        task.add_done_callback(self._finish_task)
         return task
+
+    def _finish_task(self, task):
+        del self.tasks[task]
+        if task._log_traceback:
+            self._failed.add(task)
+
+    def report_failed_tasks(self):
+        """Report the exceptions that nobody has retrieved. asyncio does so only when it finalizes their tasks."""
+        for task in self._failed:
+            if task._log_traceback:
+                message = "Task exception was never retrieved"
+                self.call_exception_handler({"message": message, "exception": task.exception()})
 
     def _run_once(self):
         self._iterations += 1

@@ -118,6 +118,7 @@ class World:
             try:
                 return self.loop.run_until_complete(limited())
             finally:
+                self.loop.report_failed_tasks()
                 if cleans_up:
                     self._clean_up()
 
@@ -138,10 +139,8 @@ class World:
                 for task in tasks:
                     task.cancel()
                 self.loop.run_until_complete(asyncio.wait(tasks, timeout=5))
-            for transport in list(
-                self.loop._transports.values()
-            ):  # An open one would warn during a later test.
-                transport.abort()
+            for transport in list(self.loop._transports.values()):
+                transport.abort()  # An open one would warn during a later test.
             self.loop.run_until_complete(self.loop.shutdown_asyncgens())
         finally:
             self.loop.close()
