@@ -82,10 +82,10 @@ def play_all(options):
     context, waiting, running = multiprocessing.get_context("fork"), deque(options.seeds), {}
 
     def work(seed, writer):
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        signal.pthread_sigmask(
-            signal.SIG_UNBLOCK, [signal.SIGTERM]
-        )  # The parent handles the terminal's signals.
+        # The parent handles the terminal's signals. A closed pipe must not raise an error inside a node.
+        for number in (signal.SIGTERM, signal.SIGPIPE):
+            signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
         gc.disable()  # Otherwise the end of the world starts a collection, just before this process exits.
         writer.send(play(seed, options, root))
 
@@ -222,13 +222,14 @@ def main():
     outcomes, status = [], 0
     try:
         for number in _STOP_SIGNALS:
-            if (
-                number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN
-            ):  # `nohup` keeps working.
+            is_under_nohup = number == signal.SIGHUP and signal.getsignal(number) == signal.SIG_IGN
+            if not is_under_nohup:
                 signal.signal(number, _stop)
         explore(options, outcomes)
     except Stopped as stopped:
         status = 128 + stopped.args[0]
+    except BrokenPipeError:  # The reader, such as `head`, has seen enough. Python would flush again at exit.
+        os._exit(128 + signal.SIGPIPE)
     failed = sorted(outcome.seed for outcome in outcomes if outcome.violations)
     print(
         f"{len(failed)} of {len(outcomes)} seeds broke a promise{': ' * bool(failed)}{','.join(map(str, failed))}"

@@ -13,20 +13,30 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 SEEDS = [
     "1-20 --trial",
-    "1700",  # an outage of an hour
+    "700,1700",  # outages of an hour, behind NAT and on a link
     # These have found faults, in covey or in the model.
     "2,3,40,103,120,122,129,206,254,9112,9177,70046",
     "639,699,881,1289,1458,1620,2228,2316,2501,1640,1131,2084,2092,3350,3843,4214",
     "382,511,651,662,669,861,1047,1441,1609,1910,1994",
     "558,936,968,1048,1146,1298,1891,1941",
-    "850,869,991,2182,2814,5137,10364,300015,300586,300711",
+    "850,869,991,2182,2814,5137,10364,300015,300586,300711,700216",
     "1-10,444,529,400072,400573,400848,401348,401408,500316 --brief",
     "17,45 --nodes 3",
     "3,5 --nodes 2 --faults congest",
     "405,451 --nodes 2 --faults flap congest stop silence",
 ]
 MODES = {"open": 4, "secret": 1, "pinned": 2, "authority": 3}
-BROKEN_PROMISES = {"41b5cbe6": "count", "4bf9a69a": "listeners", "dc2add13": "count", "daac907a": "delivery"}
+OLD_BUGS = [
+    ("41b5cbe6", "count", "1-100 --nodes 2"),
+    ("4bf9a69a", "listeners", "1-100 --nodes 2"),
+    ("dc2add13", "count", "1-100 --nodes 2"),
+    ("daac907a", "delivery", "1-100 --nodes 2"),
+    (
+        "8412528b",
+        "exits",
+        "162-500",
+    ),  # It needs a protected mesh with routers and relays, which few seeds have.
+]
 COMMAND = [sys.executable, "-m", "tests.simulation", "--processes", "1"]
 ROOT = Path(__file__).parents[2]
 
@@ -51,10 +61,18 @@ def test_a_seed_gives_the_same_run_with_and_without_the_debug_log(mode):
     assert "FAULT" in plain
 
 
-@pytest.mark.parametrize("fix", BROKEN_PROMISES)
-def test_an_old_bug_is_found_again(fix):
-    output = explore("--seeds", "1-100", "--trial", "--nodes", 2, "--undo", fix, "--first", status=1)
-    assert f"    {BROKEN_PROMISES[fix]}: " in output
+@pytest.mark.parametrize(("fix", "promise", "seeds"), OLD_BUGS)
+def test_an_old_bug_is_found_again(fix, promise, seeds):
+    output = explore("--seeds", *seeds.split(), "--trial", "--undo", fix, "--first", status=1)
+    assert f"    {promise}: " in output
+
+
+def test_a_closed_pipe_ends_a_replay_quietly():
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with subprocess.Popen([*COMMAND, "--seeds", "1", "--packets"], cwd=ROOT, **pipes) as explorer:
+        explorer.stdout.readline()
+        explorer.stdout.close()
+        assert (explorer.stderr.read(), explorer.wait()) == (b"", 128 + signal.SIGPIPE)
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])

@@ -399,4 +399,4 @@ class Faults:
         elif scenario.security.can_revoke and len(others) > 1:
             self._note(f"FAULT {last.name} is revoked")
             last.revoked_at = self._world.now
-            scenario.security.revoke(last.name, random.choice(others).name)
+            scenario.security.revoke(last.name, random.choice(others))

@@ -4,17 +4,20 @@
 | --- | --- | --- |
 | order | a subscription gets the messages of a topic and publisher in order, and at most once | topics |
 | values | a message or answer is what was sent | topics, services |
-| count | the gap before a message is its `missed` | topics |
-| delivery | soon after healing, subscriptions and `get` have the newest values, and `flush` returns | topics |
+| count | the gap before a message is its `missed`, which the counters of its subscription include | topics |
+| delivery | soon after healing, subscriptions and `get` have the newest values, and `wait=True` loses none | topics |
+| replay | nothing is missed in an outage that the replay buffer covers | topics |
+| keepers | a keeper serves the kept values of departed publishers | keepers |
 | whispers | whispers keep their order, and have gaps only across an exit | liveness |
 | exits | a reachable peer does not exit, and one that leaves exits with a goodbye | liveness |
-| deaths | a killed or vanished peer exits in time, and its last words are delivered | liveness, topics |
+| deaths | a killed or vanished peer exits in time; last words follow that, or an exception | liveness, topics |
 | meeting | two members list each other within 10 s once a path between them works | liveness |
 | views | soon after healing, every node knows exactly the living members, and their groups and offers | liveness |
 | listeners | soon after healing, `wait_for_listeners` waits for every peer that subscribes, and returns | topics |
 | calls | 10 s after healing, every node can call any other; each tries two | services |
-| jobs | every call and every job ends, with one result or one error | services |
-| permissions | nobody gets what its certificate forbids, and a revoked member is excluded | promises |
+| jobs | every call and every job ends, with one result or documented error; after healing, jobs succeed | services |
+| permissions | nobody gets what its certificate forbids, and a revoked member is excluded in time | promises |
+| rotation | soon after healing, every member has stored the next secret | security |
 | leaks | no task, timer or socket is left for a departed peer, or by a node that has left | architecture |
 | errors | no unexpected error is logged, and no program fails | architecture |
 """
@@ -28,101 +31,9 @@ from math import inf
 
 import covey
 
+from .layouts import KEY_POLL_INTERVAL
 from .leaks import leftovers, references_to
-
-
-def payload(number, size):
-    return number.to_bytes(4) + bytes((number % 251,)) * size
-
-
-class Stream:
-    """Checks the messages of one subscription."""
-
-    def __init__(self, run, subscription):
-        self.subscription = subscription
-        self.last = {}
-        """The number of the newest message, by publisher and topic."""
-        self.states = {}
-        """The value of each `online` topic."""
-        self.online = {}
-        """The publisher of each `online` topic whose last words are still to come."""
-        self._run, self._scenario = run, run.scenario
-        self._label = f"{run.name} {subscription.pattern!r}{' latest' * subscription.latest}"
-        self._reported = Counter()
-        self._counting = set()
-        self._met_at, self._opened_at = {}, run.scenario.now
-        self._scenario.timeline.note(f"{self._label} subscribes")
-        self._lose, subscription.lose = subscription.lose, self._note_loss
-
-    def _note_loss(self, count, topic="", publisher=None):
-        """Skip one gap per topic: "If the publisher has exited, the next of its messages on any topic reports them."""
-        if (
-            count
-            and publisher
-            and not topic
-            and publisher not in {peer.uuid for peer in self._run.node.peers()}
-        ):
-            self._counting -= {key for key in self._counting if key[0].uuid == publisher}
-        self._lose(count, topic, publisher)
-
-    def check(self, message):
-        scenario, topic = self._scenario, message.topic
-        publisher = scenario.runs[message.publisher.name]
-        if not message.stored and publisher not in self._met_at:
-            self._met_at[publisher] = scenario.now
-            scenario.signal("catch-up", self._run)
-        if topic.endswith("/note"):
-            return
-        if topic.endswith("/online"):
-            scenario.timeline.note(f"{self._label}: {publisher.name} is {message.value}{_flags(message)}")
-            self.states[topic] = message.value
-            self.online[topic] = publisher if message.value == "online" and not message.stored else None
-            return
-        key, number = (publisher, topic), int.from_bytes(message.data[:4])
-        last = self.last.get(key, -1)
-        if number != last + 1 or message.missed or message.kept:
-            scenario.timeline.note(self._describe(message, number, last))
-        log = publisher.published[topic]
-        sent_at, size = log[number] if number < len(log) else (scenario.now, len(message.data) - 4)
-        if message.data != payload(number, size):
-            self._fail("values", message, number, last)
-        if not scenario.invariants.may_receive(self._run, publisher, topic, sent_at):
-            self._fail("permissions", message, number, last)
-        self._reported[key] += message.missed
-        if number > last:
-            self._check_gap(message, key, number, sent_at)
-            self.last[key] = number
-        # "If a node that was declared dead returns, its kept values are delivered again."
-        elif not (message.kept and not message.stored and self._has_seen_exit(publisher)):
-            self._fail("order", message, number, last)
-
-    def _has_seen_exit(self, publisher):
-        return self._run.exits.get(publisher.name, -inf) >= self._opened_at
-
-    def _check_gap(self, message, key, number, sent_at):
-        reported, is_mixed = self._reported.pop(key), key[1].endswith("/mixed")
-        if key in self._counting and not (self.subscription.latest or message.stored):
-            gap = number - self.last[key] - 1
-            if is_mixed and message.keep and reported > gap:  # A kept value also reports the losses after it.
-                self._reported[key] = reported - gap
-            elif reported != gap:
-                self._fail("count", message, number, self.last[key])
-        # Of the kept messages from before it reached the publisher, a subscription may get only the latest.
-        # And nothing shows how many of the losses that its first kept value reports came after that value.
-        is_unclear = is_mixed and (sent_at < self._met_at.get(key[0], inf) or (message.keep and reported))
-        if not (message.stored or is_unclear):
-            self._counting.add(key)
-
-    def _describe(self, message, number, last):
-        what = f"{message.topic} of {message.publisher.name}"
-        return f"{self._label} got {what}: {number} after {last}, missed {message.missed}{_flags(message)}"
-
-    def _fail(self, invariant, message, number, last):
-        self._scenario.timeline.violation(invariant, self._describe(message, number, last))
-
-
-def _flags(message):
-    return ", stored" if message.stored else ", kept" * message.kept
+from .streams import number_of
 
 
 class Invariants:
@@ -130,6 +41,8 @@ class Invariants:
     """Seconds with a working path after which two members must be peers."""
     HEALING_TIME = 30.0
     """Seconds after the last fault by which everything must work again."""
+    REVOCATION_TIME = KEY_POLL_INTERVAL + 5.0
+    """Seconds in which a revocation must take effect."""
     LEAVING_TIME = 120.0
     """Seconds that leaving may take. It waits for slow subscribers, and its process may be stopped meanwhile."""
     CLEANUP_TIME = 90.0
@@ -139,7 +52,10 @@ class Invariants:
         self._scenario = scenario
         self._note, self._fail = scenario.timeline.note, scenario.timeline.violation
         self._checked_at = inf
-        self._expulsions = set()
+        self._expulsions = {}
+        """By pair of runs, when the first has expelled the second."""
+        self._due = {}
+        """By run and topic, the number of the last message before the check of recovery."""
 
     # While the scenario runs
 
@@ -159,7 +75,7 @@ class Invariants:
         run.exits[name] = scenario.now
         peer = scenario.runs[name]
         if event.reason in ("revoked", "unpinned"):
-            self._expulsions.add((run, peer))
+            self._expulsions.setdefault((run, peer), scenario.now)
         if run.is_alive and peer.killed_at < inf:
             self._check_death(run, peer)
         if not run.is_alive or scenario.faults.may_separate(run, peer):
@@ -193,11 +109,14 @@ class Invariants:
         return (vanished if peer.has_vanished else killed) + 4 * one_way
 
     async def watch_views(self):
-        """Check that every two runs are peers, whenever no fault has affected them for long enough."""
+        """Check that every two runs are peers unless one is revoked, once no fault has affected them for a while."""
         scenario = self._scenario
         while True:
             await asyncio.sleep(max(0.25, scenario.dozing_until - scenario.now))
             runs = [run for run in scenario.runs.values() if run.is_alive and run.member.revoked_at == inf]
+            if any(member.revoked_at < inf for member in scenario.members):
+                for run in runs:
+                    self._check_exclusion(run)
             for run, other in itertools.permutations(runs, 2):
                 if other.name in run.present:
                     continue
@@ -207,17 +126,39 @@ class Invariants:
                     )
                     return
 
+    def _check_exclusion(self, run):
+        scenario = self._scenario
+        source = (scenario.security.informed or run.member).run
+        reachable_at = scenario.faults.calm_since(run, source) + self.MEETING_TIME * (source is not run)
+        for name in run.present:
+            if scenario.now > max(scenario.runs[name].member.revoked_at, reachable_at) + self.REVOCATION_TIME:
+                self._fail("permissions", f"{run.name} has not expelled {name} in time")
+
     def check_whisper(self, run, event):
         sender, number = self._scenario.runs[event.peer.name], int.from_bytes(event.data)
-        last = run.whispers.get(sender, -1)
-        has_exited = sender.name in run.exits or run.name in sender.exits
+        last, received_at = run.whispers.get(sender, (-1, 0.0))
+        sent_at = sender.whispered_at.get((run.name, last + 1), inf)
+        has_exited = (
+            run.exits.get(sender.name, -inf) >= received_at or sender.exits.get(run.name, -inf) >= sent_at
+        )
         if number <= last or (number > last + 1 and not has_exited):
             self._fail("whispers", f"{run.name} got {number} after {last} from {sender.name}")
-        run.whispers[sender] = number
+        run.whispers[sender] = number, self._scenario.now
+
+    def check_replay(self, run):
+        for stream in run.streams:
+            if missed := stream.subscription.missed:
+                self._fail("replay", f"{stream} has missed {missed} messages")
 
     def check_answer(self, run, expected, answer):
         if answer != expected:
             self._fail("values", f"{run.name} got the answer {answer!r} instead of {expected!r}")
+
+    def check_result(self, run, result, possible_errors=()):
+        if result.error is None:
+            self.check_answer(run, result.job**2, result.value)
+        elif not isinstance(result.error, possible_errors):
+            self._fail("jobs", f"a job of {run.name} failed with {result.error!r}")
 
     def check_results(self, run, jobs, results):
         if results != Counter(jobs):
@@ -227,7 +168,10 @@ class Invariants:
         if run.member.is_restricted and topic.startswith("private/"):
             return False
         is_revoked = run.member.revoked_at < inf or publisher.member.revoked_at < inf
-        return not (is_revoked and sent_at > self._checked_at)
+        if not is_revoked:
+            return True
+        expelled_at = min(self._expulsions.get(pair, inf) for pair in ((run, publisher), (publisher, run)))
+        return sent_at <= min(expelled_at, self._checked_at)
 
     def check_departure(self, run):
         if run.process.is_dead:
@@ -284,12 +228,21 @@ class Invariants:
                 self._fail("jobs", f"{run.name} still waits for its {pending[0]}")
         if "views" in self._scenario.timeline.violations:
             return
-        wanted = {(run, topic): len(log) - 1 for run in runs for topic, log in run.published.items() if log}
+        self._check_rotation(runs)
+        self._due = {
+            (run, topic): len(log) - 1 for run in runs for topic, log in run.published.items() if log
+        }
         await asyncio.gather(*(run.process.run(self._check_requests(run, runs)) for run in runs))
         await asyncio.sleep(3)
         for run in runs:
             for stream in run.streams:
-                self._check_delivery(run, stream, wanted)
+                self._check_delivery(run, stream)
+
+    def _check_rotation(self, runs):
+        if (security := self._scenario.security).can_rotate:
+            unaware = [run.name for run in runs if security.successor_of(run.member.name) is None]
+            if 0 < len(unaware) < len(runs):
+                self._fail("rotation", f"{unaware[0]} has not stored the next secret")
 
     def _has_worker(self, runs):
         return any("square" in run.node.own_services for run in runs)
@@ -328,15 +281,47 @@ class Invariants:
             await self._check_offers(run, runs)
         if run is runs[self._scenario.seed % len(runs)]:
             await self._check_notes(run, runs)
+            await self._check_history(run, runs)
+            if self._has_worker(other for other in runs if other is not run):
+                await self._check_jobs(run)
         if run.published:
             try:
                 await node.wait_for_listeners(timeout=10)
             except TimeoutError as error:
                 self._fail("listeners", f"{run.name} waits without success: {error}")
-            try:
-                await node.flush(timeout=20)
-            except TimeoutError as error:
-                self._fail("delivery", f"{run.name} cannot flush: {error}")
+            await self._check_flush(run, runs)
+
+    async def _check_jobs(self, run):
+        try:
+            async with asyncio.timeout(20):
+                async for result in run.node.map("square", range(3)):
+                    self.check_result(run, result)
+        except TimeoutError:
+            self._fail("jobs", f"{run.name} gets no results on a healed network")
+
+    async def _check_flush(self, run, runs):
+        """Publish with `wait=True`, sometimes more than tight queues hold. All must have arrived after `flush`."""
+        topic = f"s/{run.member.name}/flushed"
+        count = 300 if not self._scenario.is_large and run.random.random() < 0.15 else 1
+        try:
+            async with asyncio.timeout(20):
+                for _ in range(count):
+                    await run.publish(topic, 1000, wait=True)
+                await run.node.flush()
+        except TimeoutError:
+            self._fail("delivery", f"{run.name} cannot flush")
+        for stream in (stream for other in runs if other is not run for stream in other.streams):
+            is_due = stream.matches(topic) and not (stream.is_slow or stream.subscription.latest)
+            if is_due and (received := stream.received[run, topic]) != count:
+                self._fail("delivery", f"{stream} has {received} of the {count} that {run.name} has flushed")
+
+    async def _check_history(self, run, runs):
+        messages = await run.node.get("k/*/three", timeout=10)
+        found = Counter(message.publisher.name for message in messages)
+        for other in runs:
+            published = self._due.get((other, f"k/{other.member.name}/three"), -1) + 1
+            if not min(published, 3) <= found[other.name] <= 3:
+                self._fail("delivery", f"{run.name} gets {found[other.name]} kept values of {other.name}")
 
     async def _check_notes(self, run, runs):
         found = {
@@ -355,22 +340,39 @@ class Invariants:
             if len(found) != 1:
                 self._fail("views", f"{run.name} finds {len(found)} offers of {other.name}")
 
-    def _check_delivery(self, run, stream, wanted):
-        matches = stream.subscription.matcher.matches
-        for (publisher, topic), number in wanted.items():
-            if publisher is run or not matches(topic.encode()):
+    def _check_delivery(self, run, stream):
+        for (publisher, topic), number in self._due.items():
+            if publisher is run or not stream.matches(topic):
                 continue
             last, sent_at = stream.last.get((publisher, topic), -1), publisher.published[topic][number][0]
             # An earlier message may have been lost, with no later one on its topic to report that.
             is_due = topic.startswith("k/") or sent_at > self._checked_at - 5
             if last < number and is_due and self.may_receive(run, publisher, topic, sent_at):
                 what = f"{topic} of {publisher.name} up to {last}, not {number}"
-                self._fail("delivery", f"{run.name} {stream.subscription.pattern!r} has {what}")
+                self._fail("delivery", f"{stream} has {what}")
             online = f"k/{publisher.member.name}/online"
-            if matches(online.encode()) and (state := stream.states.get(online)) != "online":
-                self._fail(
-                    "delivery", f"{run.name} {stream.subscription.pattern!r} has {publisher.name} as {state}"
-                )
+            if stream.matches(online) and (state := stream.states.get(online)) != "online":
+                self._fail("delivery", f"{stream} has {publisher.name} as {state}")
+
+    async def _check_keeper(self, run):
+        found = {message.topic: message for message in await run.node.get("k/*/state", timeout=10)}
+        for (publisher, topic), number in self._due.items():
+            if not topic.endswith("/state"):
+                continue
+            if (message := found.get(topic)) is None:
+                self._fail("keepers", f"{run.name} has not stored {topic}")
+            elif (self._scenario.runs[message.publisher.name].started_at, number_of(message)) < (
+                publisher.started_at,
+                number,
+            ):
+                self._fail("keepers", f"{run.name} has an outdated value of {topic}")
+
+    def _check_last_words(self, run):
+        for stream in run.streams:
+            for other in filter(None, stream.online.values()):
+                # "A subscriber discards the last words of a node whose key it no longer accepts."
+                if other.died_at < other.member.revoked_at and (run, other) not in self._expulsions:
+                    self._fail("deaths", f"{stream} lacks the last words of {other.name}")
 
     async def check_cleanup(self, survivors):
         """Check that nothing lasts. Lost peers are looked for now and then, so one sample would not show that."""
@@ -379,18 +381,9 @@ class Invariants:
         }
         await asyncio.sleep(self.CLEANUP_TIME)
         for run in survivors:
-            for stream in run.streams:
-                if dead := [
-                    one.name
-                    for one in stream.online.values()
-                    if one and one.killed_at < one.member.revoked_at
-                    # "A subscriber discards the last words of a node whose key it no longer accepts."
-                    if (run, one) not in self._expulsions
-                ]:
-                    self._fail(
-                        "deaths",
-                        f"{run.name} {stream.subscription.pattern!r} lacks the last words of {dead[0]}",
-                    )
+            if run.is_keeper:
+                await run.process.run(self._check_keeper(run))
+            self._check_last_words(run)
         lasting = {run: set(references_to(run.process, departed)) for run in survivors}
         # Without UDP, an attempt keeps a connection pending for 30 s. Gaps begin when the backoff exceeds that.
         for _ in range(20):

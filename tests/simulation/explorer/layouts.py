@@ -11,6 +11,8 @@ from ..world.patching import Patches
 
 KINDS = ("link", "link", "link", "two links", "routed", "no udp", "firewalls", "nat", "nat", "nat")
 BRIEF_KINDS = ("two links", "routed", "routed", "no udp", "no udp", "firewalls", "nat", "nat")
+KEY_POLL_INTERVAL = 8.0
+"""There is no inotify, and reading all keys twice a second would take a fifth of the CPU time."""
 
 
 class Layout:
@@ -87,8 +89,7 @@ class Layout:
 
 def limits(world, *, tight):
     """Return a context manager that sets limits. A few hundred messages overflow tight ones."""
-    # There is no inotify, and reading all keys twice a second would take a fifth of the CPU time.
-    values = [(directory_watch, "_POLL_INTERVAL", 8.0)]
+    values = [(directory_watch, "_POLL_INTERVAL", KEY_POLL_INTERVAL)]
     if tight:
         values += [
             (replay_buffer, "_MAX_FRAMES", 100),

@@ -76,9 +76,7 @@ def _owner(values, departed):
 
 
 def _is_stale(sock):
-    """Return whether a socket's connection ended long ago, or has no other end any more."""
+    """Return whether a socket's connection ended long ago, or has fallen silent, as that to a vanished host does."""
     if not isinstance(sock, StreamSocket) or sock.connection is None:
         return False
-    connection = sock.connection
-    is_half_dead = connection.is_over or connection.has_received_fin
-    return is_half_dead and sock.loop.now > connection.heard_at + _STALE_AFTER
+    return sock.loop.now > sock.connection.heard_at + _STALE_AFTER

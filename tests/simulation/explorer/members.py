@@ -10,6 +10,7 @@ from math import inf
 import covey
 
 from .security import MESH
+from .streams import payload
 
 
 class ProgramFailure(Exception):
@@ -47,10 +48,13 @@ class Run:
 
     Attributes:
         left_at, killed_at: when it began to leave in order, and when it was killed instead.
+        died_at: when its last words became due, because it was killed or its program failed.
         has_vanished: whether its machine has failed with it.
         published: by topic, the time and size of each message; the index is the message's number.
         present: the names of the peers that have entered and not exited.
         exits: by name, when each peer last exited.
+        whispers: by sender, the number of the last whisper, and when it arrived.
+        whispered_at: by the receiver's name and number, when each whisper was sent.
         streams: the checks of the subscriptions that stay open.
         note: the value that it keeps on its `note` topic; None if that is forgotten.
         pending: descriptions of the calls and maps that have not ended.
@@ -63,8 +67,10 @@ class Run:
         self.node = self.uuid = self.note = None
         self.started_at, self.left_at = self.scenario.now, inf
         self.killed_at, self.has_vanished = inf, False
+        self.died_at, self.is_keeper = inf, False
         self.published = defaultdict(list)
-        self.present, self.exits, self.whispers = set(), {}, {}
+        self.present, self.exits = set(), {}
+        self.whispers, self.whispered_at = {}, {}
         self.streams, self.pending = [], {}
         self.wants_burst = asyncio.Event()
         self._group, self._tasks = asyncio.TaskGroup(), []
@@ -80,9 +86,17 @@ class Run:
         self._tasks.append(task := self.process.call(self._group.create_task, program(self)))
         return task
 
+    async def publish(self, topic, size, **options):
+        """Publish the next numbered message of a topic."""
+        log = self.published[topic]
+        await self.node.publish(topic, payload(len(log), size), **options)
+        log.append((self.scenario.now, size))
+
     async def leave(self, *, fails=False):
         """End the program in order, or with an exception, and wait for that."""
         self.left_at = self.scenario.now
+        if fails:
+            self.died_at = self.left_at
         self._ending.set_result(fails)
         self.scenario.signal("goodbye", self)
         await asyncio.wait([self.process.task], timeout=self.scenario.invariants.LEAVING_TIME)
@@ -92,7 +106,8 @@ class Run:
     def kill(self, *, with_host=False):
         """End the process. With `with_host`, its machine loses power, unless another member shares that."""
         is_alone = sum(member.host is self.host for member in self.scenario.members) == 1
-        self.killed_at, self.has_vanished = self.scenario.now, with_host and is_alone
+        self.killed_at = self.died_at = self.scenario.now
+        self.has_vanished = with_host and is_alone
         if self.has_vanished:
             self.host.crash()
         else:

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import covey
 
-from .invariants import Stream, payload
+from .streams import PROPERTIES, Stream, payload
 
 _PATTERNS = ("s/", "k/**", "s/*/mixed", "s/*/left", "")
 
@@ -45,12 +45,6 @@ async def echo(run):
 # Topics
 
 
-async def _publish(run, topic, size, **options):
-    log = run.published[topic]
-    await run.node.publish(topic, payload(len(log), size), **options)
-    log.append((run.scenario.now, size))
-
-
 async def _go_online(run):
     topic = f"k/{run.member.name}/online"
     await run.node.last_words(topic, "offline")
@@ -64,20 +58,20 @@ async def publish(run):
     while True:
         match random.choice(("left", "left", "right", "mixed", "mixed", "state", "three", "many", "private")):
             case "mixed":
-                await _publish(run, f"s/{name}/mixed", size, keep=random.random() < 0.3)
+                await run.publish(f"s/{name}/mixed", size, keep=random.random() < 0.3)
             case "state":
-                await _publish(run, f"k/{name}/state", size, keep=True)
+                await run.publish(f"k/{name}/state", size, keep=True)
             case "three":
-                await _publish(run, f"k/{name}/three", 8, keep=3, properties={"unit": "m"})
+                await run.publish(f"k/{name}/three", 8, keep=3, properties=PROPERTIES)
             case "many":
                 log, count = run.published[topic := f"s/{name}/right"], random.randint(2, 8)
                 values = [payload(len(log) + n, 8) for n in range(count)]
                 log += [(run.scenario.now, 8)] * count
                 await node.publish_many(topic, values)
             case "private":
-                await _publish(run, f"private/{name}", 8)
+                await run.publish(f"private/{name}", 8)
             case kind:
-                await _publish(run, f"s/{name}/{kind}", size)
+                await run.publish(f"s/{name}/{kind}", size)
         await run.pause(interval)
 
 
@@ -85,7 +79,7 @@ async def publish_reliably(run):
     topic = f"s/{run.member.name}/sure"
     while True:
         for _ in range(run.random.randint(1, 5)):
-            await _publish(run, topic, 100, wait=True)
+            await run.publish(topic, 100, wait=True)
         await run.pause(2)
 
 
@@ -100,7 +94,7 @@ async def publish_bursts(run):
         waits = random.random() < 0.3
         for number in range(60 if run.scenario.is_large else random.choice((150, 300))):
             topic = f"s/{name}/burst{number % 2}"
-            await _publish(run, topic, size, wait=waits and number % 7 == 0)
+            await run.publish(topic, size, wait=waits and number % 7 == 0)
             if interval:
                 await asyncio.sleep(interval)
         run.wants_burst.clear()
@@ -110,18 +104,24 @@ async def publish_slowly(run):
     """Publish just enough to reveal the gaps that a flood has left."""
     await _go_online(run)
     while True:
-        await _publish(run, f"k/{run.member.name}/state", 8, keep=True)
+        await run.publish(f"k/{run.member.name}/state", 8, keep=True)
         for number in range(2):
-            await _publish(run, f"s/{run.member.name}/flood{number}", 8)
+            await run.publish(f"s/{run.member.name}/flood{number}", 8)
         await asyncio.sleep(4)
 
 
 async def flood(run):
     """Publish 200 kB per second for five seconds, which is more than tight buffers hold."""
     for number in range(250):
-        await _publish(run, f"s/{run.member.name}/flood{number % 2}", 4000)
+        await run.publish(f"s/{run.member.name}/flood{number % 2}", 4000)
         if number % 5 == 4:
             await asyncio.sleep(0.1)
+
+
+async def trickle(run):
+    for number in range(20):
+        await run.publish(f"s/{run.member.name}/flood{number % 2}", 8)
+        await asyncio.sleep(0.1)
 
 
 async def _read(run, stream, subscription, delay=0.0):
@@ -148,7 +148,7 @@ def subscribe(pattern, *, latest=False, delay=0.0, is_late=False):
             await asyncio.sleep(run.random.uniform(0, 15))
             await call_publisher(run)  # The HELLO of this connection says that nothing is subscribed.
         async with run.node.subscribe(pattern, latest=latest) as subscription:
-            run.streams.append(stream := Stream(run, subscription))
+            run.streams.append(stream := Stream(run, subscription, is_slow=delay > 0))
             await _read(run, stream, subscription, delay)
 
     program.__name__ = f"subscribe({pattern!r}{', latest' * latest})"
@@ -179,6 +179,7 @@ async def keep(run):
         for file in run.scenario.folder.glob(f"{earlier.name}.db*"):
             shutil.copy(file, path.with_suffix(file.suffix))
     async with run.node.keeper("k/**", path):
+        run.is_keeper = True
         await run.node.forever()
 
 
@@ -221,8 +222,7 @@ async def give_jobs(run):
         run.pending["map"] = f"map of {len(jobs)} jobs with {options}"
         async for result in run.node.map("square", jobs, **options):
             results[result.job] += 1
-            if result.error is None:
-                run.scenario.invariants.check_answer(run, result.job**2, result.value)
+            run.scenario.invariants.check_result(run, result, (covey.ProviderGone, covey.CallTimeout))
         run.scenario.invariants.check_results(run, jobs, results)
         del run.pending["map"]
         await run.pause(5)
@@ -234,6 +234,7 @@ async def whisper(run):
         await run.pause(1)
         if peers := run.node.peers():
             peer = run.random.choice(peers)
+            run.whispered_at[peer.name, numbers[peer.name]] = run.scenario.now
             with suppress(covey.NoRoute):
                 await run.node.whisper(peer, numbers[peer.name].to_bytes(4))
                 numbers[peer.name] += 1

@@ -178,7 +178,7 @@ class Scenario:
         self.dozing_until = inf
         for member in members:
             if member is not survivor and self.random.random() < 0.5:
-                await member.run.leave()
+                await member.run.leave(fails=member.run.random.random() < 0.4)
             elif member is not survivor:
                 self._kill(member.run)
         await self.invariants.check_cleanup([member.run for member in self.members if member.run.is_alive])

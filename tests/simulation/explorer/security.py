@@ -21,6 +21,8 @@ class Open:
     """No encryption. The other modes override what they support."""
 
     can_rotate = can_revoke = can_restrict = False
+    informed = None
+    """The member from which a revocation has to spread; None if all members read it from the same folder."""
 
     def __init__(self, folder):
         self._folder = folder
@@ -54,9 +56,11 @@ class SharedSecret(Open):
             secret = covey.Secret.load(path)
             secret.succeed(successor)
             secret.save(path, overwrite=True)
-            os.utime(
-                path, ns=(time.time_ns(),) * 2
-            )  # The real clock may not have ticked since the last change.
+            # The real clock may not have ticked since the last change.
+            os.utime(path, ns=(time.time_ns(),) * 2)
+
+    def successor_of(self, name):
+        return covey.Secret.load(self._folder / f"{name}.secret").successor
 
 
 class PinnedKeys(Open):
@@ -92,9 +96,10 @@ class Certificates(Open):
 
     def revoke(self, name, informed):
         """Revoke a member, and copy the list to one other."""
+        self.informed = informed
         self._authority.revoke(Authority(self._folder / name))
         with open(self._authority.issuer.revocations_path, "rb") as file:
-            (self._folder / informed / "revocations").write_bytes(file.read())
+            (self._folder / informed.name / "revocations").write_bytes(file.read())
 
 
 MODES = {"open": Open, "secret": SharedSecret, "pinned": PinnedKeys, "authority": Certificates}

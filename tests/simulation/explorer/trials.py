@@ -28,8 +28,11 @@ class Trial:
     async def play(self):
         """Start both members, and return when the fault has ended."""
         transitions = [self._first_catch_up, self._first_catch_up, self._resumption, self._change_of_interest]
+        transitions.append(self._replay)
         if not self._scenario.layout.is_local:  # On a link, beacons repair these at once.
             transitions += [self._arrival, self._departure]
+        if self._has_two_paths:  # Few layouts allow this transition, so most of their trials take it.
+            transitions += [self._return_to_direct_path] * 12
         transition = self._random.choice(transitions)
         self._scenario.timeline.note(f"TRIAL of{transition.__name__.replace('_', ' ')}")
         self._publisher.programs = [programs.watch, programs.echo, programs.publish_slowly]
@@ -37,6 +40,12 @@ class Trial:
         self._publisher.start()
         await asyncio.sleep(2)
         await transition()
+
+    @property
+    def _has_two_paths(self):
+        """Whether datagrams between the two members can take either a router or a hub."""
+        is_apart = self._publisher.host.interface.link is not self._newcomer.host.interface.link
+        return is_apart and self._scenario.layout.kind == "routed" and self._scenario.has_relays
 
     # Transitions
 
@@ -74,6 +83,17 @@ class Trial:
                 await self._interrupt()
             await flood
 
+    async def _replay(self):
+        """Publish less during an outage than the replay buffer holds."""
+        await self._join()
+        self._subscribe()
+        await asyncio.sleep(self._random.choice((0.5, 3)))
+        self._publisher.run.add(programs.trickle)
+        await self._faults.apply(self._random.choice(_OUTAGES), self._newcomer, self._random.uniform(0.3, 10))
+        await self._faults.apply("reset", self._newcomer, 0)
+        await asyncio.sleep(self._scenario.invariants.MEETING_TIME)
+        self._scenario.invariants.check_replay(self._newcomer.run)
+
     async def _change_of_interest(self):
         """Let a connected peer subscribe, which outdates its HELLO, before an outage that one side may not notice."""
         await self._join()
@@ -96,6 +116,31 @@ class Trial:
                 await self._leave_slowly()
         else:
             await self._leave_slowly()
+        await self._join()
+
+    async def _return_to_direct_path(self):
+        """Move the pair to a hub, and let the newcomer leave just before it tries UDP again, overtaking its goodbye."""
+        await self._join()
+        await asyncio.sleep(1)
+        world, hosts = self._world, (self._newcomer.host, self._publisher.host)
+        attempts = [0.0, 0.0]
+
+        def is_attempt(packet, to):
+            if matches := packet.protocol is UDP and (packet.sender, to) == hosts:
+                attempts.append(world.now)
+            return matches
+
+        with (
+            self._faults.disturbing(*hosts, harm=Harm.MILD),
+            world.cut(*hosts[::-1], one_way=True, protocol=UDP),
+        ):
+            self._scenario.timeline.note("FAULT no datagram passes directly")
+            with world.drop(is_attempt):
+                await asyncio.sleep(self._random.uniform(15, 20))
+                next_attempt = 2 * attempts[-1] - attempts[-2]
+                await asyncio.sleep(next_attempt - world.now - self._random.uniform(0, 0.25))
+            await self._leave_slowly()
+        await asyncio.sleep(5)
         await self._join()
 
     # Steps

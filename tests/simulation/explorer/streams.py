@@ -1,0 +1,123 @@
+"""Numbered messages, and the invariants that each message of a subscription must satisfy."""
+
+from __future__ import annotations
+
+from collections import Counter
+from math import inf
+
+PROPERTIES = {"unit": "m"}
+"""What accompanies the messages on the topics that keep three values."""
+
+
+def payload(number, size):
+    return number.to_bytes(4) + bytes((number % 251,)) * size
+
+
+def number_of(message):
+    return int.from_bytes(message.data[:4])
+
+
+class Stream:
+    """Checks the messages of one subscription."""
+
+    def __init__(self, run, subscription, *, is_slow=False):
+        self.subscription, self.is_slow = subscription, is_slow
+        self.received = Counter()
+        """The number of messages, by publisher and topic."""
+        self.last = {}
+        """The number of the newest message, by publisher and topic."""
+        self.states = {}
+        """The value of each `online` topic."""
+        self.online = {}
+        """The publisher of each `online` topic whose last words are still to come."""
+        self._run, self._scenario = run, run.scenario
+        self._label = f"{run.name} {subscription.pattern!r}{' latest' * subscription.latest}"
+        self._reported, self._total_reported = Counter(), 0
+        self._counting, self._repeated_at = set(), {}
+        self._met_at, self._opened_at = {}, run.scenario.now
+        self._scenario.timeline.note(f"{self._label} subscribes")
+        self._lose, subscription.lose = subscription.lose, self._note_loss
+
+    def __str__(self):
+        return self._label
+
+    def matches(self, topic):
+        return self.subscription.matcher.matches(topic.encode())
+
+    def _note_loss(self, count, topic="", publisher=None):
+        """Skip one gap per topic: "If the publisher has exited, the next of its messages on any topic reports them."""
+        # `node.peers()` would not show the exit of a publisher that has entered again at once.
+        if (
+            count
+            and publisher
+            and not topic
+            and publisher not in self._run.node._running.topics._reader._peers
+        ):
+            self._counting -= {key for key in self._counting if key[0].uuid == publisher}
+        self._lose(count, topic, publisher)
+
+    def check(self, message):
+        scenario, topic = self._scenario, message.topic
+        publisher = scenario.runs[message.publisher.name]
+        if not message.stored and publisher not in self._met_at:
+            self._met_at[publisher] = scenario.now
+            scenario.signal("catch-up", self._run)
+        if topic.endswith("/note"):
+            return
+        if topic.endswith("/online"):
+            scenario.timeline.note(f"{self._label}: {publisher.name} is {message.value}{_flags(message)}")
+            self.states[topic] = message.value
+            self.online[topic] = publisher if message.value == "online" and not message.stored else None
+            return
+        key, number = (publisher, topic), number_of(message)
+        last = self.last.get(key, -1)
+        if number != last + 1 or message.missed or message.kept:
+            scenario.timeline.note(self._describe(message, number, last))
+        log = publisher.published[topic]
+        sent_at, size = log[number] if number < len(log) else (scenario.now, len(message.data) - 4)
+        properties = PROPERTIES if topic.endswith("/three") else {}
+        if message.data != payload(number, size) or dict(message.properties) != properties:
+            self._fail("values", message, number, last)
+        if not scenario.invariants.may_receive(self._run, publisher, topic, sent_at):
+            self._fail("permissions", message, number, last)
+        self.received[key] += 1
+        self._reported[key] += message.missed
+        self._total_reported += message.missed
+        if self._total_reported > self.subscription.missed + self.subscription.dropped:
+            self._fail("count", message, number, last)
+        if number > last:
+            self._check_gap(message, key, number, sent_at)
+            self.last[key] = number
+        elif not (message.kept and not message.stored and self._may_repeat(publisher, topic, number)):
+            self._fail("order", message, number, last)
+
+    def _may_repeat(self, publisher, topic, number):
+        """Allow once per exit: "If a node that was declared dead returns, its kept values are delivered again."""
+        since = self._repeated_at.get((publisher, topic, number), self._opened_at)
+        self._repeated_at[publisher, topic, number] = self._scenario.now
+        return self._run.exits.get(publisher.name, -inf) >= since
+
+    def _check_gap(self, message, key, number, sent_at):
+        reported, is_mixed = self._reported.pop(key), key[1].endswith("/mixed")
+        if key in self._counting and not (self.subscription.latest or message.stored):
+            gap = number - self.last[key] - 1
+            if is_mixed and message.keep and reported > gap:  # A kept value also reports the losses after it.
+                self._reported[key] = reported - gap
+            elif reported != gap:
+                self._fail("count", message, number, self.last[key])
+        # Of the kept messages from before it reached the publisher, a subscription may get only the latest.
+        # And nothing shows how many of the losses that its first kept value reports came after that value.
+        is_unclear = is_mixed and (sent_at < self._met_at.get(key[0], inf) or (message.keep and reported))
+        if not (message.stored or is_unclear):
+            self._counting.add(key)
+
+    def _describe(self, message, number, last):
+        what = f"{message.topic} of {message.publisher.name}"
+        return f"{self._label} got {what}: {number} after {last}, missed {message.missed}{_flags(message)}"
+
+    def _fail(self, invariant, message, number, last):
+        self._scenario.timeline.violation(invariant, self._describe(message, number, last))
+
+
+def _flags(message):
+    return ", stored" if message.stored else ", kept" * message.kept
