@@ -354,18 +354,19 @@ class Invariants:
             if stream.matches(online) and (state := stream.states.get(online)) != "online":
                 self._fail("delivery", f"{stream} has {publisher.name} as {state}")
 
-    async def _check_keeper(self, run):
-        found = {message.topic: message for message in await run.node.get("k/*/state", timeout=10)}
+    async def _check_keeper(self, reader):
+        self._check_stored(reader, await reader.node.get("k/*/state", timeout=10))
+        received = []
+        async with reader.node.subscribe("k/*/state", own=True).on_message(received.append):
+            await asyncio.sleep(self.MEETING_TIME)
+        self._check_stored(reader, received)
+
+    def _check_stored(self, reader, messages):
+        runs = self._scenario.runs
+        found = {one.topic: (runs[one.publisher.name].started_at, number_of(one)) for one in messages}
         for (publisher, topic), number in self._due.items():
-            if not topic.endswith("/state"):
-                continue
-            if (message := found.get(topic)) is None:
-                self._fail("keepers", f"{run.name} has not stored {topic}")
-            elif (self._scenario.runs[message.publisher.name].started_at, number_of(message)) < (
-                publisher.started_at,
-                number,
-            ):
-                self._fail("keepers", f"{run.name} has an outdated value of {topic}")
+            if topic.endswith("/state") and found.get(topic, ()) < (publisher.started_at, number):
+                self._fail("keepers", f"{reader.name} does not get the latest value of {topic}")
 
     def _check_last_words(self, run):
         for stream in run.streams:
@@ -380,9 +381,10 @@ class Invariants:
             run.uuid: run.name for run in self._scenario.runs.values() if not run.is_alive and run.uuid
         }
         await asyncio.sleep(self.CLEANUP_TIME)
+        if any(run.is_keeper for run in survivors):
+            reader = survivors[0]  # This is a seed if there is one, and otherwise the keeper's own node.
+            await reader.process.run(self._check_keeper(reader))
         for run in survivors:
-            if run.is_keeper:
-                await run.process.run(self._check_keeper(run))
             self._check_last_words(run)
         lasting = {run: set(references_to(run.process, departed)) for run in survivors}
         # Without UDP, an attempt keeps a connection pending for 30 s. Gaps begin when the backoff exceeds that.
