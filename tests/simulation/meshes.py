@@ -101,6 +101,17 @@ class Mesh:
         ]
         assert await asyncio.gather(*calls) == [7] * len(calls)
 
+    async def talk(self, members=None):
+        """Assert that calls and topics, which have separate connections, work between all members."""
+        members = members or self.running
+        await self.call_each_other(members)
+        for member in members:
+            await member.run(member.node.publish(f"names/{member.name}", member.name, keep=True))
+        await asyncio.sleep(1)
+        for member in members:
+            messages = await member.run(member.node.get("names/", timeout=10))
+            assert {message.value for message in messages} == {one.name for one in members}
+
     async def loses(self, victim, within, observers=None):
         """Assert that a member exits everywhere in time, and no other one."""
         observers = observers or [member for member in self.running if member is not victim]

@@ -105,14 +105,17 @@ async def test_a_node_is_found_at_its_new_address(world):
     assert await client.run(client.node.call("echo", 1)) == 1
 
 
-def test_an_exception_that_nobody_retrieves_fails_the_test():
+@pytest.mark.parametrize("cancels", [False, True])
+def test_an_exception_that_nobody_retrieves_fails_the_test(cancels):
     @simulated
     async def scenario(world):
         async def program():
             raise LookupError
 
-        world.host("machine", world.link()).start(program())
+        process = world.host("machine", world.link()).start(program())
         await asyncio.sleep(1)
+        if cancels:
+            process.task.cancel()
 
     with pytest.raises(AssertionError, match="never retrieved"):
         scenario()

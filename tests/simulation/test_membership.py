@@ -7,6 +7,7 @@ import pytest
 
 import covey
 from covey.mesh.config import MEDIA
+from covey.security.secret import Secret
 from tests.simulation import TCP, UDP, simulated
 from tests.simulation.meshes import LAYOUTS, Mesh, peer_of, reject_between, routed_pair
 from tests.waiting import until
@@ -584,23 +585,30 @@ async def test_a_slow_answer_through_the_seed_of_another_mesh_causes_no_exit(wor
     assert not mesh.exits
 
 
+open_and_secret = pytest.mark.parametrize("secret", [None, Secret(bytes(32))], ids=["open", "secret"])
+
+
+@open_and_secret
+@pytest.mark.parametrize("has_udp", [True, False])
 @simulated
-async def test_members_meet_again_after_an_outage_that_ends_without_udp(world):
-    mesh = Mesh(world, "nat")
+async def test_a_member_behind_nat_meets_the_others_again_after_an_outage(world, secret, has_udp):
+    mesh = Mesh(world, "nat", secret=secret)
     await mesh.add(world.host("public", world.backbone))
-    _, private = (await mesh.start(1)).members
+    *_, private = (await mesh.start(2)).members
     private.host.unplug()
     await asyncio.sleep(30)
-    assert len(mesh.exits_among_members()) == 2
-    world.cut(private.host, list(world.hosts.values()), protocol=UDP)
+    assert len(mesh.exits_among_members()) == 4
+    if not has_udp:
+        world.cut(private.host, list(world.hosts.values()), protocol=UDP)
     private.host.plug()
     await mesh.heals()
-    await mesh.call_each_other()
+    await mesh.talk()
 
 
+@open_and_secret
 @simulated
-async def test_a_member_behind_nat_keeps_its_public_peers_when_the_only_seed_fails(world):
-    mesh = await Mesh(world, "nat").start(2)
+async def test_a_member_behind_nat_keeps_its_public_peers_when_the_only_seed_fails(world, secret):
+    mesh = await Mesh(world, "nat", secret=secret).start(2)
     public = await mesh.add(world.host("public", world.backbone))
     await asyncio.sleep(7)
     mesh.seeds[0].kill()
@@ -610,4 +618,4 @@ async def test_a_member_behind_nat_keeps_its_public_peers_when_the_only_seed_fai
         ("m2", "m1"),
     ]
     await until(lambda: not mesh.members[0].host.connections, interval=0.1)  # Queries connect briefly.
-    await mesh.call_each_other([mesh.members[0], public])
+    await mesh.talk([mesh.members[0], public])

@@ -32,8 +32,5 @@ async def test_a_new_secret_spreads_and_takes_effect_without_exits(world, tmp_pa
     for name in ("joins-while-both-are-valid", "joins-afterwards"):
         await asyncio.sleep(25)
         await add(name, new)
-        await mesh.call_each_other()
-    publisher, subscriber = mesh.members[0], mesh.members[-1]
-    await publisher.run(publisher.node.publish("t", 1, keep=True))
-    assert [message.value for message in await subscriber.run(subscriber.node.get("t"))] == [1]
+        await mesh.talk()
     assert not mesh.exits

@@ -92,10 +92,12 @@ class Stream:
             self._fail("order", message, number, last)
 
     def _may_repeat(self, publisher, topic, number):
-        """Allow once per exit: "If a node that was declared dead returns, its kept values are delivered again."""
-        since = self._repeated_at.get((publisher, topic, number), self._opened_at)
-        self._repeated_at[publisher, topic, number] = self._scenario.now
-        return self._run.exits.get(publisher.name, -inf) >= since
+        """Allow a kept value again after its publisher's exit, and once more if a fault may have interrupted that."""
+        scenario, exited_at = self._scenario, self._run.exits.get(publisher.name, -inf)
+        previous = self._repeated_at.get((publisher, topic, number), -inf)
+        self._repeated_at[publisher, topic, number] = scenario.now
+        settled_at = scenario.faults.calm_since(self._run, publisher) + scenario.invariants.MEETING_TIME
+        return exited_at >= self._opened_at and previous <= max(exited_at, settled_at)
 
     def _check_gap(self, message, key, number, sent_at):
         reported, is_mixed = self._reported.pop(key), key[1].endswith("/mixed")

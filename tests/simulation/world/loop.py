@@ -10,6 +10,7 @@ import weakref
 from asyncio.selector_events import BaseSelectorEventLoop
 from contextvars import ContextVar, copy_context
 from heapq import heappop, heappush
+from pathlib import Path
 
 PROCESS = ContextVar("process", default=None)
 """The running process. Tasks and callbacks inherit it from the code that creates them."""
@@ -19,6 +20,7 @@ BOOT_TIME = 1000.0
 _CALLBACK_TIME = 2e-6
 """Every callback takes this long, so that a loop which polls the clock makes progress."""
 _THREAD_START_TIME = 1e-4
+_TESTS = str(Path(__file__).parents[2])
 _COLLECT_INTERVAL = 100_000
 """Iterations between garbage collections. Automatic ones would run finalizers at unrepeatable moments."""
 
@@ -36,6 +38,12 @@ class _Task(asyncio.Task):
 
     def __hash__(self):
         return self._number
+
+    def cancel(self, msg=None):
+        """Keep the exception of a test's own task, which asyncio would no longer report after this call."""
+        if self._log_traceback and self.get_coro().cr_code.co_filename.startswith(_TESTS):
+            return False
+        return super().cancel(msg)
 
 
 class _Handle(asyncio.Handle):
