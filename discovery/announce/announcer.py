@@ -523,7 +523,7 @@ class Announcer:
             listener.heard(uuid, advertisement, partial=bool(notice.flags & wire.PARTIAL))
             if notice.flags & WANTS_REPLY and self._reply_limit.take(now):
                 self._send_advertisement(uuid, known.place, 0, notice.token, now)
-        elif notice.kind == wire.KIND_DIAL_BACK:
+        elif notice.kind == wire.KIND_DIAL_BACK and notice.echo in (NO_TOKEN, self._raw[: wire.TOKEN_SIZE]):
             listener.dial_back_requested(uuid, *wire.decode_reference(notice.content, maximum=1))
         elif notice.kind == wire.KIND_GOODBYE:
             listener.said_goodbye(uuid)
@@ -577,7 +577,9 @@ class Announcer:
         """Send a notice to a known node; return False if it is unknown."""
         known = self._known.get(uuid)
         if known is not None:
-            self._post(uuid, known.place, self._body(kind, 0, NO_TOKEN, content, now))
+            # A dial-back names its callee, because another node may have taken over the port.
+            echo = uuid.bytes[: wire.TOKEN_SIZE] if kind == wire.KIND_DIAL_BACK else NO_TOKEN
+            self._post(uuid, known.place, self._body(kind, 0, echo, content, now))
         return known is not None
 
     def _send_advertisement(self, uuid: UUID, place: Place, flags: int, echo: bytes, now: float) -> None:

@@ -133,7 +133,7 @@ class Notice:
     Attributes:
         sequence: a 64-bit number that increases with each datagram from a sender.
         token: what the receiver echoes.
-        echo: a token of the receiver, or zeros.
+        echo: a token of the receiver, or zeros. A dial-back has the start of its UUID instead.
         census: the census that followed the content, if any.
     """
 

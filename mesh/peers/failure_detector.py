@@ -435,9 +435,7 @@ class FailureDetector:
         """
         record = self._peers.records.get(uuid)
         if record is None or record.path.is_only_through(asker):
-            return (
-                None  # A hub has heard the peer first, and a retransmission would make old news look fresh.
-            )
+            return None  # That hub heard the peer first, and a retransmission makes old news look fresh.
         if record.is_evasive:
             return now if record.silence.is_open else None
         return record.health.heard_at if record.is_ready else None

@@ -153,6 +153,22 @@ async def test_a_killed_peer_exits_although_another_node_takes_its_port(world, l
         await mesh.call_each_other()
 
 
+@pytest.mark.parametrize("layout", ["firewall", "nat"])
+@pytest.mark.parametrize("loses_power", [False, True])
+@both_states
+@simulated
+async def test_an_heir_does_not_answer_the_dial_backs_for_a_dead_peer(world, layout, loses_power, connected):
+    mesh = await Mesh(world, layout).start(2)
+    observer, victim = mesh.members
+    if connected:
+        await mesh.call_each_other()
+    port = int(victim.call(lambda: victim.node.endpoint).rpartition(":")[2])
+    victim.host.crash() if loses_power else victim.kill()
+    await mesh.add(victim.host, name="heir", ports=f"{port}-{port + 1}")
+    await mesh.loses(victim, 5.0, [observer, *mesh.seeds])
+    await mesh.call_each_other()
+
+
 @simulated
 async def test_a_tuple_that_is_repeated_does_not_revive_a_vanished_peer(world):
     mesh = await Mesh(world, "routed").start(2)
