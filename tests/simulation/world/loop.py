@@ -10,6 +10,7 @@ import weakref
 from asyncio.selector_events import BaseSelectorEventLoop
 from contextvars import ContextVar, copy_context
 from heapq import heappop, heappush
+from inspect import iscoroutine
 from pathlib import Path
 
 PROCESS = ContextVar("process", default=None)
@@ -34,6 +35,7 @@ class _Task(asyncio.Task):
 
     def __init__(self, coroutine, *, loop, **options):
         self._number = next(loop.numbers)
+        self.belongs_to_test = iscoroutine(coroutine) and coroutine.cr_code.co_filename.startswith(_TESTS)
         super().__init__(coroutine, loop=loop, **options)
 
     def __hash__(self):
@@ -41,7 +43,7 @@ class _Task(asyncio.Task):
 
     def cancel(self, msg=None):
         """Keep the exception of a test's own task, which asyncio would no longer report after this call."""
-        if self._log_traceback and self.get_coro().cr_code.co_filename.startswith(_TESTS):
+        if self._log_traceback and self.belongs_to_test:
             return False
         return super().cancel(msg)
 
@@ -131,8 +133,10 @@ class Loop(BaseSelectorEventLoop):
 
     def report_failed_tasks(self):
         """Report the exceptions that nobody has retrieved. asyncio does so only when it finalizes their tasks."""
-        for task in self._failed:
-            if task._log_traceback:
+        if any(task._log_traceback for task in self._failed):
+            gc.collect()
+        for task in self._failed:  # covey may still retrieve the exception of a task that it holds.
+            if task._log_traceback and task.belongs_to_test:
                 message = "Task exception was never retrieved"
                 self.call_exception_handler({"message": message, "exception": task.exception()})
 
