@@ -19,8 +19,8 @@ SEEDS = [
     "639,699,881,1289,1458,1620,2228,2316,2501,1640,1131,2084,2092,3350,3843,4214",
     "382,511,651,662,669,861,1047,1441,1609,1910,1994",
     "558,936,968,1048,1146,1298,1891,1941",
-    "850,869,991,2182,2814,5137,10364,300015,300586,300711,700216",
-    "1-10,444,529,400072,400573,400848,401348,401408,500316 --brief",
+    "850,869,991,2182,2814,5137,10364,300015,300586,300711,700107,700165,700191,700216",
+    "1-10,80,444,529,400072,400573,400848,401348,401408,500316 --brief",
     "17,45 --nodes 3",
     "3,5 --nodes 2 --faults congest",
     "405,451 --nodes 2 --faults flap congest stop silence",
@@ -31,11 +31,7 @@ OLD_BUGS = [
     ("4bf9a69a", "listeners", "1-100 --nodes 2"),
     ("dc2add13", "count", "1-100 --nodes 2"),
     ("daac907a", "delivery", "1-100 --nodes 2"),
-    (
-        "8412528b",
-        "exits",
-        "162-500",
-    ),  # It needs a protected mesh with routers and relays, which few seeds have.
+    ("8412528b", "exits", "162-500"),  # Few seeds have a protected mesh with routers and relays.
 ]
 COMMAND = [sys.executable, "-m", "tests.simulation", "--processes", "1"]
 ROOT = Path(__file__).parents[2]

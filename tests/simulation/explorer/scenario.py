@@ -28,6 +28,7 @@ class Scenario:
     Attributes:
         runs: every process so far, by its name, which is also its node's.
         is_brief: whether it only tests that a mesh without topics heals after a few faults, and then detects a death.
+        has_fixed_ports: whether a member that restarts takes the ports of its previous run, as a service does.
         is_healed: whether all faults have ended.
         dozing_until: the end of a long outage, during which programs do little.
         tcp_delay: the seconds by which all TCP segments are delayed while members depart.
@@ -47,6 +48,7 @@ class Scenario:
         self.has_trial = not (faults or self.is_large)
         self.mode = _MODES[self.seed % len(_MODES)]
         self.has_tight_limits = self.random.random() < 0.5
+        self.has_fixed_ports = random.Random(f"ports {self.seed}").random() < 0.25
         self.faults = Faults(self, random.Random(f"faults {self.seed}"), faults)
         self.invariants = Invariants(self)
         self.security, self.has_relays = None, False
@@ -153,6 +155,9 @@ class Scenario:
             is_restricted = self.security.can_restrict and self.random.random() < 0.4
             # With different timeouts, an outage often removes a peer on one side only.
             its_options = options | PATIENT_TIMEOUTS if self.random.random() < 0.25 else options
+            if self.has_fixed_ports:
+                port = 26700 + 2 * len(self.members)
+                its_options = its_options | {"ports": f"{port}-{port + 1}"}
             self.members.append(
                 Member(self, name, host, its_programs, its_options, is_restricted=is_restricted)
             )

@@ -31,6 +31,8 @@ class Trial:
         transitions.append(self._replay)
         if not self._scenario.layout.is_local:  # On a link, beacons repair these at once.
             transitions += [self._arrival, self._departure]
+        if self._scenario.has_fixed_ports:
+            transitions += [self._succession] * 3
         if self._has_two_paths:  # Few layouts allow this transition, so most of their trials take it.
             transitions += [self._return_to_direct_path] * 12
         transition = self._random.choice(transitions)
@@ -105,6 +107,18 @@ class Trial:
         )
         if self._random.random() < 0.8:
             await self._faults.apply("reset", self._newcomer, 0)
+
+    async def _succession(self):
+        """Kill a member, and restart it on the same ports before it has exited, as a supervisor does."""
+        await self._join()
+        if self._random.random() < 0.5:
+            self._subscribe()
+        await asyncio.sleep(self._scenario.invariants.MEETING_TIME + self._random.random())
+        victim = self._random.choice((self._publisher, self._newcomer))
+        self._scenario.timeline.note(f"FAULT {victim.run.name} is killed")
+        victim.run.kill(with_host=self._random.random() < 0.3)
+        await asyncio.sleep(self._random.choice((0.01, 0.1, 1)))
+        victim.start()
 
     async def _departure(self):
         """Let the newcomer leave while its path changes, and while datagrams overtake what hubs forward."""
