@@ -69,6 +69,7 @@ class PeerListener:
             maxmsgsize=MAX_FRAME_SIZE,
             linger=0,
             metadata={LISTENER: uuid.bytes},
+            tcp_maxrt=60_000,  # No keepalive is sent while the end of the handshake is unacknowledged.
             **KEEPALIVE,
         )
         self.publisher = publisher
