@@ -574,10 +574,9 @@ class Announcer:
         return self.rtt.delay(now) + (0.0 if place.relay is None else _FORWARDED_DELAY)
 
     def send(self, uuid: UUID, kind: int, content: bytes, now: float) -> bool:
-        """Send a notice to a known node; return False if it is unknown."""
+        """Send a notice; return False for an unknown node. A dial-back names its callee, as ports change owners."""
         known = self._known.get(uuid)
         if known is not None:
-            # A dial-back names its callee, because another node may have taken over the port.
             echo = uuid.bytes[: wire.TOKEN_SIZE] if kind == wire.KIND_DIAL_BACK else NO_TOKEN
             self._post(uuid, known.place, self._body(kind, 0, echo, content, now))
         return known is not None

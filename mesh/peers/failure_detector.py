@@ -173,14 +173,16 @@ class FailureDetector:
             self.ring.add(record)
             self._update_neighbours(now)
 
-    def forget(self, record: PeerRecord) -> None:
-        """Stop watching a node."""
+    def forget(self, record: PeerRecord, *, is_replaced: bool) -> None:
+        """Stop watching a node. One whose port has a new owner is reported now, because no verdict will follow."""
         self._timers.set(record, inf)
         self.ring.hub_clients.pop(record, None)
         if record.health.is_on_ring:
             self.ring.remove(record)
         if record.health.is_neighbour:
             self._lost_neighbours.append(record)
+            if is_replaced:
+                self._reporter.tell_everyone(record.uuid, Suspicion.UNREACHABLE)
 
     def _join_ring(self, record: PeerRecord, now: float) -> None:
         if record.health.probe_interval and record.is_ready and not record.health.is_on_ring:

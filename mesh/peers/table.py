@@ -204,7 +204,7 @@ class PeerTable:
         self.changes.append((record, PeerState.GONE, reason))
         self.peers.pop(record.uuid, None)
         record.state = PeerState.GONE
-        self.detector.forget(record)
+        self.detector.forget(record, is_replaced=reason == "replaced")
         record.path.close()
         del self.records[record.uuid]
         if self._at.get(record.endpoint) == record.uuid:

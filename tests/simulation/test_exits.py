@@ -395,3 +395,34 @@ async def test_leaving_does_not_wait_for_a_stopped_second_seed(world):
     assert world.now - start < 0.3
     await asyncio.sleep(1)
     assert [report.reason for report in mesh.exits_among_members()] == ["goodbye"]
+
+
+@simulated
+async def test_a_seed_reports_a_member_whose_heir_it_meets_first(world):
+    mesh = await Mesh(world, "nat").start(1)
+    observer, host = mesh.members[0], world.host("public", world.backbone)
+    world.cut(observer.host, host, protocol=UDP)
+    victim = await mesh.add(host, ports="26700-26701")
+    await asyncio.sleep(10)
+    with world.delay(0.2, lambda packet, _: packet.protocol is TCP and packet.sender is host):
+        victim.kill()
+        await mesh.add(host, name="heir", ports="26700-26701")
+        await mesh.loses(victim, 2.5, [observer])
+    assert mesh.exits[0].reason == "replaced"
+
+
+@simulated
+async def test_a_mailbox_closes_a_connection_whose_peer_vanishes_with_the_end_of_the_handshake(world):
+    observer, victim = (await Mesh(world, "link").start(2)).members
+    port = observer.node._running.ports.port
+    # Unacknowledged data suspends keepalive.
+    world.drop(
+        lambda packet, _: (
+            packet.sender is observer.host and packet.source[1] == port and b"READY" in packet.data
+        )
+    )
+    await victim.run(victim.node.whisper(observer.name, b"connect"))
+    await asyncio.sleep(0.5)
+    victim.host.unplug()
+    await asyncio.sleep(90)
+    assert not observer.host.connections
