@@ -130,7 +130,7 @@ async def test_a_busy_peer_is_kept_on_a_path_that_has_become_slow(world, layout)
     assert not mesh.exits
 
 
-@pytest.mark.parametrize("layout", ["link", "routed"])
+@pytest.mark.parametrize("layout", ["link", "routed", "firewall", "nat"])
 @pytest.mark.parametrize("heir", ["same mesh", "another mesh"])
 @both_states
 @simulated
@@ -148,25 +148,9 @@ async def test_a_killed_peer_exits_although_another_node_takes_its_port(world, l
     }
     successor = await mesh.add(victim.host, **options)
     assert successor.call(lambda: successor.node.endpoint).endswith(f":{port}")
-    await mesh.loses(victim, 3.0, [observer])
+    await mesh.loses(victim, 3.0, [observer, *mesh.seeds])
     if heir == "same mesh":
         await mesh.call_each_other()
-
-
-@pytest.mark.parametrize("layout", ["firewall", "nat"])
-@pytest.mark.parametrize("loses_power", [False, True])
-@both_states
-@simulated
-async def test_an_heir_does_not_answer_the_dial_backs_for_a_dead_peer(world, layout, loses_power, connected):
-    mesh = await Mesh(world, layout).start(2)
-    observer, victim = mesh.members
-    if connected:
-        await mesh.call_each_other()
-    port = int(victim.call(lambda: victim.node.endpoint).rpartition(":")[2])
-    victim.host.crash() if loses_power else victim.kill()
-    await mesh.add(victim.host, name="heir", ports=f"{port}-{port + 1}")
-    await mesh.loses(victim, 5.0, [observer, *mesh.seeds])
-    await mesh.call_each_other()
 
 
 @simulated
