@@ -164,12 +164,14 @@ class Invariants:
         if results != Counter(jobs):
             self._fail("jobs", f"{run.name} gave {len(jobs)} jobs, and got these results: {dict(results)}")
 
-    def may_receive(self, run, publisher, topic, sent_at):
+    def may_receive(self, run, publisher, topic, sent_at, *, is_stored=False):
         if run.member.is_restricted and topic.startswith("private/"):
             return False
         is_revoked = run.member.revoked_at < inf or publisher.member.revoked_at < inf
         if not is_revoked:
             return True
+        if is_stored:  # Its sender is a keeper, which may have expelled the publisher later than this node.
+            return sent_at <= self._checked_at
         expelled_at = min(self._expulsions.get(pair, inf) for pair in ((run, publisher), (publisher, run)))
         return sent_at <= min(expelled_at, self._checked_at)
 

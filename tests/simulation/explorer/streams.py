@@ -78,7 +78,9 @@ class Stream:
         properties = PROPERTIES if topic.endswith("/three") else {}
         if message.data != payload(number, size) or dict(message.properties) != properties:
             self._fail("values", message, number, last)
-        if not scenario.invariants.may_receive(self._run, publisher, topic, sent_at):
+        if not scenario.invariants.may_receive(
+            self._run, publisher, topic, sent_at, is_stored=message.stored
+        ):
             self._fail("permissions", message, number, last)
         self.received[key] += 1
         self._reported[key] += message.missed
