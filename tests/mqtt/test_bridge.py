@@ -26,7 +26,7 @@ from tests.lan.host import environment
 from tests.ports import free_port
 from tests.waiting import until
 
-from .helpers import meet
+from .helpers import Client, meet
 
 pytestmark = pytest.mark.integration
 FILTERS = pytest.mark.parametrize("inward", ["#", "cmd/#"])
@@ -74,9 +74,9 @@ async def mosquitto(start_mosquitto):
 
 
 @asynccontextmanager
-async def client(address, topics="#", name="", **options):
+async def client(address, topics="#", **options):
     """Connect a client of mosquitto. Its `heard` lists (topic, payload, is retained); `sync()` is a round trip."""
-    mqtt = await asyncio.to_thread(paho.Client, paho.CallbackAPIVersion.VERSION2, name, **options)
+    mqtt = await asyncio.to_thread(paho.Client, paho.CallbackAPIVersion.VERSION2, **options)
     mqtt.heard, replies = [], set()
     mqtt.on_subscribe = mqtt.on_unsubscribe = lambda _c, _u, mid, *_: replies.add(mid)
     mqtt.on_message = lambda _c, _u, message: mqtt.heard.append(
@@ -245,10 +245,8 @@ async def test_a_clients_retained_message_is_never_cleared_or_replaced_by_an_old
         await becomes_retained(mosquitto, theirs | {"lamp/late": b"old", "robot/state": b"on"})
         await retain(mosquitto, {"lamp/late": "theirs"})
         before = bridge._session
-        async with client(
-            mosquitto, name="bridge", reconnect_on_failure=False
-        ):  # This ends the bridge's connection.
-            pass
+        # This ends the bridge's connection. The bridge takes its identifier back, so only CONNACK is certain.
+        (await Client.connect(mosquitto.port, "bridge")).abort()
         await until(lambda: bridge._session is not before and bridge.is_synchronized)
         assert await retained(mosquitto) == theirs | {"robot/state": b"on"}
     await becomes_retained(mosquitto, theirs)
