@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import socket
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
@@ -17,6 +18,7 @@ import covey
 from covey.errors import OptionError
 from covey.mqtt.bridge import Bridge, BrokerAddress, Route, session
 from covey.mqtt.bridge import bridge as bridge_module
+from covey.mqtt.bridge.client import close_paho
 from covey.mqtt.tls import client_context, own_certificate
 from covey.unexpected import stop_task
 from tests.conftest import missing
@@ -96,7 +98,7 @@ async def client(address, topics="#", **options):
         yield mqtt
     finally:
         mqtt.disconnect()
-        await asyncio.to_thread(mqtt.loop_stop)
+        await asyncio.to_thread(close_paho, mqtt)
 
 
 async def retained(address):
@@ -250,6 +252,13 @@ async def test_a_clients_retained_message_is_never_cleared_or_replaced_by_an_old
         await until(lambda: bridge._session is not before and bridge.is_synchronized)
         assert await retained(mosquitto) == theirs | {"robot/state": b"on"}
     await becomes_retained(mosquitto, theirs)
+
+
+async def test_a_connection_that_ends_leaves_no_socket_to_the_garbage_collector(mosquitto, bridges):
+    bridge = await bridges(mosquitto)
+    sockets = [one for one in vars(bridge._session.client._paho).values() if isinstance(one, socket.socket)]
+    await bridge.stop()
+    assert {one.fileno() for one in sockets} == {-1}
 
 
 async def test_a_spare_bridge_neither_exports_nor_clears_imported_values(mosquitto, bridges, robot):

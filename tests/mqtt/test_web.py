@@ -18,6 +18,7 @@ import covey
 from covey.mqtt import http_listener
 from covey.mqtt import web as api
 from covey.mqtt.access import OpenAccess, SecretPasswords, password_of
+from covey.mqtt.bridge.client import close_paho
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.http_listener import HttpListener
 from covey.mqtt.server import MqttServer
@@ -358,7 +359,7 @@ async def test_pahos_client_speaks_mqtt_over_websocket(http, loopback):
                     assert (await anext(messages)).data == b"on"
         finally:
             client.disconnect()
-            await asyncio.to_thread(client.loop_stop)
+            await asyncio.to_thread(close_paho, client)
 
 
 @asynccontextmanager

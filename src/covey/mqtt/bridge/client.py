@@ -86,6 +86,15 @@ class _Paho(paho.Client):
             self.on_end(f"it sent an invalid packet ({error!r})")
 
 
+def close_paho(client: paho.Client) -> None:
+    """Wait for the thread of a disconnected client, and close its sockets."""
+    # paho clears its thread attribute when the thread exits, which races with `loop_stop`.
+    with suppress(AttributeError):
+        client.loop_stop()
+    # Only the finalizer closes the socket pair that wakes the thread, and reference cycles delay it.
+    client.__del__()
+
+
 class BrokerClient:
     """A connection to a broker. `run` must be running while the other methods are used.
 
@@ -290,11 +299,7 @@ class BrokerClient:
         ):
             with suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)
-        # paho clears its thread attribute when the thread exits, which races with `loop_stop`.
-        with suppress(AttributeError):
-            self._paho.loop_stop()
-        if (remaining := self._paho.socket()) is not None:
-            remaining.close()
+        close_paho(self._paho)
 
     def _post_end(self, reason: str) -> None:
         self._has_ended.set()
