@@ -76,7 +76,35 @@ async def test_one_failing_task_does_not_end_the_others() -> None:
         other = tasks.create_task(succeed(), name="other")
         failing = tasks.create_task(fail(), name="failing")
         tasks.create_task(succeed()).cancel()
-    assert (other.result(), failing.result()) == ("done", None)
+        assert (await other, await failing) == ("done", None)
+
+
+async def test_the_exit_of_a_group_cancels_its_tasks_and_those_that_they_start() -> None:
+    async def start_another_at_the_end() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            started.append(tasks.create_task(asyncio.Event().wait()))
+
+    async with asyncio.timeout(60), unexpected.ContainedTasks() as tasks:
+        started = [tasks.create_task(start_another_at_the_end())]
+        await asyncio.sleep(0)
+    assert [task.cancelled() for task in started] == [True, True]
+
+
+async def test_stopping_a_task_waits_for_its_cleanup_despite_a_cancellation() -> None:
+    async def clean_up_slowly() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            stopping.cancel()
+            for _ in range(10):
+                await asyncio.sleep(0)
+
+    task = asyncio.create_task(clean_up_slowly())
+    stopping = asyncio.create_task(unexpected.stop_task(task))
+    await asyncio.wait([stopping])
+    assert (stopping.cancelled(), task.done()) == (True, True)
 
 
 async def test_the_first_coroutine_to_finish_cancels_the_others_and_its_error_is_raised() -> None:

@@ -130,8 +130,8 @@ class EtcdSource:
         if self._task is None:
             return
         task, self._task = self._task, None
-        await stop_task(task)
         try:
+            await stop_task(task)
             if self._gateway is not None and self.registered.is_set():
                 async with asyncio.timeout(self._farewell):
                     await self._deregister(self._gateway)

@@ -143,12 +143,13 @@ class GossipSource:
 
     async def __aexit__(self, *_: object) -> None:
         """Stop; gossip has no goodbye, so the tuple expires."""
-        if self._task is not None:
-            task, self._task = self._task, None
-            await stop_task(task)
-        self._timer.cancel()
-        self._router = None
-        await self._stack.aclose()
+        try:
+            if self._task is not None:
+                await stop_task(self._task)
+        finally:
+            self._timer.cancel()
+            self._task = self._router = None
+            await self._stack.aclose()
 
     @property
     def unanswered(self) -> str:

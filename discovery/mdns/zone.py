@@ -104,9 +104,11 @@ class Zone:
 
     async def __aexit__(self, *_: object) -> None:
         """Send a goodbye for the registered service, if any, and close; the goodbye takes about 0.3 s."""
-        if self._task is not None:
-            await stop_task(self._task)
-        await asyncio.shield(self._close())
+        try:
+            if self._task is not None:
+                await stop_task(self._task)
+        finally:
+            await asyncio.shield(self._close())
 
     async def _close(self) -> None:
         try:

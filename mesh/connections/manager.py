@@ -153,8 +153,10 @@ class Connections(PeerDriver):
         if self.is_open:
             self._reading.cancel()
             self.answers.close()
-            await self.topics.close()
-            await asyncio.gather(self.outgoing.close(timeout), self.listener.close(timeout))
+            try:
+                await self.topics.close()
+            finally:
+                await asyncio.gather(self.outgoing.close(timeout), self.listener.close(timeout))
 
     @property
     def seen_at(self) -> tuple[str, ...]:

@@ -102,9 +102,16 @@ async def keep_running(where: str, work: Callable[[], Awaitable[None]], reset_af
 
 
 async def stop_task(task: asyncio.Task[Any]) -> None:
-    """Cancel a task and wait for it to finish; if it had already failed, log the error."""
+    """Cancel a task and wait for it to finish; if it had already failed, log the error.
+
+    Cancel: still waits, because the caller may go on to close what the task uses. A second cancellation ends the wait.
+    """
     task.cancel()
-    await asyncio.wait([task])
+    try:
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        await asyncio.wait([task])
+        raise
     if not task.cancelled() and (error := task.exception()) is not None:
         note(task.get_name(), error)
 
@@ -127,12 +134,33 @@ async def run_until_one_ends(*coroutines: Coroutine[Any, Any, T]) -> T:
 
 
 class ContainedTasks(asyncio.TaskGroup):
-    """A task group that keeps running when a task fails; the error is logged."""
+    """A task group that keeps running when a task fails; the error is logged.
+
+    Its exit cancels the remaining tasks, because a late callback may have started one after its owner was closed.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._unfinished: set[asyncio.Task[Any]] = set()
+        self._is_closing = False
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._is_closing = True
+        for task in self._unfinished:
+            if not task.cancelling():  # A second cancellation would interrupt its cleanup.
+                task.cancel()
+        await super().__aexit__(kind, error, trace)
 
     def create_task(self, coro: Any, *, name: str | None = None, **options: Any) -> asyncio.Task[Any]:
         """Start a task; its result is None if it fails."""
         task = super().create_task(_contain(coro), name=name, **options)
         task.add_done_callback(lambda _: coro.close())  # for a task that is cancelled before it starts
+        self._unfinished.add(task)
+        task.add_done_callback(self._unfinished.discard)
+        if self._is_closing:
+            task.cancel()
         return task
 
 

@@ -1,0 +1,129 @@
+"""A node can leave at any moment of its first handshakes: it ends, reports no error, and leaves nothing behind.
+
+Closing takes only a few iterations of the event loop. The visitors are slow, so that packets arrive between those.
+"""
+
+import asyncio
+import itertools
+import os
+import time
+from contextlib import suppress
+
+import pytest
+
+import covey
+from covey.errors import CallFailed, NoRoute, NoService
+from covey.mesh.events import Entered
+from covey.timers import wait_event
+from tests.simulation import UDP, simulated
+from tests.simulation.explorer.invariants import Invariants
+from tests.simulation.explorer.leaks import leftovers
+from tests.simulation.explorer.security import MESH, MODES
+from tests.simulation.meshes import Mesh
+
+ROUNDS = int(os.environ.get("LEAVING_ROUNDS", "10"))
+
+
+async def subscribe(node):
+    await node.subscribe("t").__aenter__()  # It stays open while the node leaves.
+
+
+async def publish(node):
+    await node.publish("t", 1, keep=True)
+
+
+async def serve(node):
+    await node.serve("echo", lambda call: call.value).__aenter__()
+
+
+async def call(node):
+    with suppress(CallFailed, NoService):
+        await node.call("echo", 1)
+
+
+async def greet(node):
+    async for event in node.events():
+        if isinstance(event, Entered):
+            with suppress(NoRoute):
+                await node.whisper(event.peer, b"hello")
+
+
+PROGRAMS = [subscribe, publish, serve, call, greet]
+
+
+async def visit(options, programs, cue, patience):
+    """Run programs until the cue, and leave. Leaving is cancelled after `patience` seconds."""
+    with suppress(TimeoutError):
+        async with (
+            asyncio.timeout(None) as limit,
+            covey.Node(**options) as node,
+            asyncio.TaskGroup() as group,
+        ):
+            tasks = [group.create_task(program(node)) for program in programs]
+            await wait_event(cue, 5)
+            if patience is not None:
+                limit.reschedule(time.monotonic() + patience)
+            for task in tasks:
+                task.cancel()
+
+
+@pytest.mark.parametrize(
+    ("layout", "has_udp"), [("link", True), ("routed", True), ("routed", False), ("nat", True)]
+)
+@pytest.mark.parametrize("mode", ["open", "secret", "authority"])
+@simulated
+async def test_a_node_leaves_while_it_meets_its_peers(world, tmp_path, layout, has_udp, mode):
+    random, security, mesh = world.random, MODES[mode](tmp_path), Mesh(world, layout, mesh=MESH)
+    world.drop(lambda packet, _: packet.protocol is UDP and not has_udp)
+    hosts = [world.host(name, mesh.new_link()) for name in "ab"]
+    for name in ("seed", "resident", "a", "b"):
+        security.enroll(name, restricted=False)
+    for host in mesh.seed_hosts:
+        await mesh.start_seed(host, **security.credentials("seed"))
+    resident = await mesh.add(**security.credentials("resident"))
+    for program in PROGRAMS:
+        resident.run(program(resident.node))
+
+    async def check_visit(host):
+        discover = random.choice(["beacon", []]) if mesh.seeds else "beacon"
+        options = {"name": host.name, "mesh": MESH, "discover": discover, **security.credentials(host.name)}
+        options[random.choice(["seeds", "gossip_connect"])] = [seed.name for seed in mesh.seed_hosts]
+        programs = random.sample(PROGRAMS, random.randint(0, 3))
+        step = 10 ** random.uniform(-5, -2)
+        patience = random.choice([None, random.uniform(0, 100 * step)])
+        cue, packets, last = asyncio.Event(), itertools.count(), random.randrange(60)
+
+        def count(_packet, receiver):
+            if receiver is host and next(packets) == last:
+                cue.set()
+
+        visitor = host.start(visit(options, programs, cue, patience), host.name)
+        visitor.callback_time = step
+        with world.drop(count):
+            await asyncio.wait([visitor.task], timeout=Invariants.LEAVING_TIME)
+        await asyncio.sleep(1)
+        assert not leftovers(visitor), (programs, last, patience)
+        visitor.task.result()
+        visitor.kill()
+
+    for _ in range(ROUNDS):
+        await asyncio.gather(*map(check_visit, hosts))
+
+
+@simulated
+async def test_a_publisher_enters_in_any_iteration_of_leaving(world):
+    link, options = world.link(), {"secret": covey.Secret.generate(), "discover": []}
+    await world.host("seed", link).start_node(gossip_bind="tcp://*:5670", **options)
+    host = world.host("visitor", link)
+
+    async def leave_after(iterations):
+        async with covey.Node(gossip_connect=["seed"], **options) as node:
+            await subscribe(node)
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+
+    for iterations in range(50):
+        visitor = host.start(leave_after(iterations))
+        visitor.callback_time = 0.001
+        await asyncio.wait([visitor.task], timeout=Invariants.LEAVING_TIME)
+        assert not leftovers(visitor), iterations
