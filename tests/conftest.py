@@ -310,6 +310,8 @@ def _blockbuster() -> BlockBuster:
         function.can_block_in("member_files.py", ("memberships", "stores"))
         function.can_block_in("messaging/waiting.py", "resume")  # The test's own task continues in it.
         function.can_block_in("system/readers.py", "interrupt")  # It waits only for a thread switch.
+        # Loops in two threads may import the same module at once.
+        function.can_block_in("<frozen importlib._bootstrap>", ("acquire", "release"))
         function.can_block_predicate = _or_outside_covey(function.can_block_predicate)
     return blockbuster
 
