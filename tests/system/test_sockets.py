@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import socket
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -69,3 +70,12 @@ def test_buffers_are_sent_in_order_without_sendmsg(tcp_pair: tuple[socket.socket
     count = sockets._send_joined(tcp_pair[0], unsent)
     assert 11 <= count <= sockets._MAX_JOINED_BYTES
     assert tcp_pair[1].recv(count, socket.MSG_WAITALL) == (b"firstsecond" + large)[:count]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux limits unsent bytes")
+def test_unsent_bytes_are_limited_although_python_lacks_the_constant(
+    tcp_pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
+    sockets.limit_unsent(tcp_pair[0], 4096)
+    assert tcp_pair[0].getsockopt(socket.IPPROTO_TCP, 25) == 4096

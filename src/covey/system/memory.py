@@ -17,6 +17,8 @@ def create_memory(size: int) -> int:
         raise OSError(errno.ENOSYS, "this system cannot share memory without a file")
     import fcntl
 
+    if not hasattr(os, "memfd_create") or not hasattr(fcntl, "F_ADD_SEALS"):  # as in conda-forge's build
+        raise OSError(errno.ENOSYS, "this Python was built without sealed shared memory")
     descriptor = os.memfd_create("covey", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
     try:
         os.ftruncate(descriptor, size)
@@ -38,6 +40,8 @@ def open_memory(process: int, descriptor: int, size: int) -> int:
         raise OSError(errno.ENOSYS, "this system cannot share memory without a file")
     import fcntl
 
+    if not hasattr(fcntl, "F_GET_SEALS"):
+        raise OSError(errno.ENOSYS, "this Python was built without sealed shared memory")
     own = os.open(f"/proc/{process}/fd/{descriptor}", os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK)
     try:
         is_fixed = fcntl.fcntl(own, fcntl.F_GET_SEALS) & fcntl.F_SEAL_SHRINK

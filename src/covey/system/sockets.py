@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
 _EXCLUSIVE: Final[int] = getattr(socket, "SO_EXCLUSIVEADDRUSE", socket.SO_REUSEADDR)
 _KEEPIDLE: Final = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # macOS
+_TCP_NOTSENT_LOWAT: Final = 25
+"""Linux. A Python that was built with old headers, such as conda-forge's, lacks this constant."""
 _SO_NWRITE: Final = 0x1024
 """macOS: number of bytes in the send buffer."""
 _USER_TIMEOUT_OPTIONS: Final = {"darwin": (0x80, 1000), "win32": (5, 1000)}
@@ -201,7 +203,7 @@ def limit_unsent(sock: socket.socket, size: int) -> None:
     if sys.platform != "linux":
         return
     if sock.family in (socket.AF_INET, socket.AF_INET6):
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size)
+        sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, size)
     elif sock.family == socket.AF_UNIX and 0 < size < send_buffer_size(sock):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, size // 2)  # Linux doubles the value.
 
