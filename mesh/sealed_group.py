@@ -96,6 +96,14 @@ class NodeGroup:
         self._bus.at_end.append(self._changed.set)
         self.keys.sender.on_key_message = self._due.set
         self._task = asyncio.create_task(self._distribute_keys(), name=f"keys of {self.keys.name}")
+        try:
+            await self._join(present)
+        except BaseException:
+            await self.__aexit__()
+            raise
+        return self
+
+    async def _join(self, present: list[Peer]) -> None:
         await self._node.join(self._group)
         self._apply_certificate(None)
         for peer in present:
@@ -105,16 +113,20 @@ class NodeGroup:
             async with asyncio.timeout(_INITIAL_KEYS_TIMEOUT):
                 while not wanted <= set(self.keys.senders):
                     await self.wait_change()
-        return self
 
     async def __aexit__(self, *_: object) -> None:
         """Leave the group; the remaining members then rotate their keys."""
         if self._task is not None:
             self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+            try:
+                await asyncio.gather(self._task, return_exceptions=True)
+            finally:
+                await self._leave()
+
+    async def _leave(self) -> None:
         if self._changed.set in self._bus.at_end:
             self._bus.at_end.remove(self._changed.set)
-        if not self._bus.ended:  # a stopped node has already left its groups
+        with contextlib.suppress(StateError):  # A node that stops leaves its groups anyway.
             if (authorization := self._authorization()) is not None:
                 authorization.permissions.watchers.discard(self._apply_certificate)
             await self._node.leave(self._group)
@@ -147,12 +159,14 @@ class NodeGroup:
         """Track membership changes and consume key whispers, which are hidden from the application."""
         match event:
             case Joined(peer=peer, group=self._group):
-                self._add_member(peer)
+                with contextlib.suppress(StateError):  # The node is leaving.
+                    self._add_member(peer)
             case Left(peer=peer, group=self._group) | Exited(peer=peer):
                 now = asyncio.get_running_loop().time()
                 self._enqueue(self.keys.dismiss(str(peer.uuid), now))
             case Whisper(peer=peer) if group_of(event.data) == self._encoded_name:
-                self._handle_key_message(peer, event.data)
+                with contextlib.suppress(StateError):
+                    self._handle_key_message(peer, event.data)
                 return True
             case _:
                 return False

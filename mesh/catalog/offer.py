@@ -120,6 +120,7 @@ class OwnOffers:
         self.tasks = tasks
         self.checker = Checker()
         self.active: dict[tuple[str, str, int], Offer] = {}
+        self.is_closed = False
         machine.observers.add(self._addresses_changed)
 
     def _addresses_changed(self) -> None:
@@ -138,6 +139,7 @@ class OwnOffers:
 
     async def close(self) -> None:
         """Stop all checks."""
+        self.is_closed = True
         for offer in list(self.active.values()):
             await offer.stop_checks()
 
@@ -198,7 +200,7 @@ class Offer:
         """Check the port once, and offer it with that result.
 
         Raises:
-            StateError: this node already offers the port under this name.
+            StateError: this node already offers the port under this name, or has left.
             OptionError: the node has the maximum number of services.
         """
         self._was_entered, self._health = True, {}
@@ -209,6 +211,8 @@ class Offer:
         try:
             await self._offers.machine.announce()
             await self._check()
+            if self._offers.is_closed:
+                raise StateError("the node has left the mesh")
             if settings.address and (twin := active.get((settings.name, "", settings.port))) and twin._task:
                 twin._announced = ()  # Its service may have the name that this one needs.
                 twin._announce()

@@ -107,6 +107,7 @@ class OutgoingConnection:
         self._retransmissions = 0
         """The number of queued messages that are retransmissions."""
         self._dealer: _PeerDealer | None = None
+        self._lingering: _PeerDealer | None = None
         self._task: asyncio.Task[None] | None = None
         self._was_up = False
         self._is_up = False
@@ -223,7 +224,7 @@ class OutgoingConnection:
     @property
     def undelivered(self) -> int:
         """Number of the application's whispers and shouts that were not sent yet."""
-        pipe = self._dealer.pipe if self._dealer is not None and self._is_up else None
+        pipe = dealer.pipe if (dealer := self._dealer or self._lingering) and self._is_up else None
         in_dealer = islice(reversed(self._sent), pipe.unsent if pipe is not None else 0)
         queue = chain(in_dealer, islice(self._queue, self._retransmissions, None))
         return sum(len(frames) > 1 and is_application_message(frames[1:2]) for frames in queue)
@@ -281,9 +282,10 @@ class OutgoingConnection:
                     self.flush()
                 self._dealer = None
                 if self._is_up:
+                    self._lingering = dealer
                     unsent = await dealer.close(int(1000 * self._linger))
                     self._queue.extendleft([self._sent.pop() for _ in range(min(unsent, len(self._sent)))])
-                    self._is_up = False
+                    self._lingering, self._is_up = None, False
         self._warning_timer.cancel()
 
     def _start_warning_timer(self) -> None:
@@ -412,8 +414,10 @@ class OutgoingConnections:
         connections, self._connections = self._connections, {}
         for connection in connections.values():
             connection.close(linger)
-        if self._running:
-            await asyncio.wait(self._running)
-        if unsent := sum(connection.undelivered for connection in connections.values()):
-            self.undelivered += unsent
-            _log.warning("whispers and shouts that were not sent before this node left the mesh: %d", unsent)
+        try:
+            if self._running:
+                await asyncio.wait(self._running)
+        finally:
+            if n := sum(connection.undelivered for connection in connections.values()):
+                self.undelivered += n
+                _log.warning("whispers and shouts that were not sent before this node left the mesh: %d", n)

@@ -7,12 +7,12 @@ import asyncio
 import itertools
 import os
 import time
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
 import covey
-from covey.errors import CallFailed, NoRoute, NoService
+from covey.errors import CallFailed, NoRoute, NoService, StateError
 from covey.mesh.events import Entered
 from covey.timers import wait_event
 from tests.simulation import UDP, simulated
@@ -127,3 +127,94 @@ async def test_a_publisher_enters_in_any_iteration_of_leaving(world):
         visitor.callback_time = 0.001
         await asyncio.wait([visitor.task], timeout=Invariants.LEAVING_TIME)
         assert not leftovers(visitor), iterations
+
+
+@asynccontextmanager
+async def named_sockets(node, _path):
+    async with covey.Pub(node=node) as publisher, covey.Sub(node=node) as subscriber:
+        await publisher.bind("mesh://prices")
+        await subscriber.connect("mesh://prices")
+        yield
+
+
+PARTS = {
+    "keeper": lambda node, path: node.keeper("t", path),
+    "offer": lambda node, _: node.offer("web", 80),
+    "service": lambda node, _: node.serve("echo", lambda call: call.value),
+    "sealed group": lambda node, _: node.sealed_group("g"),
+    "sockets": named_sockets,
+}
+
+
+@pytest.mark.parametrize("is_cancelled", [True, False], ids=["cancelled", "node leaves"])
+@pytest.mark.parametrize("part", PARTS)
+@simulated
+async def test_a_part_is_interrupted_in_any_iteration(world, tmp_path, part, is_cancelled):
+    link, secret = world.link(), covey.Secret.generate()
+    host, resident = world.host("visitor", link), await world.host("resident", link).start_node(secret=secret)
+    await resident.enter(resident.call(resident.node.sealed_group, "g"))
+
+    async def open_and_close(node):
+        with suppress(StateError):
+            async with PARTS[part](node, tmp_path / "kept"):
+                pass
+
+    async def interrupt_after(iterations):
+        async with covey.Node(secret=secret) as node:
+            await node.wait_for_peers()
+            task = asyncio.create_task(open_and_close(node))
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+            was_done = task.done()
+            if is_cancelled:
+                task.cancel()
+                await asyncio.wait([task])
+                assert not node.groups, iterations
+                async with PARTS[part](node, tmp_path / "kept"):
+                    pass
+        with suppress(asyncio.CancelledError):
+            await task
+        return was_done
+
+    for iterations in range(50):
+        visitor = host.start(interrupt_after(iterations))
+        visitor.callback_time = 0.0001
+        await asyncio.wait([visitor.task], timeout=Invariants.LEAVING_TIME)
+        await asyncio.sleep(1)
+        assert not leftovers(visitor), iterations
+        if visitor.task.result():
+            break
+
+
+@simulated
+async def test_get_fails_if_the_node_leaves_before_it_has_all_values(world):
+    visitor, stalled = (await Mesh(world, "link").start(2)).members
+    await stalled.run(publish(stalled.node))
+    await asyncio.sleep(1)
+    stalled.stop()
+    getting = visitor.run(visitor.node.get("t", timeout=None))
+    await asyncio.sleep(0.1)
+    await visitor.exit()
+    with pytest.raises(StateError):
+        await asyncio.wait_for(getting, 1)
+
+
+@simulated
+async def test_unsent_whispers_are_counted_if_leaving_is_cancelled(world):
+    link = world.link()
+    stalled = await world.host("stalled", link).start_node()
+
+    async def whisper_and_leave():
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as limit, covey.Node() as node:
+                await node.wait_for_peers()
+                await node.whisper("stalled", b"hello")
+                await asyncio.sleep(1)
+                stalled.stop()
+                for _ in range(100):
+                    await node.whisper("stalled", bytes(100_000))
+                limit.reschedule(time.monotonic() + 0.3)
+        assert limit.expired()
+        return node.statistics().undelivered
+
+    assert await world.host("visitor", link).start(whisper_and_leave()).task > 0
