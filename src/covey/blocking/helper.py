@@ -22,6 +22,8 @@ TICK: Final = 0.01
 """Seconds between checks of recently used loops, unless a loop has a shorter `tick`."""
 BATCH_TICK: Final = 0.002
 """Seconds between checks of a loop that holds messages for a batch."""
+_OWNER_GRACE: Final = 0.001
+"""Seconds in which an external event loop may handle new data first. If it sleeps, this delays each packet."""
 
 
 class ServicedLoop(Protocol):
@@ -125,6 +127,7 @@ class Helper:
         else:
             self._unwatch(loop)
             self._busy[loop] = waits
+            self._next_check = min(self._next_check, monotonic() + _OWNER_GRACE)
 
     def _check(self, loop: ServicedLoop, waits: int) -> None:
         """Run a loop, or leave it to the threads that wait in it.
