@@ -418,6 +418,6 @@ class OutgoingConnections:
             if self._running:
                 await asyncio.wait(self._running)
         finally:
-            if n := sum(connection.undelivered for connection in connections.values()):
-                self.undelivered += n
-                _log.warning("whispers and shouts that were not sent before this node left the mesh: %d", n)
+            if unsent := sum(connection.undelivered for connection in connections.values()):
+                self.undelivered += unsent
+                _log.warning("whispers and shouts that were not sent before this node left: %d", unsent)
