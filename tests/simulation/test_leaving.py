@@ -218,3 +218,25 @@ async def test_unsent_whispers_are_counted_if_leaving_is_cancelled(world):
         return node.statistics().undelivered
 
     assert await world.host("visitor", link).start(whisper_and_leave()).task > 0
+
+
+@simulated
+async def test_a_keeper_closes_its_file_if_all_its_tasks_are_cancelled(world, tmp_path):
+    async def open_and_close(node, opened):
+        async with node.keeper("t", tmp_path / "kept"):
+            opened.set_result(None)
+
+    async def interrupt():
+        async with covey.Node() as node:
+            for iterations in range(25):
+                async with node.keeper("t", tmp_path / "kept"):  # fails if the file is still locked
+                    others, opened = asyncio.all_tasks(), asyncio.Future()
+                owner = asyncio.create_task(open_and_close(node, opened))
+                await opened
+                for _ in range(iterations):
+                    await asyncio.sleep(0)
+                for task in asyncio.all_tasks() - others:  # as at the end of `asyncio.run`
+                    task.cancel()
+                await asyncio.wait([owner])
+
+    await world.host("visitor", world.link()).start(interrupt()).task
