@@ -96,10 +96,11 @@ class NodeGroup:
         self._bus.at_end.append(self._changed.set)
         self.keys.sender.on_key_message = self._due.set
         self._task = asyncio.create_task(self._distribute_keys(), name=f"keys of {self.keys.name}")
+        was_member = self._group in self._node.groups
         try:
             await self._join(present)
         except BaseException:
-            await self.__aexit__()
+            await self._close(stays_member=was_member)
             raise
         return self
 
@@ -116,20 +117,24 @@ class NodeGroup:
 
     async def __aexit__(self, *_: object) -> None:
         """Leave the group; the remaining members then rotate their keys."""
+        await self._close(stays_member=False)
+
+    async def _close(self, *, stays_member: bool) -> None:
         if self._task is not None:
             self._task.cancel()
             try:
                 await asyncio.gather(self._task, return_exceptions=True)
             finally:
-                await self._leave()
+                await self._leave(stays_member=stays_member)
 
-    async def _leave(self) -> None:
+    async def _leave(self, *, stays_member: bool) -> None:
         if self._changed.set in self._bus.at_end:
             self._bus.at_end.remove(self._changed.set)
         with contextlib.suppress(StateError):  # A node that stops leaves its groups anyway.
             if (authorization := self._authorization()) is not None:
                 authorization.permissions.watchers.discard(self._apply_certificate)
-            await self._node.leave(self._group)
+            if not stays_member and self._group in self._node.groups:
+                await self._node.leave(self._group)
         self._bus.remove_interceptor(self._handle_event)
 
     async def wait_members(self, count: int = 1, *, timeout: float | None = None) -> None:

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 import covey
-from covey.errors import CallFailed, NoRoute, NoService, StateError
+from covey.errors import CallFailed, NoRoute, NoService, OptionError, StateError
 from covey.mesh.events import Entered
 from covey.timers import wait_event
 from tests.simulation import UDP, simulated
@@ -240,3 +240,24 @@ async def test_a_keeper_closes_its_file_if_all_its_tasks_are_cancelled(world, tm
                 await asyncio.wait([owner])
 
     await world.host("visitor", world.link()).start(interrupt()).task
+
+
+@simulated
+async def test_a_sealed_group_that_fails_to_open_leaves_only_what_it_joined(world):
+    link, secret = world.link(), covey.Secret.generate()
+    resident = await world.host("resident", link).start_node(secret=secret)
+    await resident.enter(resident.call(resident.node.sealed_group, "g"))
+
+    async def visit():
+        async with covey.Node(secret=secret) as node, node.sealed_group("g") as group:
+            await group.wait_members()
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(0.1), node.sealed_group("g"):
+                    pass
+            assert node.groups == {"sealed/g"}
+            with pytest.raises(OptionError) as caught:
+                async with node.sealed_group("x" * 250):
+                    pass
+            assert caught.value.__context__ is None
+
+    await world.host("visitor", link).start(visit()).task
