@@ -9,15 +9,18 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
+import threading
 from typing import Any
 
 import covey
 
 PORT = 1883
+_output = threading.Lock()
 
 
 def say(**line: Any) -> None:
-    print(json.dumps(line), flush=True)
+    with _output:  # paho calls back in a thread of its own.
+        print(json.dumps(line), flush=True)
 
 
 class Covey:
