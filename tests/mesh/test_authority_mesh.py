@@ -441,7 +441,9 @@ async def test_a_member_without_group_permission_gets_no_keys_and_is_ignored(
     monkeypatch.setattr(cheat, "_authorize", lambda action, subject: cheat._runtime)
     async with a.sealed_group("weather") as first, b.sealed_group("weather"), asyncio.timeout(60):
         await first.wait_members()
-        async with cheat.sealed_group("weather") as theirs:
+        theirs = cheat.sealed_group("weather")
+        monkeypatch.setattr(theirs, "_may_send", lambda _: True)  # An honest node would withhold its keys.
+        async with theirs:
             while not first.refused:
                 await first.wait_change()
             assert first.keys.members == first.keys.senders == (str(b.uuid),)
