@@ -312,3 +312,28 @@ async def test_traffic_rates_fall_to_zero_when_a_publisher_is_stopped(world):
     await asyncio.sleep(10)
     assert not traffic.links()
     assert [topic.messages_per_second for topic in traffic.topics()] == [0, 0]
+
+
+@simulated
+async def test_a_kept_value_that_is_replaced_during_one_replay_is_in_the_next(world):
+    """Only its topic still holds the value, because it is older than the replay buffer."""
+    pair = await Pair.start(world, size=20_000)
+    streams = [pair.subscribe(), pair.subscribe()]
+
+    async def keep(number, delay):
+        await asyncio.sleep(delay)
+        await pair.publisher.node.publish("t/state", [number], keep=True)
+
+    def states(stream):
+        return [message.value[0] for message in stream if message.topic == "t/state"]
+
+    await pair.publisher.run(keep(0, 2))
+    await asyncio.sleep(1)
+    pair.publisher.run(keep(1, 1))
+    pair.subscriber.host.interface.bandwidth = 1e6
+    with limits(world, tight=True):
+        await pair.outage(40)
+        await until(lambda: any(1 in states(stream) for stream in streams), interval=0.001)
+        await pair.publisher.run(keep(2, 0))
+        await pair.check()
+    assert [states(stream) for stream in streams] == [[0, 1, 2]] * 2
