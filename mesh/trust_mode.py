@@ -48,6 +48,7 @@ class Trust(MediaCodecs, ABC):
 
     def __init__(self) -> None:
         self.rekeyed = asyncio.Event()
+        self.on_new_key = lambda: None
         self.generation = 0
         """Changes whenever permissions may have changed."""
         self.may_claim: Callable[[UUID, bytes], bool] = lambda _uuid, _key: True

@@ -54,13 +54,17 @@ class SightingReporter:
         """Return the key of a reported node's latest tuple."""
         return self._keys.get(uuid)
 
+    def has_reported(self, key: str, value: str) -> bool:
+        """Return whether this is the last accepted value of a key."""
+        return key in self._reports and self._reports[key][0] == value
+
     def handle_goodbye(self, uuid: UUID) -> None:
         """Report a node again only if its tuple is refreshed or replaced."""
         self._left[uuid] = None
 
     def handle_tuple(self, key: str, value: str | None, now: float) -> None:
         """Report a new tuple. One without a value, or one that had only expired, counts as a refresh."""
-        if value is None or (key in self._reports and self._reports[key][0] == value):
+        if value is None or self.has_reported(key, value):
             self.handle_refresh(key, now)
             return
         with self._contained:

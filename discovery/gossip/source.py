@@ -197,6 +197,12 @@ class GossipSource:
             self._publish(*node)
         self._transmit()
 
+    def reread(self) -> None:
+        """Decode the unreadable tuples again, because a hub sends each one only once."""
+        for key, entry in list(self._core.store.entries.items()):
+            if not self.reporter.has_reported(key, entry.value):
+                self.reporter.handle_tuple(key, entry.value, self._now())
+
     def unshare(self, uuid: UUID) -> None:
         """Stop publishing a node that has exited, and watch for its return.
 

@@ -98,6 +98,12 @@ class PeerExchange:
         """The addresses of the hubs that have relayed for this node, which needs them again after an outage."""
         self._queries: dict[UUID, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        if context.sealing is not None:
+            context.sealing.on_new_key = self._reread
+
+    def _reread(self) -> None:
+        for source in list(self._sources):
+            source.reread()
 
     def source_for(self, address: str) -> GossipSource:
         """Return a source for a single seed or hub. Raises EndpointError if `address` is invalid."""

@@ -404,6 +404,7 @@ class AuthorityTrust(KeyTrust):
         while True:
             await self._has_new_secret.wait()
             self._has_new_secret.clear()
+            self.on_new_key()
             # A list signed with a retired key may have had a higher number.
             newest = min(self._epochs.newest, self.list_number)
             await asyncio.sleep(self._timings.new_secret)

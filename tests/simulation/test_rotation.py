@@ -7,6 +7,7 @@ import pytest
 
 from covey.security.secret import Secret, Successor
 from tests.simulation import simulated
+from tests.simulation.explorer.security import MESH, Certificates
 from tests.simulation.meshes import Mesh
 
 pytestmark = pytest.mark.integration
@@ -34,3 +35,19 @@ async def test_a_new_secret_spreads_and_takes_effect_without_exits(world, tmp_pa
         await add(name, new)
         await mesh.talk()
     assert not mesh.exits
+
+
+@simulated
+async def test_a_member_that_missed_a_revocation_reads_the_records_that_came_before_the_list(world, tmp_path):
+    mesh, security = Mesh(world, "nat", mesh=MESH), Certificates(tmp_path)
+    for name in ("seed0", "informed", "late", "revoked"):
+        security.enroll(name, restricted=False)
+    await mesh.start_seed(mesh.seed_hosts[0], **security.credentials("seed0"))
+    informed = await mesh.add(**security.credentials("informed"))
+    security.revoke("revoked", mesh.seeds[0])
+    await asyncio.sleep(15)
+    await informed.exit()
+    await mesh.add(**security.credentials("informed"))  # Its record is sealed with the list's secret.
+    await asyncio.sleep(10)
+    await mesh.add(**security.credentials("late"))
+    await mesh.heals()
