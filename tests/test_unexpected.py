@@ -79,7 +79,7 @@ async def test_one_failing_task_does_not_end_the_others() -> None:
         assert (await other, await failing) == ("done", None)
 
 
-async def test_the_exit_of_a_group_cancels_its_tasks_and_those_that_they_start() -> None:
+async def test_the_exit_of_a_group_cancels_its_tasks_and_all_later_ones() -> None:
     async def start_another_at_the_end() -> None:
         try:
             await asyncio.Event().wait()
@@ -89,7 +89,9 @@ async def test_the_exit_of_a_group_cancels_its_tasks_and_those_that_they_start()
     async with asyncio.timeout(60), unexpected.ContainedTasks() as tasks:
         started = [tasks.create_task(start_another_at_the_end())]
         await asyncio.sleep(0)
-    assert [task.cancelled() for task in started] == [True, True]
+    started.append(tasks.create_task(asyncio.Event().wait()))
+    await asyncio.wait(started)
+    assert [task.cancelled() for task in started] == [True] * 3
 
 
 async def test_stopping_a_task_waits_for_its_cleanup_despite_a_cancellation() -> None:

@@ -136,7 +136,7 @@ async def run_until_one_ends(*coroutines: Coroutine[Any, Any, T]) -> T:
 class ContainedTasks(asyncio.TaskGroup):
     """A task group that keeps running when a task fails; the error is logged.
 
-    Its exit cancels the remaining tasks, because a late callback may have started one after its owner was closed.
+    Its exit cancels the remaining tasks and all later ones, because a callback may start one for a closed owner.
     """
 
     def __init__(self) -> None:
@@ -155,7 +155,8 @@ class ContainedTasks(asyncio.TaskGroup):
 
     def create_task(self, coro: Any, *, name: str | None = None, **options: Any) -> asyncio.Task[Any]:
         """Start a task; its result is None if it fails."""
-        task = super().create_task(_contain(coro), name=name, **options)
+        create = asyncio.create_task if self._is_closing else super().create_task  # A finished group raises.
+        task = create(_contain(coro), name=name, **options)
         task.add_done_callback(lambda _: coro.close())  # for a task that is cancelled before it starts
         self._unfinished.add(task)
         task.add_done_callback(self._unfinished.discard)
