@@ -15,6 +15,7 @@ from collections.abc import Callable
 
 from covey.endpoint import split_endpoint
 from covey.errors import EndpointError, ResourceError
+from covey.system.descriptors import closing_on_error
 from covey.system.unix_sockets import (
     DETECTS_BUSY_LISTENERS,
     HAS_ABSTRACT_NAMES,
@@ -69,14 +70,11 @@ class IpcTransport:
         """Connect to the path."""
         _, path = split_endpoint(endpoint)
         sock = open_unix_socket(socket.SOCK_STREAM)
-        try:
+        with closing_on_error(sock):
             _set_buffers(sock, options)
             async with asyncio.timeout(options.connect_timeout or None):
                 await asyncio.get_running_loop().sock_connect(sock, _address(path))
             sock.getpeername()  # fails if the backlog was full, which connect does not report
-        except BaseException:
-            sock.close()
-            raise
         return sock
 
     def prepare(self, sock: socket.socket, options: StreamOptions) -> None:

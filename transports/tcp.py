@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError, ResourceError
+from covey.system.descriptors import closing_on_error
 from covey.system.interfaces import interface_addresses
 from covey.system.sockets import (
     bind_port,
@@ -96,7 +97,7 @@ class TcpTransport:
 
         direct = replace(options, socks_proxy="")
         sock = await self.dial(f"tcp://{options.socks_proxy}", direct)
-        try:
+        with closing_on_error(sock):
             async with asyncio.timeout(options.connect_timeout or None):
                 await connect_through(
                     sock,
@@ -105,9 +106,6 @@ class TcpTransport:
                     username=options.socks_username,
                     password=options.socks_password,
                 )
-        except BaseException:
-            sock.close()
-            raise
         return sock
 
     def prepare(self, sock: socket.socket, options: StreamOptions) -> None:
@@ -150,7 +148,7 @@ async def _connect(
     family: socket.AddressFamily, where: tuple[object, ...], source: TcpAddress | None, options: StreamOptions
 ) -> socket.socket:
     sock = open_socket(family, socket.SOCK_STREAM)
-    try:
+    with closing_on_error(sock):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         _set_common(sock, options)
         _set_tcp(sock, options)
@@ -163,9 +161,6 @@ async def _connect(
         if sock.getsockname() == sock.getpeername():
             # A socket that connects to a free local port can end up connected to itself (simultaneous open).
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
-    except BaseException:
-        sock.close()
-        raise
     return sock
 
 
@@ -261,16 +256,13 @@ def _listen(
     family: socket.AddressFamily, where: tuple[object, ...], options: StreamOptions, *, is_dual: bool
 ) -> socket.socket:
     sock = open_socket(family, socket.SOCK_STREAM)
-    try:
+    with closing_on_error(sock):
         reserve_address(sock)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not is_dual)
         _set_common(sock, options)
         bind_port(sock, where)
         sock.listen(options.backlog)
-    except OSError:
-        sock.close()
-        raise
     return sock
 
 

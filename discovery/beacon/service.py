@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Self
 from msgspec.structs import replace
 
 from covey.errors import InterfaceError, ResourceError
+from covey.system.descriptors import closing_on_error
 from covey.system.interface import Flag, Interface
 from covey.system.interfaces import list_interfaces
 from covey.timers import EarliestTimer
@@ -147,15 +148,12 @@ class BeaconService:
 
     async def __aenter__(self) -> Self:
         self._core.on_replay = self.replayed or self._core.on_replay
-        try:
+        with closing_on_error(self._sockets):
             self._routes = self._plan_or_wait(may_raise=True)
             self._add_listen_routes()
             if self._announcer is not None:
                 self._announcer.census.uses_several_links = len(self.links) > 1
             self._use_routes(self._routes)
-        except BaseException:
-            self._sockets.close()
-            raise
         self._watch_later.set(self._clock() + _WATCH_DELAY)
         if self._announcer is not None:
             self._announcer.attach(self._transmit, lambda: self._change.set(self._sent_at + _CHANGE_DEBOUNCE))

@@ -12,6 +12,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from covey.errors import ProtocolError
+from covey.system.descriptors import closing_on_error
 from covey.transports.lookup import SocketAddress, lookup
 
 from ..announce.retry_schedule import RetrySchedule
@@ -194,14 +195,11 @@ class RelayClient:
         return False
 
     async def _present_ticket(self, sock: socket.socket, notification: Notification) -> None:
-        try:
+        with closing_on_error(sock):
             await asyncio.get_running_loop().sock_sendall(sock, wire.encode(notification.ticket))
             if await read_exactly(sock, 1) != bytes((CallAnswer.JOINED,)):
                 raise ConnectionRefusedError("the call has ended")
             self.own.adopt(sock, notification.target, notification.address)
-        except BaseException:
-            sock.close()
-            raise
 
     # -- calling
 

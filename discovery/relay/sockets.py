@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 from covey.errors import CoveyError
+from covey.system.descriptors import closing_on_error
 from covey.system.sockets import open_socket
 from covey.transports.lookup import SocketAddress
 
@@ -77,13 +78,10 @@ async def connect(place: SocketAddress, first: bytes = b"") -> socket.socket:
     """Return a connected, non-blocking socket on which `first` has been sent. Raises OSError if that fails."""
     family, address = place
     sock = open_socket(family, socket.SOCK_STREAM)
-    try:
+    with closing_on_error(sock):
         await asyncio.get_running_loop().sock_connect(sock, address)
         if first:
             await asyncio.get_running_loop().sock_sendall(sock, first)
-    except BaseException:
-        sock.close()
-        raise
     return sock
 
 

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from covey.discovery.relay.sockets import abandon, connect, first_connected
 from covey.discovery.relay.wire import Target, encode
 from covey.endpoint import parse_tcp
+from covey.system.descriptors import closing_on_error
 from covey.timers import wait_event
 from covey.transports.lookup import lookup
 from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport
@@ -244,11 +245,8 @@ class _PeerTransport(TcpTransport):
             # These options find a dead path within seconds. A user timeout overrides keepalive, so it shrinks, too.
             options = replace(options, **WATCHED_PATH, tcp_maxrt=min(options.tcp_maxrt, WATCHED_MAXRT))
         if sock.family in (socket.AF_INET, socket.AF_INET6):
-            try:
+            with closing_on_error(sock):
                 self.prepare(sock, options)
-            except OSError:
-                sock.close()
-                raise
         return sock
 
     async def _connect(

@@ -12,7 +12,7 @@ from functools import partial
 from covey.discovery.interfaces import InterfaceUnavailable, usable_interfaces
 from covey.errors import InterfaceError, ResourceError
 from covey.forked import close_in_children
-from covey.system.descriptors import ACCEPT_PAUSE, OUT_OF_RESOURCES, accept_socket
+from covey.system.descriptors import ACCEPT_PAUSE, OUT_OF_RESOURCES, accept_socket, closing_on_error
 from covey.system.readers import socket_watcher
 from covey.system.sockets import bind_listener, bind_port, open_socket
 
@@ -214,15 +214,12 @@ def _listen_together(addresses: Sequence[str], port: int, may_reuse: bool) -> li
 
 def _listen_at(address: str, port: int, *, may_reuse: bool = True) -> socket.socket:
     sock = open_socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM)
-    try:
+    with closing_on_error(sock):
         close_in_children(sock)
         if sock.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         bind_listener(sock, (address, port), may_reuse=may_reuse)
         sock.listen(BACKLOG)
-    except OSError:
-        sock.close()
-        raise
     return sock
 
 

@@ -19,6 +19,7 @@ from covey.errors import ResourceError
 from covey.mesh.catalog.catalog import Catalog
 from covey.mesh.catalog.wire import is_loopback
 from covey.messaging.admission import GLOBAL_BURST, Admission, HalfOpen
+from covey.system.descriptors import closing_on_error
 from covey.tools.listening import listening
 from covey.unexpected import contained
 
@@ -158,13 +159,10 @@ class DnsServer:
 
 def _udp_socket(family: int, address: tuple[Any, ...]) -> socket.socket:
     sock = socket.socket(family, socket.SOCK_DGRAM)
-    try:
+    with closing_on_error(sock):
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         sock.bind(address)
-    except OSError:
-        sock.close()
-        raise
     return sock
 
 

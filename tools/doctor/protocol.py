@@ -38,6 +38,7 @@ from covey.errors import ProtocolError, ResourceError
 from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.system import datagrams
 from covey.system.datagrams import forbid_fragments
+from covey.system.descriptors import closing_on_error
 from covey.system.sockets import bind_listener, open_socket
 from covey.transports.udp.sockets import socket_address
 
@@ -107,16 +108,13 @@ def bind_any(kind: socket.SocketKind, port: int = 0, *, may_reuse: bool = True) 
     """
     is_dual_stack = socket.has_dualstack_ipv6()
     bound = open_socket(socket.AF_INET6 if is_dual_stack else socket.AF_INET, kind)
-    try:
+    with closing_on_error(bound):
         if is_dual_stack:
             bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         if kind == socket.SOCK_STREAM:
             bind_listener(bound, ("", port), may_reuse=may_reuse)
         else:
             bound.bind(("", port))
-    except OSError:
-        bound.close()
-        raise
     return bound
 
 

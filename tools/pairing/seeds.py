@@ -14,6 +14,7 @@ from covey.discovery.relay.wire import CallAnswer, Invite, JoinByCode, encode
 from covey.discovery.seeds import seed_endpoint
 from covey.endpoint import parse_tcp
 from covey.errors import CoveyError
+from covey.system.descriptors import closing_on_error
 from covey.system.sockets import keep_alive
 from covey.transports.lookup import lookup
 
@@ -91,13 +92,10 @@ async def _request(seed: str, request: Callable[[bytes], bytes]) -> tuple[socket
                 except OSError as failed:
                     error = failed
                     continue
-                try:
+                with closing_on_error(sock):
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
                     keep_alive(sock, idle=_KEEP_ALIVE, interval=_KEEP_ALIVE)
                     return sock, await send_request(sock, request)
-                except BaseException:
-                    sock.close()
-                    raise
     except (OSError, EOFError, TimeoutError) as failed:
         error = failed
     reason = os.strerror(error.errno).lower() if isinstance(error, OSError) and error.errno else "no answer"

@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from covey.system.datagrams import last_datagram_age, receive
+from covey.system.descriptors import closing_on_error
 from covey.system.interface import Interface
 from covey.timers import EarliestTimer
 from covey.transports.group_link import BaseGroupLink
@@ -90,11 +91,8 @@ class PgmReceiverLink(BaseGroupLink):
         self._report = report
         self._loop = asyncio.get_running_loop()
         self._upstream = UpstreamSockets(endpoint)
-        try:
+        with closing_on_error(self._upstream):
             self._receiver = GroupReceiver(endpoint, options, self._on_readable, on_move=self._move)
-        except BaseException:
-            self._upstream.close()
-            raise
         self._groups = [ip_address(group).packed for group in self._receiver.groups]
         buffer = self._receiver.buffer_size
         self._core = PgmReceiver(

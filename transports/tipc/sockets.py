@@ -18,6 +18,7 @@ from struct import Struct
 from typing import Any
 
 from covey.errors import ResourceError
+from covey.system.descriptors import closing_on_error
 from covey.system.readers import wait_ready
 
 from .address import ADDR_SERVICE, Ephemeral, Scope, ServiceAddress, ServiceRange, SocketAddress, from_tuple
@@ -130,7 +131,7 @@ async def connect(address: ServiceAddress | SocketAddress, kind: int = socket.SO
         OSError: no socket is bound to the service (EHOSTUNREACH), or none listens there (ECONNREFUSED).
     """
     sock = open_socket(kind)
-    try:
+    with closing_on_error(sock):
         error = _start_connecting(sock, address)
         if error == errno.EINPROGRESS:
             await wait_ready(sock, to_write=True)
@@ -138,9 +139,6 @@ async def connect(address: ServiceAddress | SocketAddress, kind: int = socket.SO
         if error:
             raise OSError(error, os.strerror(error), str(address))
         return sock
-    except BaseException:
-        sock.close()
-        raise
 
 
 def _start_connecting(sock: socket.socket, address: ServiceAddress | SocketAddress) -> int:

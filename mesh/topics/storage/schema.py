@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from covey.errors import ResourceError
+from covey.system.descriptors import closing_on_error
 
 _log = logging.getLogger(__name__)
 _APPLICATION = 0x636F7679
@@ -64,11 +65,8 @@ def open_database(path: str) -> sqlite3.Connection:
             keep_private(path + suffix)
     with translating_errors(path):
         database = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=1)
-        try:
+        with closing_on_error(database):
             _prepare(database, path)
-        except BaseException:
-            database.close()
-            raise
     return database
 
 

@@ -10,6 +10,7 @@ import time
 from contextlib import closing
 
 from covey.errors import ResourceError
+from covey.system.descriptors import closing_on_error
 
 from .messages import Batch
 from .retained import TOMBSTONE_LIFETIME, RetainedMessages
@@ -65,11 +66,8 @@ class RetainedFile:
             raise ResourceError.of(self._path, error) from error
         try:
             database = sqlite3.connect(self._path, isolation_level=None, check_same_thread=False, timeout=1)
-            try:
+            with closing_on_error(database):
                 return self._prepare(database)
-            except BaseException:
-                database.close()
-                raise
         except sqlite3.Error as error:
             is_busy = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_BUSY
             raise ResourceError(self._path, "another broker uses it" if is_busy else str(error)) from error

@@ -13,9 +13,9 @@ import logging
 import selectors
 import socket
 import sys
-from collections.abc import Callable
-from contextlib import suppress
-from typing import Any, Final, TypeVar
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Final, Protocol, TypeVar
 
 from .limits import FILE_LIMIT_REMEDY, file_limit, raise_file_limit
 
@@ -35,6 +35,20 @@ _HIGH_WATER: Final = 0.75
 
 _log = logging.getLogger(__name__)
 _reported: set[int] = set()
+
+
+class _Closable(Protocol):
+    def close(self) -> object: ...
+
+
+@contextmanager
+def closing_on_error(resource: _Closable) -> Iterator[None]:
+    """Close a resource if its setup fails or is cancelled."""
+    try:
+        yield
+    except BaseException:
+        resource.close()
+        raise
 
 
 def create_socket(family: int, kind: int, protocol: int = 0) -> socket.socket:

@@ -23,6 +23,7 @@ from struct import Struct
 
 from covey.errors import ProtocolError
 
+from .descriptors import closing_on_error
 from .sockets import open_socket
 
 HEADER = Struct("=IHHII")
@@ -89,11 +90,8 @@ def is_change_notification(data: bytes) -> bool:
 def subscribe() -> socket.socket:
     """Return a socket that receives notifications. Raises OSError if the system does not support or permit it."""
     kernel = _open()
-    try:
+    with closing_on_error(kernel):
         kernel.bind((0, _GROUPS))
-    except OSError:
-        kernel.close()
-        raise
     return kernel
 
 

@@ -16,6 +16,8 @@ from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
+from covey.system.descriptors import closing_on_error
+
 from ..packets import varint
 from ..requests import NODE_PROPERTY
 from .address import BrokerAddress
@@ -66,11 +68,8 @@ class _TlsSocket(ssl.SSLSocket):
     """Closes itself after a failed handshake, which paho fails to do."""
 
     def do_handshake(self, block: bool = False) -> None:  # noqa: FBT001, FBT002
-        try:
+        with closing_on_error(self):
             super().do_handshake(block)
-        except OSError:
-            self.close()
-            raise
 
 
 class _Paho(paho.Client):
