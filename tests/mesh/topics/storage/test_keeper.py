@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from covey.errors import ResourceError
+from covey.errors import OptionError, ResourceError
 from covey.mesh.topics.storage.keeper import Keeper
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
 from covey.mesh.topics.subscribing.source import TopicSource
@@ -286,6 +286,39 @@ async def test_a_keeper_that_could_not_store_messages_says_how_many(
     with pytest.raises(ResourceError, match=r"a\.db: 5 messages could not be stored: the disk is full"):
         await keep()
     assert keeper.missed == 5
+
+
+async def test_a_keeper_reports_its_loss_if_it_is_cancelled_while_the_file_closes(
+    enter, tmp_path, disk, monkeypatch
+):
+    node, loop, close = await enter("one"), asyncio.get_running_loop(), MessageStore.close
+
+    def cancel_and_close(store):
+        loop.call_soon_threadsafe(task.cancel)
+        close(store)
+
+    async def keep():
+        async with node.keeper("", tmp_path / "a.db"):
+            disk.error = ResourceError("a.db", "the disk is full")
+            await node.publish("t", 0)
+
+    monkeypatch.setattr(MessageStore, "close", cancel_and_close)
+    task = asyncio.create_task(keep())
+    with pytest.raises(ResourceError, match="1 message could not be stored"):
+        await task
+
+
+async def test_a_keeper_that_cannot_subscribe_releases_its_file_and_subscriptions(
+    enter, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("covey.mesh.topics.subscribing.reader.MAX_SUBSCRIPTIONS", 2)
+    node = await enter("one")
+    refused = node.keeper(["a", "b", "c"], tmp_path / "a.db")
+    with pytest.raises(OptionError, match="at most 2 subscriptions"):
+        await refused.__aenter__()
+    async with node.keeper(["a", "b"], tmp_path / "a.db") as keeper:
+        await node.publish("a", 0)
+    assert keeper.stored == 1
 
 
 async def test_another_error_is_not_hidden_by_messages_that_could_not_be_stored(
