@@ -279,7 +279,8 @@ class AuthorityTrust(KeyTrust):
     def _add_secret(self, secret: EpochSecret | None) -> None:
         """Accept announcements sealed with a new secret now, and switch our own to it after a delay."""
         if secret is not None:
-            self._epochs.learn(secret)
+            if self._epochs.learn(secret):
+                self.on_new_key()
             self._has_new_secret.set()
 
     # -- changes
@@ -404,7 +405,6 @@ class AuthorityTrust(KeyTrust):
         while True:
             await self._has_new_secret.wait()
             self._has_new_secret.clear()
-            self.on_new_key()
             # A list signed with a retired key may have had a higher number.
             newest = min(self._epochs.newest, self.list_number)
             await asyncio.sleep(self._timings.new_secret)

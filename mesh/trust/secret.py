@@ -138,6 +138,8 @@ class SecretTrust(MeshTrust, Trust):
             return
         if self._used[0] != former[0]:
             self.rekeyed.set()
+        if any(secret not in former for secret in self._used):
+            self.on_new_key()
         self._remember(*self._used)
 
     def _remember(self, *secrets: Secret) -> None:

@@ -1,13 +1,14 @@
 """The secret of a running mesh is replaced."""
 
 import asyncio
+import os
 import time
 
 import pytest
 
 from covey.security.secret import Secret, Successor
 from tests.simulation import simulated
-from tests.simulation.explorer.security import MESH, Certificates
+from tests.simulation.explorer.security import MESH, Certificates, SharedSecret
 from tests.simulation.meshes import Mesh
 
 pytestmark = pytest.mark.integration
@@ -50,4 +51,22 @@ async def test_a_member_that_missed_a_revocation_reads_the_records_that_came_bef
     await mesh.add(**security.credentials("informed"))  # Its record is sealed with the list's secret.
     await asyncio.sleep(10)
     await mesh.add(**security.credentials("late"))
+    await mesh.heals()
+
+
+@simulated
+async def test_a_member_that_missed_a_rotation_reads_the_records_that_came_before_its_new_file(
+    world, tmp_path
+):
+    mesh, security = Mesh(world, "nat"), SharedSecret(tmp_path)
+    for name in ("seed0", "informed", "late"):
+        security.enroll(name, restricted=False)
+    security.rotate(["seed0", "informed"], 20)
+    await mesh.start_seed(mesh.seed_hosts[0], **security.credentials("seed0"))
+    await mesh.add(**security.credentials("informed"))
+    await asyncio.sleep(60)
+    await mesh.add(**security.credentials("late"))
+    await asyncio.sleep(5)
+    (tmp_path / "late.secret").write_bytes((tmp_path / "informed.secret").read_bytes())
+    os.utime(tmp_path / "late.secret", ns=(time.time_ns(),) * 2)  # The real clock may not have ticked.
     await mesh.heals()
