@@ -1,6 +1,7 @@
 """Connections to a publisher break at every step of a catch-up, and no gap goes uncounted."""
 
 import asyncio
+import gc
 from copy import copy
 from itertools import pairwise
 
@@ -337,3 +338,37 @@ async def test_a_kept_value_that_is_replaced_during_one_replay_is_in_the_next(wo
         await pair.publisher.run(keep(2, 0))
         await pair.check()
     assert [states(stream) for stream in streams] == [[0, 1, 2]] * 2
+
+
+@simulated
+async def test_subscriptions_that_wait_for_their_replay_share_one_copy_of_the_buffer(world):
+    pair, received = await Pair.start(world, size=150, interval=1000), []
+    stream, topics = pair.subscribe(), [f"k/{number}/state" for number in range(30)]
+
+    async def keep(value):
+        for topic in topics:
+            await pair.publisher.node.publish(topic, value, keep=True)
+
+    async def fill_buffer():
+        for _ in range(110):
+            await pair.publish(100)
+            await asyncio.sleep(0.001)
+
+    def long_lists():
+        return sum(type(one) is list and len(one) > 5000 for one in gc.get_objects())
+
+    await asyncio.sleep(1)
+    for topic in topics:
+        subscription = pair.subscriber.call(pair.subscriber.node.subscribe, topic)
+        await pair.subscriber.enter(pair.subscriber.call(subscription.on_message, received.append))
+    await pair.publisher.run(keep(0))
+    await asyncio.sleep(10)
+    pair.subscriber.host.unplug()
+    await asyncio.sleep(20)
+    await pair.publisher.run(keep(1))
+    await pair.publisher.run(fill_buffer())
+    before, pair.subscriber.host.interface.bandwidth = long_lists(), 1e6
+    pair.subscriber.host.plug()
+    await until(lambda: len(stream) > 500, interval=0.1)
+    assert long_lists() - before < 10
+    await until(lambda: sum(message.value for message in received) == len(topics), interval=1)
