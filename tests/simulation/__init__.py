@@ -20,7 +20,7 @@ fails if a task raises an exception that nobody retrieves. Sleeping costs no rea
 - `Process` runs coroutines, and can be killed, stopped or kept busy.
 
 `time.sleep` in a process blocks only that process, from the end of the current callback. Threads run to their end at
-once, so they must not wait for each other. There is no IPv6, mDNS or TIPC, and `covey.blocking` does not run here.
+once, so they must not wait for each other. There is no IPv6, mDNS, etcd, TIPC or `covey.blocking`.
 """
 
 from .world.hosts import Host, Interface

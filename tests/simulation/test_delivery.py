@@ -3,6 +3,7 @@
 import asyncio
 import gc
 from copy import copy
+from functools import partial
 from itertools import pairwise
 
 import pytest
@@ -372,3 +373,23 @@ async def test_subscriptions_that_wait_for_their_replay_share_one_copy_of_the_bu
     await until(lambda: len(stream) > 500, interval=0.1)
     assert long_lists() - before < 10
     await until(lambda: sum(message.value for message in received) == len(topics), interval=1)
+
+
+@pytest.mark.parametrize("remedy", [None, "wait", "latest"])
+@simulated
+async def test_a_full_queue_loses_a_kept_value_and_counts_it(world, remedy):
+    with limits(world, tight=True):
+        pair, received = await Pair.start(world, size=50_000, interval=0.01), []
+        publisher, subscriber = pair.publisher, pair.subscriber
+        pair.subscribe()
+        states = subscriber.call(partial(subscriber.node.subscribe, "state", latest=remedy == "latest"))
+        await subscriber.enter(subscriber.call(states.on_message, received.append))
+        await asyncio.sleep(1)
+        subscriber.stop()
+        await until(lambda: publisher.node.statistics().publish_dropped, interval=0.1)
+        publisher.run(publisher.node.publish("state", 1, keep=True, wait=remedy == "wait"))
+        await asyncio.sleep(0.1)
+        subscriber.resume()
+        await pair.check()
+        assert (len(received), states.missed) == ((1, 0) if remedy else (0, 1))
+        assert [message.value for message in await subscriber.run(subscriber.node.get("state"))] == [1]
