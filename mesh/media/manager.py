@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
-import sys
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -16,6 +14,7 @@ from uuid import UUID
 from covey.discovery.beacon.service import BeaconService
 from covey.discovery.medium import Announcement, SightingSink
 from covey.errors import InterfaceError, ResourceError
+from covey.system.sockets import knows_tipc
 from covey.unexpected import contained, stop_task
 
 from .. import preload
@@ -31,7 +30,6 @@ if TYPE_CHECKING:
     from .gossip import PeerExchange
 
 _log = logging.getLogger(__name__)
-_PROTOCOLS = "/proc/net/protocols"
 _MDNS_DELAY = 5.0
 """Seconds after startup before mDNS is imported and started; the other backends go first."""
 _MDNS_ROUND = 1.4
@@ -261,21 +259,6 @@ class DelayedMdns:
 
     def _max_jitter(self) -> float:
         return min(_JITTER * self._context.peer_count() ** 2, _MAX_JITTER)
-
-
-def knows_tipc() -> bool:
-    """Whether the kernel's TIPC module is loaded. Does not load it, and never waits for a disk."""
-    if sys.platform != "linux":
-        return False
-    try:
-        descriptor = os.open(_PROTOCOLS, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-        try:
-            content = b"".join(iter(lambda: os.read(descriptor, 1 << 16), b""))
-        finally:
-            os.close(descriptor)
-    except OSError:
-        return False
-    return content.startswith(b"TIPC ") or b"\nTIPC " in content
 
 
 def _beacons(

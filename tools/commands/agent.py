@@ -337,7 +337,7 @@ def tipc_status() -> tuple[dict[str, object], str]:
 
     This blocks briefly: call it before the event loop runs.
     """
-    from covey.mesh.media.manager import knows_tipc
+    from covey.system.sockets import knows_tipc
     from covey.transports.tipc.sockets import ABSENT_MESSAGE, module_installed
 
     if not knows_tipc():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import socket
 import struct
 import sys
@@ -35,6 +36,7 @@ acknowledgement.
 _RETRANSMITS_AT: Final = 2
 """The offset of the number of consecutive retransmission timeouts in `tcp_info`."""
 _FIRST_UNPRIVILEGED_PORT: Final = 1024
+_PROTOCOLS: Final = "/proc/net/protocols"
 _ACK_TIMEOUT: Final = 1.0
 _MAX_JOINED_BYTES: Final = 256 * 1024
 
@@ -42,6 +44,21 @@ COUNTS_UNACKNOWLEDGED: Final = sys.platform != "win32"
 """Whether `unacknowledged` returns the real number."""
 CONNECTS_UNNOTICED: Final = sys.platform == "linux"
 """Whether `connect_unnoticed` has an effect."""
+
+
+def knows_tipc() -> bool:
+    """Whether the kernel's TIPC module is loaded. Does not load it, and never waits for a disk."""
+    if sys.platform != "linux":
+        return False
+    try:
+        descriptor = os.open(_PROTOCOLS, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        try:
+            content = b"".join(iter(lambda: os.read(descriptor, 1 << 16), b""))
+        finally:
+            os.close(descriptor)
+    except OSError:
+        return False
+    return content.startswith(b"TIPC ") or b"\nTIPC " in content
 
 
 def open_socket(family: int, kind: int, protocol: int = 0) -> socket.socket:

@@ -14,9 +14,10 @@ from covey.errors import ResourceError, UsageError
 from covey.mesh import Node
 from covey.mesh.config import Discover, checked_discovery
 from covey.mesh.media import manager as sources
-from covey.mesh.media.manager import DelayedMdns, configured_media, knows_tipc
+from covey.mesh.media.manager import DelayedMdns, configured_media
 from covey.mesh.medium import DiscoveryContext, ListeningMedium
 from covey.security.secret import Secret
+from covey.system.sockets import knows_tipc
 from covey.transports.tipc import availability
 from covey.transports.tipc.availability import Availability
 from tests.lan.host import environment
@@ -27,9 +28,9 @@ def test_a_kernel_that_has_not_loaded_tipc_is_not_asked(
 ) -> None:
     protocols = tmp_path / "protocols"
     protocols.write_text("protocol  size sockets\nTCP       2000  5\n")
-    monkeypatch.setattr(sources, "_PROTOCOLS", str(protocols))
+    monkeypatch.setattr("covey.system.sockets._PROTOCOLS", str(protocols))
     assert not knows_tipc()
-    monkeypatch.setattr(sources, "_PROTOCOLS", str(tmp_path / "missing"))
+    monkeypatch.setattr("covey.system.sockets._PROTOCOLS", str(tmp_path / "missing"))
     assert not knows_tipc()
 
 
