@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from covey.errors import OptionError, ResourceError
+from covey.errors import OptionError, ResourceError, StateError
 from covey.mesh.topics.storage.keeper import Keeper
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
 from covey.mesh.topics.subscribing.source import TopicSource
@@ -315,6 +315,8 @@ async def test_a_keeper_that_cannot_subscribe_releases_its_file_and_subscription
     node = await enter("one")
     refused = node.keeper(["a", "b", "c"], tmp_path / "a.db")
     with pytest.raises(OptionError, match="at most 2 subscriptions"):
+        await refused.__aenter__()
+    with pytest.raises(StateError, match="has ended"):
         await refused.__aenter__()
     async with node.keeper(["a", "b"], tmp_path / "a.db") as keeper:
         await node.publish("a", 0)
