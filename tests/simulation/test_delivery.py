@@ -3,7 +3,6 @@
 import asyncio
 import gc
 from copy import copy
-from functools import partial
 from itertools import pairwise
 
 import pytest
@@ -375,21 +374,44 @@ async def test_subscriptions_that_wait_for_their_replay_share_one_copy_of_the_bu
     await until(lambda: sum(message.value for message in received) == len(topics), interval=1)
 
 
-@pytest.mark.parametrize("remedy", [None, "wait", "latest"])
+@pytest.mark.parametrize("multicast", [False, True])
+@pytest.mark.parametrize(("size", "count", "fitting"), [(8, 3, 3), (8, 1010, 1000), (30_000, 6, 4)])
 @simulated
-async def test_a_full_queue_loses_a_kept_value_and_counts_it(world, remedy):
-    with limits(world, tight=True):
-        pair, received = await Pair.start(world, size=50_000, interval=0.01), []
-        publisher, subscriber = pair.publisher, pair.subscriber
-        pair.subscribe()
-        states = subscriber.call(partial(subscriber.node.subscribe, "state", latest=remedy == "latest"))
-        await subscriber.enter(subscriber.call(states.on_message, received.append))
+async def test_a_queue_that_a_burst_has_filled_has_a_limited_reserve_for_kept_values(
+    world, monkeypatch, multicast, size, count, fitting
+):
+    monkeypatch.setattr("covey.mesh.topics.publishing.reserve._MAX_BYTES", 100_000)
+    monkeypatch.setattr("covey.mesh.topics.publishing.feed._MAX_BYTES", 100_000)
+    lan, streams = world.link(), [[], [], []]
+
+    async def read(node, states):
+        async with node.subscribe() as messages:
+            async for message in messages:
+                if message.topic == "state":
+                    states.append((message.value[0], message.missed))
+
+    async def publish(node):
+        for _ in range(100):
+            await node.publish("t", bytes(20_000))
+            await asyncio.sleep(0.01)
+        assert node.statistics().multicast_subscribers == len(streams) * multicast
+        dropped = node.statistics().publish_dropped
+        while node.statistics().publish_dropped < dropped + 100:
+            await node.publish("t", bytes(20_000))
+        for number in range(count):
+            await node.publish("state", [number, bytes(size)], keep=True)
+        await asyncio.sleep(5)
+        await node.publish("state", [count], keep=True)
         await asyncio.sleep(1)
-        subscriber.stop()
-        await until(lambda: publisher.node.statistics().publish_dropped, interval=0.1)
-        publisher.run(publisher.node.publish("state", 1, keep=True, wait=remedy == "wait"))
-        await asyncio.sleep(0.1)
-        subscriber.resume()
-        await pair.check()
-        assert (len(received), states.missed) == ((1, 0) if remedy else (0, 1))
-        assert [message.value for message in await subscriber.run(subscriber.node.get("state"))] == [1]
+
+    with limits(world, tight=True):
+        publisher = await world.host("publisher", lan).start_node(multicast=multicast)
+        publisher.host.interface.bandwidth = 1e8
+        for number, states in enumerate(streams):
+            subscriber = await world.host(f"subscriber{number}", lan).start_node()
+            subscriber.run(read(subscriber.node, states))
+        await asyncio.sleep(4)
+        for _ in range(2):  # The second burst needs a refilled reserve.
+            await publisher.run(publish(publisher.node))
+    expected = [*((number, 0) for number in range(fitting)), (count, count - fitting)]
+    assert streams == [expected * 2] * len(streams)

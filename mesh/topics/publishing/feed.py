@@ -21,6 +21,7 @@ from ..multicast.sender import FeedSender
 from ..multicast.wire import MIN_DATAGRAM_SIZE, Report
 from .conflation import FeedConflator
 from .lag import SMALL_BACKLOG, LagMeter, RateMeter, backlog_of, delivered_by
+from .reserve import Reserve
 from .slot import CONGESTED_BYTES, FeedSlot, can_move
 from .subscriber import TopicSubscriber
 
@@ -116,6 +117,7 @@ class MulticastFeed:
             raise ResourceError(link.name, "its MTU is too small")
         self.sender = FeedSender(feed_id, size, sealer)
         self.slots: dict[Member, FeedSlot] = {}
+        self.reserve = Reserve()
         self.conflator = FeedConflator(self)
         """Holds back messages on topics for which all members want only the newest."""
         self._loop = asyncio.get_running_loop()

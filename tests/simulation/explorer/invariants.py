@@ -342,11 +342,6 @@ class Invariants:
             if len(found) != 1:
                 self._fail("views", f"{run.name} finds {len(found)} offers of {other.name}")
 
-    def _was_too_slow(self, run, publisher, topic):
-        """Return whether a full queue dropped the due value: "a subscriber that falls far behind loses messages"."""
-        sent_at = publisher.published[topic][self._due[publisher, topic]][0] - 1e-6  # `publish` takes time.
-        return sent_at <= publisher.overflowed_at.get((topic, run.uuid.bytes), -inf) <= self._checked_at - 5
-
     def _check_delivery(self, run, stream):
         for (publisher, topic), number in self._due.items():
             if publisher is run or not stream.matches(topic):
@@ -354,8 +349,6 @@ class Invariants:
             last, sent_at = stream.last.get((publisher, topic), -1), publisher.published[topic][number][0]
             # An earlier message may have been lost, with no later one on its topic to report that.
             is_due = topic.startswith("k/") or sent_at > self._checked_at - 5
-            if self._was_too_slow(run, publisher, topic) and stream.has_counted(publisher, topic, number):
-                is_due = False
             if last < number and is_due and self.may_receive(run, publisher, topic, sent_at):
                 what = f"{topic} of {publisher.name} up to {last}, not {number}"
                 self._fail("delivery", f"{stream} has {what}")
@@ -374,8 +367,6 @@ class Invariants:
         runs = self._scenario.runs
         found = {one.topic: (runs[one.publisher.name].started_at, number_of(one)) for one in messages}
         for (publisher, topic), number in self._due.items():
-            if any(run.is_keeper and self._was_too_slow(run, publisher, topic) for run in runs.values()):
-                continue
             if topic.endswith("/state") and found.get(topic, ()) < (publisher.started_at, number):
                 self._fail("keepers", f"{reader.name} does not get the latest value of {topic}")
 

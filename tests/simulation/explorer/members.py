@@ -51,7 +51,6 @@ class Run:
         died_at: when its last words became due, because it was killed or its program failed.
         has_vanished: whether its machine has failed with it.
         published: by topic, the time and size of each message; the index is the message's number.
-        overflowed_at: by topic and subscriber's UUID, when it last dropped a message because that one's queue was full.
         present: the names of the peers that have entered and not exited.
         exits: by name, when each peer last exited.
         whispers: by sender, the number of the last whisper, and when it arrived.
@@ -69,7 +68,7 @@ class Run:
         self.started_at, self.left_at = self.scenario.now, inf
         self.killed_at, self.has_vanished = inf, False
         self.died_at, self.is_keeper = inf, False
-        self.published, self.overflowed_at = defaultdict(list), {}
+        self.published = defaultdict(list)
         self.present, self.exits = set(), {}
         self.whispers, self.whispered_at = {}, {}
         self.streams, self.pending = [], {}
@@ -89,18 +88,9 @@ class Run:
 
     async def publish(self, topic, size, **options):
         """Publish the next numbered message of a topic."""
-        self._watch_overflows()
         log = self.published[topic]
         await self.node.publish(topic, payload(len(log), size), **options)
         log.append((self.scenario.now, size))
-
-    def _watch_overflows(self):
-        def note(topic, pipe, count):
-            self.overflowed_at[topic.name, publisher.table.subscribers[pipe].node] = self.scenario.now
-            type(publisher)._count_dropped(publisher, topic, pipe, count)
-
-        publisher = self.node._running.topics.publisher
-        publisher._count_dropped = note
 
     async def leave(self, *, fails=False):
         """End the program in order, or with an exception, and wait for that."""

@@ -44,11 +44,6 @@ class Stream:
     def matches(self, topic):
         return self.subscription.matcher.matches(topic.encode())
 
-    def has_counted(self, publisher, topic, number):
-        """Return whether all messages that it lacks, up to this one, are counted as lost and still to be reported."""
-        counted = self.subscription.missed + self.subscription.dropped - self._total_reported
-        return counted >= number - self.last.get((publisher, topic), number - 1)
-
     def _note_loss(self, count, topic="", publisher=None):
         """Skip one gap per topic: "If the publisher has exited, the next of its messages on any topic reports them."""
         # `node.peers()` would not show the exit of a publisher that has entered again at once.
