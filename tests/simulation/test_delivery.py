@@ -415,3 +415,49 @@ async def test_a_queue_that_a_burst_has_filled_has_a_limited_reserve_for_kept_va
             await publisher.run(publish(publisher.node))
     expected = [*((number, 0) for number in range(fitting)), (count, count - fitting)]
     assert streams == [expected * 2] * len(streams)
+
+
+@simulated
+async def test_the_reserve_is_refilled_during_a_flood_that_follows_a_catch_up(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.topics.publishing.reserve._MAX_MESSAGES", 20)
+    with limits(world, tight=True):
+        pair = await Pair.start(world, size=20_000, interval=0.01)
+        pair.subscriber.host.interface.bandwidth = 1e6
+        stream = pair.subscribe()
+        await asyncio.sleep(3)
+        for number in range(100):
+            await pair.publisher.run(pair.publisher.node.publish("t/state", [number], keep=True))
+            await asyncio.sleep(0.1)
+        assert await pair.check()
+    assert [message.value[0] for message in stream if message.topic == "t/state"] == [*range(100)]
+
+
+@pytest.mark.parametrize("multicast", [False, True])
+@pytest.mark.parametrize("words", ["offline", "x" * 65_000], ids=["short", "long"])
+@simulated
+async def test_last_words_arrive_although_a_burst_before_them_is_discarded(world, multicast, words):
+    lan, streams = world.link(), {}
+    publisher = await world.host("publisher", lan).start_node(multicast=multicast)
+    publisher.host.interface.bandwidth = 1e7
+    for name in "ab":
+        subscriber = await world.host(name, lan).start_node()
+        streams[subscription := subscriber.call(subscriber.node.subscribe)] = received = []
+        await subscriber.enter(subscriber.call(subscription.on_message, received.append))
+
+    async def publish(node):
+        await node.last_words("status", words, always=True)
+        for number in range(1000):
+            await node.publish("t", bytes(20_000))
+            if number < 100:
+                await asyncio.sleep(0.01)
+        await node.publish("status", "busy")
+        assert node.statistics().multicast_subscribers == len(streams) * multicast
+
+    await asyncio.sleep(4)
+    await publisher.run(publish(publisher.node))
+    await publisher.exit()
+    await asyncio.sleep(20)
+    for subscription, received in streams.items():
+        assert [(one.value, one.missed) for one in received if one.topic == "status"] == [(words, 1)]
+        assert len(received) + subscription.missed == 1002
+    assert publisher.node.statistics().publish_dropped == sum(one.missed for one in streams)

@@ -177,10 +177,11 @@ def as_skipped(frame: Message) -> Message:
     return SKIPPED_HEAD.pack(Kind.SKIPPED, 0, count) + topic
 
 
-def rest_as_missed(rest: Message) -> tuple[Message, int]:
-    """Replace the messages in a REST frame with loss reports. Return the new frame and the number of messages."""
+def rest_as_missed(rest: Message, spare: Callable[[Message], bool] = lambda _: False) -> tuple[Message, int]:
+    """Replace the messages in a REST frame with loss reports, unless spared. Return the new frame and their number."""
     first, frames = decode_rest(rest)
-    return encode_rest(first, [*map(as_missed, frames)]), sum(published_in(frame)[1] for frame in frames)
+    replaced = [frame if spare(frame) else as_missed(frame) for frame in frames]
+    return encode_rest(first, replaced), sum(map(messages_in, frames)) - sum(map(messages_in, replaced))
 
 
 def messages_in(frame: Message) -> int:

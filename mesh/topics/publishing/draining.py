@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import partial
 
 from covey.messaging.pipe import Pipe
 from covey.messaging.socket import Socket
@@ -201,6 +202,7 @@ def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber, last_words: Mappi
     """Replace the queued messages, except for last words, with MISSED frames, and return their number."""
     from ..multicast.wire import rest_as_missed
 
+    pending = dict(last_words)
     frames = [*pipe.outbox, *subscriber.backlog.take_all()]
     pipe.reset()
     lost, lost_from_feed = Counter[bytes](), 0
@@ -211,7 +213,7 @@ def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber, last_words: Mappi
             topic, count = published_in(head[WITH_NUMBER.size :])
             replays.setdefault(head[: WITH_NUMBER.size], Counter())[topic] += count
         elif head and head[0] == Kind.REST:
-            replacement, count = rest_as_missed(frame)
+            replacement, count = rest_as_missed(frame, partial(_take_last_words, pending))
             pipe.write(replacement)
             lost_from_feed += count
         elif head and head[0] == Kind.BUNDLE:
@@ -222,13 +224,25 @@ def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber, last_words: Mappi
         elif head[0] not in _DISCARDABLE:
             pipe.write(frame)
     lost += _union(replays.values())
-    spared = [topic for topic in last_words if lost[topic]]
+    spared = [topic for topic in pending if lost[topic]]
     lost -= Counter(spared)
     for topic, count in lost.items():
         subscriber.report_loss(topic, count)
     for topic in spared:
         subscriber.send_message(last_words[topic])
     return lost.total() + lost_from_feed
+
+
+def _take_last_words(pending: dict[bytes, Message], frame: Message) -> bool:
+    """Return whether a frame is one of these last words, and remove it, so that it is not sent twice."""
+    topic = published_in(frame)[0]
+    if is_last := topic in pending and _joined(frame) == _joined(pending[topic]):
+        del pending[topic]
+    return is_last
+
+
+def _joined(frame: Message) -> bytes:
+    return frame if isinstance(frame, bytes) else b"".join(frame)
 
 
 def _union(counters: Iterable[Counter[bytes]]) -> Counter[bytes]:
