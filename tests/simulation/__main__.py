@@ -138,7 +138,10 @@ def _interrupt(*_):
 
 def seed_list(text):
     ranges = (part.partition("-") for part in text.split(","))
-    seeds = [range(int(first), int(last if dash else first) + 1) for first, dash, last in ranges]
+    try:
+        seeds = [range(int(first), int(last if dash else first) + 1) for first, dash, last in ranges]
+    except ValueError:
+        raise argparse.ArgumentTypeError("expected numbers and ranges, such as 7,12,40-50") from None
     if not all(seeds):  # Running nothing would look like success.
         raise argparse.ArgumentTypeError("a range must not end before it begins")
     return [seed for part in seeds for seed in part]

@@ -7,11 +7,19 @@ import socket
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
 from covey.system import sockets
-from covey.system.sockets import is_unacknowledged, keep_alive, open_socket, set_option, unacknowledged
+from covey.system.sockets import (
+    is_unacknowledged,
+    keep_alive,
+    knows_tipc,
+    open_socket,
+    set_option,
+    unacknowledged,
+)
 
 
 @pytest.fixture
@@ -79,3 +87,14 @@ def test_unsent_bytes_are_limited_although_python_lacks_the_constant(
     monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
     sockets.limit_unsent(tcp_pair[0], 4096)
     assert tcp_pair[0].getsockopt(socket.IPPROTO_TCP, 25) == 4096
+
+
+def test_a_kernel_that_has_not_loaded_tipc_is_not_asked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    protocols = tmp_path / "protocols"
+    protocols.write_text("protocol  size sockets\nTCP       2000  5\n")
+    monkeypatch.setattr("covey.system.sockets._PROTOCOLS", str(protocols))
+    assert not knows_tipc()
+    monkeypatch.setattr("covey.system.sockets._PROTOCOLS", str(tmp_path / "missing"))
+    assert not knows_tipc()

@@ -22,7 +22,7 @@ from ..host import TopicHost
 from ..multicast.grouping import group
 from ..multicast.member import Failure
 from ..multicast.pace import MAX_TIMER_DELAY, PAUSE, Flow
-from ..properties import KEEP, WAITED
+from ..properties import WAITED
 from .eligibility import Eligibility
 from .feed import MulticastFeed
 from .lag import FeedSpeed, delivered_by
@@ -164,14 +164,12 @@ class Feeds:
                 feed.write_newest(
                     topic.encoded, topic.newest_in(frames[-1]), len(frames) * messages - 1, at_once=at_once
                 )
-            elif flags < WAITED and feed.is_full:
-                # A message must not overtake the report of the gap before it.
-                may_use_reserve = flags & KEEP and all(topic not in one.subscriber.lost for one in members)
-                if not (may_use_reserve and feed.reserve.take(len(frames) * messages, size)):
-                    self._miss(topic, members, len(frames) * messages)
-                    continue
-                feed.write(frames, messages, at_once=at_once)
             else:
+                if flags < WAITED and feed.is_full:
+                    may_use_reserve = all(one.subscriber.may_use_reserve(topic, flags) for one in members)
+                    if not (may_use_reserve and feed.reserve.take(len(frames) * messages, size)):
+                        self._miss(topic, members, len(frames) * messages)
+                        continue
                 feed.write(frames, messages, at_once=at_once)
             receivers += len(members)
         for slot in route.fenced:

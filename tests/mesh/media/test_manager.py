@@ -2,7 +2,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from pathlib import Path
 from types import SimpleNamespace
 from uuid import uuid4
 
@@ -17,21 +16,9 @@ from covey.mesh.media import manager as sources
 from covey.mesh.media.manager import DelayedMdns, configured_media
 from covey.mesh.medium import DiscoveryContext, ListeningMedium
 from covey.security.secret import Secret
-from covey.system.sockets import knows_tipc
 from covey.transports.tipc import availability
 from covey.transports.tipc.availability import Availability
 from tests.lan.host import environment
-
-
-def test_a_kernel_that_has_not_loaded_tipc_is_not_asked(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    protocols = tmp_path / "protocols"
-    protocols.write_text("protocol  size sockets\nTCP       2000  5\n")
-    monkeypatch.setattr("covey.system.sockets._PROTOCOLS", str(protocols))
-    assert not knows_tipc()
-    monkeypatch.setattr("covey.system.sockets._PROTOCOLS", str(tmp_path / "missing"))
-    assert not knows_tipc()
 
 
 @pytest.mark.parametrize("is_member", [False, True])
