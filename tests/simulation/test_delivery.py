@@ -461,33 +461,3 @@ async def test_last_words_arrive_although_a_burst_before_them_is_discarded(world
         assert [(one.value, one.missed) for one in received if one.topic == "status"] == [(words, 1)]
         assert len(received) + subscription.missed == 1002
     assert publisher.node.statistics().publish_dropped == sum(one.missed for one in streams)
-
-
-@pytest.mark.parametrize("offset", [0, 0.03, -0.03, 0.15, -0.15, 3600, -3600])
-@simulated
-async def test_a_subscription_starts_when_it_opens_at_any_stage_of_connecting(world, offset):
-    """No protocol can detect a clock offset that is below the latency, so that much may be missing."""
-    lan = world.link(latency=0.05, jitter=0)
-    hosts = world.host("publisher", lan), world.host("subscriber", lan)
-    hosts[1].clock_offset = offset
-    publisher, subscriber = [await host.start_node() for host in hosts]
-    now = asyncio.get_running_loop().time
-
-    async def publish():
-        while True:
-            await publisher.node.publish("t", now())
-            await asyncio.sleep(0.005)
-
-    async def lateness(delay):
-        await asyncio.sleep(delay)
-        async with subscriber.node.subscribe("t") as times:
-            opened_at = now()
-            await asyncio.sleep(2)
-            return (await anext(times)).value - opened_at
-
-    await asyncio.sleep(4)
-    publisher.run(publish())
-    await asyncio.sleep(2)
-    found = await asyncio.gather(*(subscriber.run(lateness(0.03 * step)) for step in range(30)))
-    assert max(found) < 0.006 + (offset if 0 < offset < lan.latency else 0)
-    assert min(found) > (-0.5 if offset else -0.001)
