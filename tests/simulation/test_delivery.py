@@ -433,9 +433,17 @@ async def test_the_reserve_is_refilled_during_a_flood_that_follows_a_catch_up(wo
 
 
 @pytest.mark.parametrize("multicast", [False, True])
-@pytest.mark.parametrize("words", ["offline", "x" * 65_000], ids=["short", "long"])
+@pytest.mark.parametrize(
+    ("words", "is_full"),
+    [("offline", False), ("x" * 65_000, False), ("offline", True)],
+    ids=["short", "long", "full"],
+)
 @simulated
-async def test_last_words_arrive_although_a_burst_before_them_is_discarded(world, multicast, words):
+async def test_last_words_arrive_although_a_burst_before_them_is_discarded(
+    world, monkeypatch, multicast, words, is_full
+):
+    if is_full:
+        monkeypatch.setattr("covey.mesh.topics.publishing.feed._MAX_BYTES", 100_000)
     lan, streams = world.link(), {}
     publisher = await world.host("publisher", lan).start_node(multicast=multicast)
     publisher.host.interface.bandwidth = 1e7
@@ -450,6 +458,8 @@ async def test_last_words_arrive_although_a_burst_before_them_is_discarded(world
             await node.publish("t", bytes(20_000))
             if number < 100:
                 await asyncio.sleep(0.01)
+        for _ in range(12_000 * is_full):
+            await node.publish("t", bytes(2000))
         await node.publish("status", "busy")
         assert node.statistics().multicast_subscribers == len(streams) * multicast
 
@@ -459,5 +469,5 @@ async def test_last_words_arrive_although_a_burst_before_them_is_discarded(world
     await asyncio.sleep(20)
     for subscription, received in streams.items():
         assert [(one.value, one.missed) for one in received if one.topic == "status"] == [(words, 1)]
-        assert len(received) + subscription.missed == 1002
+        assert len(received) + subscription.missed == 1002 + 12_000 * is_full
     assert publisher.node.statistics().publish_dropped == sum(one.missed for one in streams)
