@@ -43,6 +43,7 @@ def explore(*arguments, status=0):
     return done.stdout
 
 
+@pytest.mark.timeout(2700)  # `.ci/run` gives them a low priority.
 @pytest.mark.parametrize("seeds", SEEDS)
 def test_seeds_keep_every_promise(seeds):
     assert re.search("^0 of [1-9]", explore("--seeds", *seeds.split()), re.MULTILINE)
