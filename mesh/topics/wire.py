@@ -299,7 +299,7 @@ WANTS_KEPT: send kept values.
 WANTS_HISTORY: send everything that keepers have stored since the given time.
 WANTS_COUNTERS: send counters instead of messages.
 HAS_ALL_KEPT: the subscriber has the values that were kept before the given time.
-IS_EARLY: the request was sent right after connecting, or within a second if the clock was still unknown.
+IS_EARLY: the request was sent right after connecting, or before the first CLOCK arrived.
 WANTS_VALUES, WANTS_LARGE: with the counters, send the newest values if they are small, or of any size.
 WANTS_NODE: also send the counters of the node.
 WANTS_BATCHES: without WANTS_COUNTERS, send HISTORY frames instead of STORED.

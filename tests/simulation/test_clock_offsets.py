@@ -2,11 +2,12 @@
 
 import asyncio
 import time
+from itertools import product
 
 import pytest
 
 from tests.simulation import TCP, simulated
-from tests.simulation.test_delivery import HELLO
+from tests.simulation.test_delivery import watch_hellos
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -15,7 +16,7 @@ LATENCY, INTERVAL = 0.05, 0.005
 
 
 async def start_pair(world, offset):
-    """Return a process that publishes the true time, and one whose clock is ahead by `offset`."""
+    """Start a process that publishes the true time, and return one whose clock is ahead by `offset`."""
     lan = world.link(latency=LATENCY, jitter=0)
     hosts = world.host("publisher", lan), world.host("subscriber", lan)
     hosts[1].clock_offset = offset
@@ -29,7 +30,7 @@ async def start_pair(world, offset):
     await asyncio.sleep(4)
     publisher.run(publish())
     await asyncio.sleep(2)
-    return publisher, subscriber
+    return subscriber
 
 
 async def lateness(world, node, delay):
@@ -44,7 +45,7 @@ async def lateness(world, node, delay):
 @pytest.mark.parametrize("offset", [0, 0.03, -0.03, 0.15, -0.15, 3600, -3600])
 @simulated
 async def test_a_subscription_can_open_at_any_stage_of_connecting(world, offset):
-    _, subscriber = await start_pair(world, offset)
+    subscriber = await start_pair(world, offset)
     tasks = [subscriber.run(lateness(world, subscriber.node, 0.03 * step)) for step in range(30)]
     found = await asyncio.gather(*tasks)
     undetectable = offset if 0 < offset < LATENCY else 0
@@ -52,26 +53,26 @@ async def test_a_subscription_can_open_at_any_stage_of_connecting(world, offset)
     assert min(found) > (-10 * LATENCY if offset else -INTERVAL)
 
 
-@pytest.mark.parametrize("offset", [0.3, -3, 3600])
 @pytest.mark.parametrize(
-    ("fault", "delay"),
-    [("busy subscriber", 0), ("busy subscriber", 5), ("busy publisher", 5), ("clock set back", 1)],
+    ("fault", "offset"),
+    [*product(["busy subscriber", "clock set back"], [0, 0.3, -3, 3600]), ("outage", 0)],
 )
 @simulated
-async def test_a_spoiled_clock_sample_does_not_move_later_subscriptions(world, offset, fault, delay):
-    publisher, subscriber = await start_pair(world, offset)
-    sent = []
-    world.drop(lambda packet, _: packet.protocol is TCP and HELLO in packet.data and sent.append(packet))
+async def test_a_subscription_can_open_while_the_first_clock_sample_is_missing(world, fault, offset):
+    subscriber = await start_pair(world, offset)
+    sent = watch_hellos(world)
 
     async def subscribe_twice():
         async with subscriber.node.subscribe("other"):
             await until(lambda: sent, interval=0.001)
             if fault == "busy subscriber":
                 time.sleep(4)  # noqa: ASYNC251
-            elif fault == "busy publisher":
-                publisher.block(4)
+            elif fault == "outage":
+                world.drop(lambda packet, _: packet.protocol is TCP and world.now < sent[0] + 2.5)
             else:
                 subscriber.host.clock_offset -= 60
-            return await lateness(world, subscriber.node, delay)
+            return await lateness(world, subscriber.node, 0 if fault == "busy subscriber" else 1.5)
 
-    assert abs(await subscriber.run(subscribe_twice())) < (2 * INTERVAL if delay else LATENCY)
+    # The publisher corrects only a clock that is ahead, because that would lose messages.
+    uncorrected = min(offset, 0) if fault == "busy subscriber" else 0
+    assert uncorrected - 3 * LATENCY < await subscriber.run(subscribe_twice()) < LATENCY

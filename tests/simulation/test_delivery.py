@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from covey.mesh.topics.subscribing.requests import Requests
+from covey.mesh.topics.subscribing.source import _CHECKPOINT_INTERVAL
 from covey.mesh.topics.wire import Kind
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.layouts import limits
@@ -17,6 +18,13 @@ from tests.waiting import until
 pytestmark = pytest.mark.integration
 
 HELLO = bytes((0, 41, Kind.HELLO))
+
+
+def watch_hellos(world):
+    """Return a list that gets the time of each HELLO."""
+    times = []
+    world.drop(lambda packet, _: packet.protocol is TCP and HELLO in packet.data and times.append(world.now))
+    return times
 
 
 class Pair:
@@ -471,3 +479,30 @@ async def test_last_words_arrive_although_a_burst_before_them_is_discarded(
         assert [(one.value, one.missed) for one in received if one.topic == "status"] == [(words, 1)]
         assert len(received) + subscription.missed == 1002 + 12_000 * is_full
     assert publisher.node.statistics().publish_dropped == sum(one.missed for one in streams)
+
+
+@pytest.mark.parametrize("start", [0, *(_CHECKPOINT_INTERVAL + shift for shift in (-1.48, -0.1, 0.02))])
+@simulated
+async def test_a_subscriber_that_wakes_up_does_not_reset_the_connection_of_a_publisher_that_left(
+    world, start
+):
+    """A request for the clock or a checkpoint would do so, and the kernel would discard what it has not sent."""
+    lan, hellos, received = world.link(latency=0.001), watch_hellos(world), []
+    subscriber = await world.host("subscriber", lan).start_node()
+    subscription = subscriber.call(subscriber.node.subscribe, "t")
+    await subscriber.enter(subscriber.call(subscription.on_message, received.append))
+    publisher = await world.host("publisher", lan).start_node()
+
+    async def publish():
+        await asyncio.sleep(0.01)
+        for _ in range(3000):
+            await publisher.node.publish("t", bytes(1000))
+
+    publisher.run(publisher.node.wait_subscribed("t"))
+    await until(lambda: hellos, interval=0.0005)
+    await asyncio.sleep(start)
+    subscriber.block(1.5)
+    await publisher.run(publish())
+    await publisher.exit()
+    await asyncio.sleep(10)
+    assert len(received) + subscription.missed == 3000
