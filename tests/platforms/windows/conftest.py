@@ -17,7 +17,7 @@ from tests.mesh.conftest import remote
 __all__ = ["remote"]
 
 _HOME = Path(__file__).parents[3] / "build" / "windows"
-_SERVER, _WINE = "/usr/lib/wine/wineserver64", "/usr/lib/wine/wine64"
+_SERVER, _WINE = "/usr/lib/wine/wineserver64", str(Path(__file__).with_name("wine"))
 _WITH_PIPES = 'exec "$@" 2> >(exec cat >&2)'
 """Python does not start under wine if one of its streams is a file."""
 
@@ -39,7 +39,7 @@ def windows() -> Iterator[Sequence[str]]:
     Each test has a wine server of its own: the server opens all sockets, and may keep those of a killed program.
     """
     python = _HOME / "python" / "python.exe"
-    if not (python.exists() and os.path.exists(_WINE) and is_isolated()):
+    if not (python.exists() and os.path.exists(_SERVER) and is_isolated()):
         missing("needs wine, Windows' Python (tests/platforms/windows/install) and a network of its own")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("WINEPREFIX", str(_HOME / "prefix"))
