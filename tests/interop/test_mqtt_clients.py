@@ -84,6 +84,9 @@ async def test_home_assistant_discovers_a_device_and_sees_when_it_is_lost(broker
             await device.publish("lamp/state", "ON", 1, retain=True)
             await next_of(heard, ("lamp/state", "ON", False))
             device._client.socket().shutdown(2)  # it is lost without a goodbye
+            # An error that is not retrieved would be logged during a later test.
+            with pytest.raises(aiomqtt.MqttError):
+                await asyncio.wait_for(anext(orders), 30)
             await next_of(heard, ("lamp/availability", "offline", False))
             await hass.publish("homeassistant/light/lamp1/config", "", 1, retain=True)
             await next_of(heard, ("homeassistant/light/lamp1/config", "", False))
