@@ -205,7 +205,9 @@ class Departures:
         if (record := self._records.get(uuid)) is not None:
             self._exit(record, "not responding")
 
-    def replace(self, record: PeerRecord | None, *, unless_up: bool, is_proven: bool = False) -> None:
+    def replace(
+        self, record: PeerRecord | None, now: float, *, unless_up: bool, is_proven: bool = False
+    ) -> None:
         """Remove the previous owner of an endpoint that a new node now uses; `unless_up` spares a connected one.
 
         Machines behind NAT can have the same address, and a report may be outdated. A node that announces itself is
@@ -216,8 +218,7 @@ class Departures:
         is_spared = unless_up and (record.connection.state is ConnectionState.UP or not record.path.is_direct)
         is_disproved = is_proven and record.path.is_direct and record.is_ready
         if not is_spared and (record.health.interval is None or is_disproved):
-            # A successor on the same port confirms a goodbye that is being verified.
-            self._exit(record, "goodbye" if record.leaving.confirm_at < inf else "replaced")
+            self._exit(record, "goodbye" if self.is_leaving(record, now) else "replaced")
 
     def expel(self, public_key: bytes, reason: ExitReason) -> None:
         """Remove all nodes with a key that is no longer accepted."""

@@ -206,7 +206,7 @@ class Membership(AnnouncementListener):
             if hub is None and record is None and (former := table.record_at(endpoint)):
                 # A machine and its containers share an address and may share a port, but never a source port.
                 source = self.announcer.direct_place(former.uuid) or place
-                table.departures.replace(former, unless_up=True, is_proven=source.port == place.port)
+                table.departures.replace(former, now, unless_up=True, is_proven=source.port == place.port)
             is_reached = hub is None and not place.is_remote and self._host.is_local(address.host)
             record = table.met(uuid, advertisement, address, now, where.via, is_reached=is_reached)
             is_pending = not record.is_ready

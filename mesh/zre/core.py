@@ -167,7 +167,7 @@ class ZreCore:
                 return
         elif sighting.via == "beacon" and not self._unknown_nodes.take(sighting.source or "", now):
             return
-        self._departures.replace(self.table.record_at(endpoint), unless_up=True)
+        self._departures.replace(self.table.record_at(endpoint), now, unless_up=True)
         self.connector.greet(PeerRecord(uuid, endpoint, now, sighting.via, key), now)
 
     def evidence(self, uuid: UUID, found: Evidence, now: float) -> None:
@@ -268,7 +268,7 @@ class ZreCore:
         if record is None:
             if sum(1 for _ in self.outbound.connected()) >= MAX_PEERS:
                 return
-            self._departures.replace(self.table.record_at(hello.endpoint), unless_up=self._own.secret)
+            self._departures.replace(self.table.record_at(hello.endpoint), now, unless_up=self._own.secret)
             record = self.connector.greet(PeerRecord(uuid, hello.endpoint, now, key=key), now, hello.session)
         self._store_hello(record, hello, now, size)
         if previous is None and record.connection.state is not ConnectionState.UP:

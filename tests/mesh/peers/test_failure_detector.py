@@ -336,15 +336,27 @@ def test_a_new_node_at_a_peers_endpoint_replaces_it() -> None:
     watch = Watch()
     for uuid in (ONE, TWO):
         watch.table.departures.replace(
-            watch.table.record_at(PLACE.endpoint(7000)), unless_up=True, is_proven=True
+            watch.table.record_at(PLACE.endpoint(7000)), watch.now, unless_up=True, is_proven=True
         )
         watch.table.met(uuid, ADVERTISEMENT, PLACE, watch.now)
     watch.table.departures.replace(
-        watch.table.record_at(PLACE.endpoint(7000)), unless_up=False
+        watch.table.record_at(PLACE.endpoint(7000)), watch.now, unless_up=False
     )  # A mere report may be outdated.
     watch.drain()
     assert watch.names() == ["Entered", "Exited replaced", "Entered"]
     assert TWO in watch.table
+
+
+@pytest.mark.parametrize(("delay", "reason"), [(0.01, "goodbye"), (60, "replaced")])
+def test_a_successor_confirms_a_goodbye_that_a_late_datagram_seemed_to_refute(delay, reason):
+    watch = Watch()
+    watch.meet(ONE)
+    departures, record = watch.table.departures, watch.table.records[ONE]
+    departures.verify(ONE, watch.now)
+    departures.answered(record)
+    departures.replace(record, watch.now + delay, unless_up=True, is_proven=True)
+    watch.drain()
+    assert watch.names() == ["Entered", f"Exited {reason}"]
 
 
 def test_a_peer_that_moved_is_found_there() -> None:
@@ -756,7 +768,7 @@ def test_an_evasive_peer_is_probed_when_no_hub_forwards_to_it_any_more() -> None
 def test_a_relayed_peer_is_not_replaced_by_a_node_with_the_same_private_endpoint() -> None:
     watch = relayed_peer()
     watch.table.departures.replace(
-        watch.table.record_at(PLACE.endpoint(7000)), unless_up=True, is_proven=True
+        watch.table.record_at(PLACE.endpoint(7000)), watch.now, unless_up=True, is_proven=True
     )
     assert ONE in watch.table
 
