@@ -347,7 +347,7 @@ def test_a_new_node_at_a_peers_endpoint_replaces_it() -> None:
     assert TWO in watch.table
 
 
-@pytest.mark.parametrize(("delay", "reason"), [(0.01, "goodbye"), (60, "replaced")])
+@pytest.mark.parametrize(("delay", "reason"), [(4.9, "goodbye"), (5.1, "replaced")])
 def test_a_successor_confirms_a_goodbye_that_a_late_datagram_seemed_to_refute(delay, reason):
     watch = Watch()
     watch.meet(ONE)
