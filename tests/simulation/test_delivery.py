@@ -20,10 +20,14 @@ pytestmark = pytest.mark.integration
 HELLO = bytes((0, 41, Kind.HELLO))
 
 
+def is_hello(packet):
+    return packet.protocol is TCP and HELLO in packet.data
+
+
 def watch_hellos(world):
     """Return a list that gets the time of each HELLO."""
     times = []
-    world.drop(lambda packet, _: packet.protocol is TCP and HELLO in packet.data and times.append(world.now))
+    world.drop(lambda packet, _: is_hello(packet) and times.append(world.now))
     return times
 
 
@@ -60,7 +64,7 @@ class Pair:
         return received
 
     def has_hello(self, packet):
-        return packet.protocol is TCP and packet.process is self.subscriber and HELLO in packet.data
+        return packet.process is self.subscriber and is_hello(packet)
 
     async def outage(self, seconds):
         self.subscriber.host.unplug()
