@@ -47,13 +47,13 @@ class DirectoryWatch:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if self._links is not None:
-            self._links.cancel()
-            await asyncio.gather(self._links, return_exceptions=True)
         self._unwatch()
         for handle in (self._timer, self._debounce_timer):
             if handle is not None:
                 handle.cancel()
+        if self._links is not None:  # This comes last, because the wait can be cancelled.
+            self._links.cancel()
+            await asyncio.gather(self._links, return_exceptions=True)
 
     def _watch(self) -> None:
         if self._timer is not None:
