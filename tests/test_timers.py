@@ -43,3 +43,17 @@ async def test_a_timer_can_be_moved_both_ways_until_it_is_due() -> None:
     timer.move(now + 3600)
     assert timer.handle is handle
     timer.cancel()
+
+
+@pytest.mark.parametrize("method", [EarliestTimer.set, EarliestTimer.move])
+@pytest.mark.parametrize("delay", [3600, inf], ids=["pending", "idle"])
+async def test_a_cancelled_timer_can_be_set_only_after_a_reset(method, delay) -> None:
+    timer, now = EarliestTimer(lambda: None), asyncio.get_running_loop().time()
+    timer.set(now + delay)
+    timer.cancel()
+    method(timer, now)
+    assert timer.handle is None
+    timer.reset()
+    method(timer, now + 7200)
+    assert timer.handle.when() == now + 7200
+    timer.cancel()

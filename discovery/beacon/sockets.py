@@ -126,7 +126,7 @@ class BeaconSockets:
             if udp in self._pauses:
                 self._pauses.pop(udp).cancel()
             udp.close()
-        self._unblock_timer.cancel()
+        self._unblock_timer.reset()  # The sockets are used again if a failed start is retried.
         self._flood_filters.clear()
         self._shared.clear()
         self._own.clear()

@@ -129,6 +129,7 @@ class GossipSource:
 
     async def __aenter__(self) -> Self:
         addresses = [parse_tcp(endpoint, for_bind=False) for endpoint in self.network.connect]
+        self._timer.reset()
         try:
             if self.network.bind:
                 await self._bind()

@@ -67,7 +67,7 @@ class PeerDriver(MembershipHost, ABC):
         self.config, self.ports, self._on_event = config, ports, on_event
         self.clock = asyncio.get_running_loop().time
         self.is_protected = config.trust is not None
-        self.is_open = self._is_stopped = self._is_reporting = False
+        self.is_open = self._is_reporting = False
         self.arrivals = Arrivals()
         self.relays: RelayClient | None = None
         self.timer = EarliestTimer(self._on_timer, config.timings.late)
@@ -87,7 +87,6 @@ class PeerDriver(MembershipHost, ABC):
 
     def stop(self) -> None:
         """Stop watching peers."""
-        self._is_stopped = True
         self.timer.cancel()
         self.arrivals.close()
         for tasks in self._background.values():
@@ -170,8 +169,6 @@ class PeerDriver(MembershipHost, ABC):
         return min(due, self.core.connector.scan_at) if self.is_open else due
 
     def _on_timer(self) -> None:
-        if self._is_stopped:  # The node's last messages may have set the timer again.
-            return
         now = self.clock()
         with contained("the peer timer"):
             if self.is_open:

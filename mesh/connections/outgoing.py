@@ -255,38 +255,44 @@ class OutgoingConnection:
         Cancel: closes at once.
         """
         self._task = asyncio.current_task()
+        self._warning_timer.reset()
         if self._dealer is not None:
             self.redial(self.endpoint)
-        while not self._closed:
-            self._must_reconnect.clear()
-            dealer = _PeerDealer(
-                self,
-                security=self._security,
-                routing_id=self.pool.routing_id,
-                # A handshake with any other covey node fails. `Node.connect` accepts a made-up UUID.
-                metadata={LISTENER: self.uuid.bytes} if announces(self.uuid) else {},
-                sndhwm=QUEUE_LIMIT,
-                sndhwm_bytes=_MAX_DEALER_BYTES,
-                linger=0,
-                reconnect_ivl_max=1000,
-                connect_timeout=CONNECT_TIMEOUT,
-                handshake_ivl=_HANDSHAKE_TIMEOUT_MS,
-            )
-            async with dealer:
-                self._dealer = dealer
-                await dealer.connect(self.endpoint)
-                self._start_warning_timer()
-                await self._must_reconnect.wait()
-                if self._closed:
-                    dealer.sndhwm = dealer.sndhwm_bytes = 0  # let it accept the whole queue
-                    self.flush()
-                self._dealer = None
-                if self._is_up:
-                    self._lingering = dealer
-                    unsent = await dealer.close(int(1000 * self._linger))
-                    self._queue.extendleft([self._sent.pop() for _ in range(min(unsent, len(self._sent)))])
-                    self._lingering, self._is_up = None, False
-        self._warning_timer.cancel()
+        try:
+            while not self._closed:
+                await self._run_dealer()
+        finally:
+            self._warning_timer.cancel()
+
+    async def _run_dealer(self) -> None:
+        self._must_reconnect.clear()
+        dealer = _PeerDealer(
+            self,
+            security=self._security,
+            routing_id=self.pool.routing_id,
+            # A handshake with any other covey node fails. `Node.connect` accepts a made-up UUID.
+            metadata={LISTENER: self.uuid.bytes} if announces(self.uuid) else {},
+            sndhwm=QUEUE_LIMIT,
+            sndhwm_bytes=_MAX_DEALER_BYTES,
+            linger=0,
+            reconnect_ivl_max=1000,
+            connect_timeout=CONNECT_TIMEOUT,
+            handshake_ivl=_HANDSHAKE_TIMEOUT_MS,
+        )
+        async with dealer:
+            self._dealer = dealer
+            await dealer.connect(self.endpoint)
+            self._start_warning_timer()
+            await self._must_reconnect.wait()
+            if self._closed:
+                dealer.sndhwm = dealer.sndhwm_bytes = 0  # let it accept the whole queue
+                self.flush()
+            self._dealer = None
+            if self._is_up:
+                self._lingering = dealer
+                unsent = await dealer.close(int(1000 * self._linger))
+                self._queue.extendleft([self._sent.pop() for _ in range(min(unsent, len(self._sent)))])
+                self._lingering, self._is_up = None, False
 
     def _start_warning_timer(self) -> None:
         self._warning_timer.set(asyncio.get_running_loop().time() + self._warn_after)

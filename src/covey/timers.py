@@ -25,6 +25,7 @@ class EarliestTimer:
         self._callback = callback
         self._tolerance = tolerance
         self._due = self._late_at = -inf
+        self._is_cancelled = False
 
     @cached_property
     def _loop(self) -> asyncio.AbstractEventLoop:
@@ -35,24 +36,30 @@ class EarliestTimer:
         if self.handle is not None and self._due > due:
             self.handle.cancel()
             self.handle = None
-        if self.handle is None and due < inf:
+        if self.handle is None and due < inf and not self._is_cancelled:
             self.handle, self._due = self._loop.call_at(due, self._expire), due
 
     def move(self, due: float) -> None:
-        """Like `set`, but also postpone the callback, unless it is already due or was cancelled."""
+        """Like `set`, but also postpone the callback, unless it is already due."""
         handle = self.handle
         if handle is not None and due == self._due:
             return
         now = self._loop.time()
-        if handle is not None and due > self._due > now and not handle.cancelled():
+        if handle is not None and due > self._due > now:
             handle.cancel()
             self.handle = None
         self.set(max(due, now))
 
     def cancel(self) -> None:
-        """Cancel the pending callback."""
+        """Cancel the timer until `reset`, because its owner's last events may try to set it again."""
+        self._is_cancelled = True
         if self.handle is not None:
             self.handle.cancel()
+
+    def reset(self) -> None:
+        """Return to the initial state, for an owner that starts again."""
+        self.cancel()
+        self.handle, self._is_cancelled = None, False
 
     def was_late(self, within: float) -> bool:
         """Whether the timer is overdue, or was in the last `within` seconds, because the process stalled."""

@@ -260,6 +260,15 @@ async def test_a_port_in_use_is_tolerated_if_binding_is_optional() -> None:
                 pass
 
 
+async def test_a_failed_start_can_be_retried() -> None:
+    async with source(SightingLog(), uuid4(), 4000, bind="tcp://127.0.0.1:*") as hub:
+        successor = source(SightingLog(), uuid4(), 4001, bind=hub.endpoint)
+        with pytest.raises(ResourceError):
+            await successor.__aenter__()
+    async with successor:
+        assert successor._timer.handle is not None
+
+
 async def test_a_wrong_endpoint_is_the_users_error() -> None:
     with pytest.raises(EndpointError):
         async with source(SightingLog(), uuid4(), 4000, connect=("nonsense",)):
