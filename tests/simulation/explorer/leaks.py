@@ -10,28 +10,49 @@ from ..world.loop import PROCESS
 from ..world.streams import StreamSocket
 
 _STALE_AFTER = 60.0
+_PORT_CHECK = "the check of a port"
 
 
 def _tasks(process):
     return [task for task, owner in process.host.loop.tasks.items() if owner is process and not task.done()]
 
 
+def _timers(process):
+    return [timer for timer in process.host.loop.timers() if timer._context.get(PROCESS) is process]
+
+
+def _describe_task(task):
+    """Successive tasks with one name count as one leak, except for port checks.
+
+    The manual says that a node without a seed tries a lost peer every 6 s, without end. On a slow path, each check
+    can take nearly that long, so only a check that does not end is a leak.
+    """
+    name = task.get_name()
+    return f"the task {name!r}" + (f" (number {task.number})" if name == _PORT_CHECK else "")
+
+
+def _describe_timer(timer):
+    return f"a timer of {getattr(timer._callback, '__qualname__', '?')}"
+
+
 def leftovers(process):
-    """Describe the tasks and sockets of a process whose node has left."""
-    return [f"the task {task.get_name()!r}" for task in _tasks(process)] + [
-        repr(one) for one in process.sockets
+    """Describe the tasks, timers and sockets of a process whose node has left."""
+    return [
+        *map(_describe_task, _tasks(process)),
+        *map(_describe_timer, _timers(process)),
+        *map(repr, process.sockets),
     ]
 
 
 def references_to(process, departed):
     """Describe what a process keeps running for nodes that are gone, given as their names by UUID."""
     owners = {task: _owner(_frames_of(task), departed) for task in _tasks(process)}
-    found = [f"the task {task.get_name()!r} for {name}" for task, name in owners.items() if name]
-    for timer in process.host.loop.timers():
-        if timer._context.get(PROCESS) is process:
-            values = [*_bound_to(timer._callback), *timer._args]
-            if name := _owner(values, departed):
-                found.append(f"a timer of {getattr(timer._callback, '__qualname__', '?')} for {name}")
+    found = [f"{_describe_task(task)} for {name}" for task, name in owners.items() if name]
+    found += [
+        f"{_describe_timer(timer)} for {name}"
+        for timer in _timers(process)
+        if (name := _owner([*_bound_to(timer._callback), *timer._args], departed))
+    ]
     found += [repr(sock) for sock in process.sockets if _is_stale(sock)]
     return found
 

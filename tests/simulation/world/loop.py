@@ -10,8 +10,6 @@ import weakref
 from asyncio.selector_events import BaseSelectorEventLoop
 from contextvars import ContextVar, copy_context
 from heapq import heappop, heappush
-from inspect import iscoroutine
-from pathlib import Path
 
 PROCESS = ContextVar("process", default=None)
 """The running process. Tasks and callbacks inherit it from the code that creates them."""
@@ -21,7 +19,6 @@ BOOT_TIME = 1000.0
 _CALLBACK_TIME = 2e-6
 """Every callback takes this long, so that a loop which polls the clock makes progress."""
 _THREAD_START_TIME = 1e-4
-_TESTS = str(Path(__file__).parents[2])
 _COLLECT_INTERVAL = 100_000
 """Iterations between garbage collections. Automatic ones would run finalizers at unrepeatable moments."""
 
@@ -34,16 +31,15 @@ class _Task(asyncio.Task):
     """A task whose place in a set does not depend on its address in memory."""
 
     def __init__(self, coroutine, *, loop, **options):
-        self._number = next(loop.numbers)
-        self.belongs_to_test = iscoroutine(coroutine) and coroutine.cr_code.co_filename.startswith(_TESTS)
+        self.number = next(loop.numbers)
         super().__init__(coroutine, loop=loop, **options)
 
     def __hash__(self):
-        return self._number
+        return self.number
 
     def cancel(self, msg=None):
-        """Keep the exception of a test's own task, which asyncio would no longer report after this call."""
-        if self._log_traceback and self.belongs_to_test:
+        """Keep an unretrieved exception, which asyncio would no longer report after this call."""
+        if self._log_traceback:
             return False
         return super().cancel(msg)
 
@@ -135,8 +131,8 @@ class Loop(BaseSelectorEventLoop):
         """Report the exceptions that nobody has retrieved. asyncio does so only when it finalizes their tasks."""
         if any(task._log_traceback for task in self._failed):
             gc.collect()
-        for task in self._failed:  # covey may still retrieve the exception of a task that it holds.
-            if task._log_traceback and task.belongs_to_test:
+        for task in self._failed:
+            if task._log_traceback:
                 message = "Task exception was never retrieved"
                 self.call_exception_handler({"message": message, "exception": task.exception()})
 
