@@ -92,8 +92,8 @@ class Browser:
     ) -> None:
         """Stop querying."""
         self._is_open = False
-        await self._stack.aclose()
         self._has_events.set()
+        await self._stack.aclose()
 
     def __aiter__(self) -> Self:
         return self

@@ -136,6 +136,17 @@ async def test_subtypes_need_no_underscore(loopback: str) -> None:
         assert (await anext(events)).kind is ServiceEventKind.LOST
 
 
+async def test_iteration_ends_even_if_the_exit_is_cancelled(loopback: str) -> None:
+    events = await browse("_nosuch._tcp", interfaces=[loopback]).__aenter__()
+    events._stack.push_async_callback(asyncio.Event().wait)
+    reading = asyncio.ensure_future(anext(events, None))
+    await asyncio.sleep(0)
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0):
+            await events.__aexit__(None, None, None)
+    assert await asyncio.wait_for(reading, 10) is None
+
+
 async def test_unknown_interfaces_are_a_usage_error() -> None:
     with pytest.raises(InterfaceError):
         async with browse("_ipp._tcp", interfaces=["nosuch0"]):
