@@ -138,6 +138,7 @@ class BeaconService:
         self._watch_later = EarliestTimer(self._watch_host)
         self._bridge_timer = EarliestTimer(self._query_bridges)
         self._timer = EarliestTimer(self._on_timer)
+        self._timers = (self._timer, self._change, self._watch_later, self._bridge_timer)
         self._check_at = inf
         self._sleep: SleepDetector | None = None
         self._has_no_network = False
@@ -147,6 +148,8 @@ class BeaconService:
         return asyncio.get_running_loop().time
 
     async def __aenter__(self) -> Self:
+        for timer in self._timers:
+            timer.reset()
         self._core.on_replay = self.replayed or self._core.on_replay
         with closing_on_error(self._sockets):
             self._routes = self._plan_or_wait(may_raise=True)
@@ -187,7 +190,7 @@ class BeaconService:
                 self._sockets.answer(datagram, place)
         self._core.leave()
         self._transmit()
-        for timer in (self._timer, self._change, self._watch_later, self._bridge_timer):
+        for timer in self._timers:
             timer.cancel()
         self._sockets.close()
 

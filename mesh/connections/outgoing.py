@@ -109,9 +109,7 @@ class OutgoingConnection:
         self._dealer: _PeerDealer | None = None
         self._lingering: _PeerDealer | None = None
         self._task: asyncio.Task[None] | None = None
-        self._was_up = False
-        self._is_up = False
-        self._closed = False
+        self._is_up = self._was_up = self._closed = False
         self._linger = 0.0
         self._must_reconnect = asyncio.Event()
         self._writable = asyncio.Event()
@@ -266,7 +264,7 @@ class OutgoingConnection:
 
     async def _run_dealer(self) -> None:
         self._must_reconnect.clear()
-        dealer = _PeerDealer(
+        async with _PeerDealer(
             self,
             security=self._security,
             routing_id=self.pool.routing_id,
@@ -278,8 +276,7 @@ class OutgoingConnection:
             reconnect_ivl_max=1000,
             connect_timeout=CONNECT_TIMEOUT,
             handshake_ivl=_HANDSHAKE_TIMEOUT_MS,
-        )
-        async with dealer:
+        ) as dealer:
             self._dealer = dealer
             await dealer.connect(self.endpoint)
             self._start_warning_timer()
