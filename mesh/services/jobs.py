@@ -286,7 +286,7 @@ class Jobs(Generic[J, R]):
 
     def _stop_background(self) -> None:
         self._poll.cancel()
-        for pending in (self._reader, self._soon):
+        for pending in (self._reader, self._soon, *(attempt.timer for attempt in self._attempts)):
             if pending is not None:
                 pending.cancel()
 

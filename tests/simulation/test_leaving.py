@@ -102,7 +102,7 @@ async def test_a_node_leaves_while_it_meets_its_peers(world, tmp_path, layout, h
         with world.drop(count):
             await asyncio.wait([visitor.task], timeout=Invariants.LEAVING_TIME)
         await asyncio.sleep(1)
-        assert not leftovers(visitor), (programs, last, patience)
+        assert not await leftovers(visitor), (programs, last, patience)
         visitor.task.result()
         visitor.kill()
 
@@ -126,7 +126,7 @@ async def test_a_publisher_enters_in_any_iteration_of_leaving(world):
         visitor = host.start(leave_after(iterations))
         visitor.callback_time = 0.001
         await asyncio.wait([visitor.task], timeout=Invariants.LEAVING_TIME)
-        assert not leftovers(visitor), iterations
+        assert not await leftovers(visitor), iterations
 
 
 @asynccontextmanager
@@ -181,7 +181,7 @@ async def test_a_part_is_interrupted_in_any_iteration(world, tmp_path, part, is_
         visitor.callback_time = 0.0001
         await asyncio.wait([visitor.task], timeout=Invariants.LEAVING_TIME)
         await asyncio.sleep(1)
-        assert not leftovers(visitor), iterations
+        assert not await leftovers(visitor), iterations
         if visitor.task.result():
             break
 
@@ -261,3 +261,25 @@ async def test_a_sealed_group_that_fails_to_open_leaves_only_what_it_joined(worl
             assert caught.value.__context__ is None
 
     await world.host("visitor", link).start(visit()).task
+
+
+@simulated
+async def test_jobs_that_are_running_leave_no_timers(world):
+    link, started = world.link(), asyncio.Event()
+
+    async def work(_call):
+        started.set()
+        await asyncio.sleep(3600)
+
+    async def abandon_jobs():
+        async with covey.Node() as node:
+            reading = asyncio.ensure_future(anext(node.map("work", [1], timeout=600)))
+            await started.wait()
+            await asyncio.sleep(1)
+            reading.cancel()
+
+    worker = await world.host("worker", link).start_node()
+    await worker.enter(worker.node.serve("work", work))
+    visitor = world.host("visitor", link).start(abandon_jobs())
+    await visitor.task
+    assert not await leftovers(visitor)

@@ -175,12 +175,12 @@ class Invariants:
         expelled_at = min(self._expulsions.get(pair, inf) for pair in ((run, publisher), (publisher, run)))
         return sent_at <= min(expelled_at, self._checked_at)
 
-    def check_departure(self, run):
+    async def check_departure(self, run):
         if run.process.is_dead:
             return
         if not run.process.task.done():
             self._fail("leaks", f"{run.name} has not left after {self.LEAVING_TIME:g} s")
-        elif found := leftovers(run.process):
+        elif found := await leftovers(run.process):
             self._fail("leaks", f"{run.name} has left, but still has {found}")
 
     # After healing
@@ -392,7 +392,7 @@ class Invariants:
         # Without UDP, an attempt keeps a connection pending for 30 s. Gaps begin when the backoff exceeds that.
         for _ in range(20):
             if any(lasting.values()):
-                await asyncio.sleep(13)
+                await asyncio.sleep(12.9)  # The samples cover the 6 s between two attempts in steps of 0.3 s.
             for run, found in lasting.items():
                 found.intersection_update(references_to(run.process, departed))
         for run, found in lasting.items():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 from functools import partial
 from uuid import UUID
@@ -10,7 +11,8 @@ from ..world.loop import PROCESS
 from ..world.streams import StreamSocket
 
 _STALE_AFTER = 60.0
-_PORT_CHECK = "the check of a port"
+_TIMER_GRACE = 3.0
+"""Seconds in which the last timers of a node may expire. covey does not cancel all short one-shot timers."""
 
 
 def _tasks(process):
@@ -22,21 +24,21 @@ def _timers(process):
 
 
 def _describe_task(task):
-    """Successive tasks with one name count as one leak, except for port checks.
-
-    The manual says that a node without a seed tries a lost peer every 6 s, without end. On a slow path, each check
-    can take nearly that long, so only a check that does not end is a leak.
-    """
-    name = task.get_name()
-    return f"the task {name!r}" + (f" (number {task.number})" if name == _PORT_CHECK else "")
+    return f"the task {task.get_name()!r}"
 
 
 def _describe_timer(timer):
     return f"a timer of {getattr(timer._callback, '__qualname__', '?')}"
 
 
-def leftovers(process):
+async def leftovers(process):
     """Describe the tasks, timers and sockets of a process whose node has left."""
+    loop = process.host.loop
+    deadline = loop.now + _TIMER_GRACE
+    while _timers(process) and loop.now < deadline:
+        if _tasks(process) or process.sockets:
+            break  # These get no grace period.
+        await asyncio.sleep(0.01)
     return [
         *map(_describe_task, _tasks(process)),
         *map(_describe_timer, _timers(process)),

@@ -100,7 +100,7 @@ class Run:
         self._ending.set_result(fails)
         self.scenario.signal("goodbye", self)
         await asyncio.wait([self.process.task], timeout=self.scenario.invariants.LEAVING_TIME)
-        self.scenario.invariants.check_departure(self)
+        await self.scenario.invariants.check_departure(self)
         self.process.kill()
 
     def kill(self, *, with_host=False):

@@ -31,11 +31,11 @@ class _Task(asyncio.Task):
     """A task whose place in a set does not depend on its address in memory."""
 
     def __init__(self, coroutine, *, loop, **options):
-        self.number = next(loop.numbers)
+        self._number = next(loop.numbers)
         super().__init__(coroutine, loop=loop, **options)
 
     def __hash__(self):
-        return self.number
+        return self._number
 
     def cancel(self, msg=None):
         """Keep an unretrieved exception, which asyncio would no longer report after this call."""
