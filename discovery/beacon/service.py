@@ -183,6 +183,7 @@ class BeaconService:
     async def __aexit__(self, kind: object, error: object, trace: object) -> None:
         if self._watch is not None:
             self._watch.stop()
+            self._watch = None
         if self._announcer is not None:
             self._announcer.attach(None, None)
             places = self._announcer.off_link_places()
@@ -312,8 +313,7 @@ class BeaconService:
             if announcer is not None:
                 announcer.receive(datagram.data, place, now)
             return
-        sighting = self._core.receive_datagram(datagram.data, place, now, datagram.mode)
-        if sighting is None:
+        if (sighting := self._core.receive_datagram(datagram.data, place, now, datagram.mode)) is None:
             return
         uuid, key = sighting.uuid, sighting.public_key
         if announcer is None or sighting.is_departure or not announcer.beacon_heard(uuid, place, now, key):

@@ -8,10 +8,13 @@ import itertools
 import os
 import time
 from contextlib import asynccontextmanager, suppress
+from uuid import uuid4
 
 import pytest
 
 import covey
+from covey.discovery.beacon import BeaconService
+from covey.discovery.medium import Announcement
 from covey.errors import CallFailed, NoRoute, NoService, OptionError, StateError
 from covey.mesh.events import Entered
 from covey.timers import wait_event
@@ -283,3 +286,21 @@ async def test_jobs_that_are_running_leave_no_timers(world):
     visitor = world.host("visitor", link).start(abandon_jobs())
     await visitor.task
     assert not await leftovers(visitor)
+
+
+@simulated
+async def test_a_beacon_service_that_is_entered_again_follows_a_new_address(world):
+    host = world.host("visitor", world.link())
+
+    async def visit_twice():
+        async with BeaconService(Announcement(uuid4(), 4000), lambda _: None) as service:
+            await asyncio.sleep(10)
+        async with service:
+            await asyncio.sleep(10)
+            host.interface.change_address()
+            await asyncio.sleep(10)
+            sent = service.statistics().sent
+            await asyncio.sleep(10)
+            assert service.statistics().sent > sent
+
+    await host.start(visit_twice()).task

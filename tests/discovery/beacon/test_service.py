@@ -16,7 +16,6 @@ from covey.discovery.beacon.routes import Mode, Route
 from covey.discovery.medium import Announcement
 from covey.errors import InterfaceError, ResourceError
 from tests.discovery.sighting_log import SightingLog
-from tests.waiting import until
 
 
 def beacon(log: SightingLog, interface: str, uuid: UUID | None = None, port: int = 4000) -> BeaconService:
@@ -45,14 +44,6 @@ async def test_a_newcomer_is_answered_before_the_interval_is_over(loopback: str)
     ):
         await second.until(lambda sighting: sighting.uuid == one)
         assert old.statistics().answered == 1
-
-
-async def test_a_service_can_be_entered_again(loopback: str) -> None:
-    async with beacon(SightingLog(), loopback) as service:
-        pass
-    async with service:
-        sent = service.statistics().sent
-        await until(lambda: service.statistics().sent > sent)
 
 
 async def test_many_nodes_share_the_port(loopback: str) -> None:
