@@ -20,6 +20,8 @@
 | rotation | soon after healing, every member has stored the next secret | security |
 | leaks | no task, timer or socket is left for a departed peer, or by a node that has left | architecture |
 | errors | no unexpected error is logged, and no program fails | architecture |
+
+The timers of a node that has left may take 3 s to expire.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ from math import inf
 import covey
 
 from .layouts import KEY_POLL_INTERVAL
-from .leaks import leftovers, references_to
+from .leaks import leftovers, references_to, retried_port_checks
 from .streams import number_of
 
 
@@ -392,10 +394,11 @@ class Invariants:
         # Without UDP, an attempt keeps a connection pending for 30 s. Gaps begin when the backoff exceeds that.
         for _ in range(20):
             if any(lasting.values()):
-                await asyncio.sleep(12.9)  # The samples cover the 6 s between two attempts in steps of 0.3 s.
+                await asyncio.sleep(13)
             for run, found in lasting.items():
                 found.intersection_update(references_to(run.process, departed))
         for run, found in lasting.items():
+            found.difference_update(await retried_port_checks(run.process, departed, found))
             if stale := [peer.name for peer in run.node.peers() if peer.uuid in departed]:
                 self._fail("views", f"{run.name} keeps {stale}")
             elif found:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from collections import Counter
 from functools import partial
 from uuid import UUID
 
@@ -11,6 +12,8 @@ from ..world.loop import PROCESS
 from ..world.streams import StreamSocket
 
 _STALE_AFTER = 60.0
+_RETRY_INTERVAL = 6.0
+"""The manual's seconds between attempts to find a lost peer. They never end on a node without a seed."""
 _TIMER_GRACE = 3.0
 """Seconds in which the last timers of a node may expire. covey does not cancel all short one-shot timers."""
 
@@ -21,6 +24,12 @@ def _tasks(process):
 
 def _timers(process):
     return [timer for timer in process.host.loop.timers() if timer._context.get(PROCESS) is process]
+
+
+def _has_due_callbacks(process):
+    """A repeating timer is among these from its expiry until it is set again."""
+    handles = (*process.host.loop._ready, *process.held)
+    return any(not one.cancelled() and one._context.get(PROCESS) is process for one in handles)
 
 
 def _describe_task(task):
@@ -35,7 +44,7 @@ async def leftovers(process):
     """Describe the tasks, timers and sockets of a process whose node has left."""
     loop = process.host.loop
     deadline = loop.now + _TIMER_GRACE
-    while _timers(process) and loop.now < deadline:
+    while (_timers(process) or _has_due_callbacks(process)) and loop.now < deadline:
         if _tasks(process) or process.sockets:
             break  # These get no grace period.
         await asyncio.sleep(0.01)
@@ -57,6 +66,20 @@ def references_to(process, departed):
     ]
     found += [repr(sock) for sock in process.sockets if _is_stale(sock)]
     return found
+
+
+async def retried_port_checks(process, departed, found):
+    """Return those of the descriptions that are port checks, and pause once in each retry interval.
+
+    On a slow path, each check takes nearly the whole interval, so that occasional samples see one endless task.
+    """
+    checks = running = {one for one in found if "the check of a port" in one}
+    pauses, deadline = Counter(), process.host.loop.now + 2 * _RETRY_INTERVAL
+    while checks and process.host.loop.now < deadline:
+        await asyncio.sleep(0.01)
+        before, running = running, checks.intersection(references_to(process, departed))
+        pauses.update(before - running)
+    return {check for check in checks if pauses[check] in (2, 3)}
 
 
 def _bound_to(callback):
