@@ -32,6 +32,7 @@ from collections import Counter
 from math import inf
 
 import covey
+from covey.mesh.peers.departures import FINAL_REASONS
 
 from .layouts import KEY_POLL_INTERVAL
 from .leaks import leftovers, references_to, retried_port_checks
@@ -56,6 +57,8 @@ class Invariants:
         self._checked_at = inf
         self._expulsions = {}
         """By pair of runs, when the first has expelled the second."""
+        self._exit_reasons = {}
+        """By run and name of a peer, the reason of its latest exit."""
         self._due = {}
         """By run and topic, the number of the last message before the check of recovery."""
 
@@ -75,6 +78,7 @@ class Invariants:
             self._fail("views", f"{name} exited at {run.name} without having entered")
         run.present.discard(name)
         run.exits[name] = scenario.now
+        self._exit_reasons[run, name] = event.reason
         peer = scenario.runs[name]
         if event.reason in ("revoked", "unpinned"):
             self._expulsions.setdefault((run, peer), scenario.now)
@@ -398,7 +402,14 @@ class Invariants:
             for run, found in lasting.items():
                 found.intersection_update(references_to(run.process, departed))
         for run, found in lasting.items():
-            found.difference_update(await retried_port_checks(run.process, departed, found))
+            # Only a node without a seed never gives up a lost peer beyond its link.
+            if [other for other in survivors if other.member.is_seed] == [run]:
+                lost = {
+                    uuid: name
+                    for uuid, name in departed.items()
+                    if self._exit_reasons.get((run, name)) not in FINAL_REASONS
+                }
+                found.difference_update(await retried_port_checks(run.process, lost, found))
             if stale := [peer.name for peer in run.node.peers() if peer.uuid in departed]:
                 self._fail("views", f"{run.name} keeps {stale}")
             elif found:
