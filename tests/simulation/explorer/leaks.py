@@ -26,12 +26,6 @@ def _timers(process):
     return [timer for timer in process.host.loop.timers() if timer._context.get(PROCESS) is process]
 
 
-def _has_due_callbacks(process):
-    """A repeating timer is among these from its expiry until it is set again."""
-    handles = (*process.host.loop._ready, *process.held)
-    return any(not one.cancelled() and one._context.get(PROCESS) is process for one in handles)
-
-
 def _describe_task(task):
     return f"the task {task.get_name()!r}"
 
@@ -44,7 +38,7 @@ async def leftovers(process):
     """Describe the tasks, timers and sockets of a process whose node has left."""
     loop = process.host.loop
     deadline = loop.now + _TIMER_GRACE
-    while (_timers(process) or _has_due_callbacks(process)) and loop.now < deadline:
+    while (_timers(process) or loop.has_due_callbacks(process)) and loop.now < deadline:
         if _tasks(process) or process.sockets:
             break  # These get no grace period.
         await asyncio.sleep(0.01)

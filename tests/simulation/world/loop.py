@@ -10,6 +10,8 @@ import weakref
 from asyncio.selector_events import BaseSelectorEventLoop
 from contextvars import ContextVar, copy_context
 from heapq import heappop, heappush
+from inspect import iscoroutine
+from pathlib import Path
 
 PROCESS = ContextVar("process", default=None)
 """The running process. Tasks and callbacks inherit it from the code that creates them."""
@@ -19,6 +21,7 @@ BOOT_TIME = 1000.0
 _CALLBACK_TIME = 2e-6
 """Every callback takes this long, so that a loop which polls the clock makes progress."""
 _THREAD_START_TIME = 1e-4
+_TESTS = str(Path(__file__).parents[2])
 _COLLECT_INTERVAL = 100_000
 """Iterations between garbage collections. Automatic ones would run finalizers at unrepeatable moments."""
 
@@ -32,6 +35,7 @@ class _Task(asyncio.Task):
 
     def __init__(self, coroutine, *, loop, **options):
         self._number = next(loop.numbers)
+        self.belongs_to_test = iscoroutine(coroutine) and coroutine.cr_code.co_filename.startswith(_TESTS)
         super().__init__(coroutine, loop=loop, **options)
 
     def __hash__(self):
@@ -84,7 +88,7 @@ class Loop(BaseSelectorEventLoop):
         """Seconds that the running thread has slept; None outside of threads."""
         self._random = random
         self._events = []
-        self._failed = weakref.WeakSet()
+        self._failed = weakref.WeakKeyDictionary()
         self._iterations = 0
         self.set_task_factory(self._create_task)
 
@@ -116,6 +120,11 @@ class Loop(BaseSelectorEventLoop):
     def timers(self):
         return [timer for _, _, function, timer in self._events if function is None and not timer.cancelled()]
 
+    def has_due_callbacks(self, process):
+        """A repeating timer is among these from its expiry until it is set again."""
+        handles = (*self._ready, *process.held)
+        return any(not one.cancelled() and one._context.get(PROCESS) is process for one in handles)
+
     def _create_task(self, loop, coroutine, **options):
         task = _Task(coroutine, loop=loop, **options)
         self.tasks[task] = (options.get("context") or copy_context()).get(PROCESS)
@@ -123,16 +132,18 @@ class Loop(BaseSelectorEventLoop):
         return task
 
     def _finish_task(self, task):
-        del self.tasks[task]
+        process = self.tasks.pop(task)
         if task._log_traceback:
-            self._failed.add(task)
+            self._failed[task] = process
 
     def report_failed_tasks(self):
         """Report the exceptions that nobody has retrieved. asyncio does so only when it finalizes their tasks."""
         if any(task._log_traceback for task in self._failed):
             gc.collect()
-        for task in self._failed:
-            if task._log_traceback:
+        for task, process in self._failed.items():
+            # covey may have been about to retrieve the exception when its process or the run ended.
+            is_interrupted = process is not None and (process.is_dead or self.has_due_callbacks(process))
+            if task._log_traceback and (task.belongs_to_test or not is_interrupted):
                 message = "Task exception was never retrieved"
                 self.call_exception_handler({"message": message, "exception": task.exception()})
 

@@ -41,7 +41,9 @@ class Process:
         """Run a coroutine in this process, and return its task. The task never ends if the process is killed."""
         context = Context()
         context.run(PROCESS.set, self)
-        return context.run(self._loop.create_task, coroutine)
+        task = context.run(self._loop.create_task, coroutine)
+        task.belongs_to_test = True
+        return task
 
     def call(self, function, *arguments, **options):
         """Call a plain function in this process, and return its result."""
