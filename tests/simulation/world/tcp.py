@@ -259,7 +259,10 @@ class Connection:
         if (progress := acknowledged - self._acknowledged) > 0:
             self._acknowledged, self.retries, self._retransmit_at = acknowledged, 0, inf
             while in_flight and in_flight[0][1] < acknowledged:
-                in_flight.popleft()
+                kind, sequence, data = in_flight.popleft()
+                # A fault can truncate a segment, so that only its start is acknowledged.
+                if rest := data[acknowledged - sequence :]:
+                    in_flight.appendleft((kind, acknowledged, rest))
             window = self._congestion_window
             self._congestion_window += progress if window < self._threshold else _MSS * progress // window
             if self.sock.writer is not None:
