@@ -6,7 +6,7 @@ import time
 import pytest
 
 import covey
-from tests.simulation import UDP, simulated
+from tests.simulation import UDP, World, simulated
 from tests.waiting import until
 
 
@@ -119,3 +119,24 @@ def test_an_exception_that_nobody_retrieves_fails_the_test(cancels):
 
     with pytest.raises(AssertionError, match="never retrieved"):
         scenario()
+
+
+@pytest.mark.parametrize("ending", ["exit", "kill", "stop"])
+@pytest.mark.parametrize("delay", [0.1, 60])
+def test_a_crashed_background_task_is_reported_unless_its_process_was_interrupted_at_once(ending, delay):
+    async def scenario(world):
+        process = await world.host("machine", world.link()).start_node()
+        # This raises ValueError outside the tests' own code, as a task of covey would.
+        task = process.call(asyncio.create_task, asyncio.wait([]))
+        await asyncio.sleep(delay)
+        if ending == "exit":
+            await process.exit()
+        else:
+            getattr(process, ending)()
+        await asyncio.sleep(60)
+        return task
+
+    world = World()
+    task = world.run(scenario)
+    assert isinstance(task.exception(), ValueError)
+    assert len(world.errors) == (ending == "exit" or delay == 60)

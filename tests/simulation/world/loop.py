@@ -24,6 +24,8 @@ _THREAD_START_TIME = 1e-4
 _TESTS = str(Path(__file__).parents[2])
 _COLLECT_INTERVAL = 100_000
 """Iterations between garbage collections. Automatic ones would run finalizers at unrepeatable moments."""
+_RETRIEVAL_TIME = 1.0
+"""Seconds of uptime that a process may take to retrieve a task's exception."""
 
 
 class Deadlock(Exception):
@@ -134,18 +136,25 @@ class Loop(BaseSelectorEventLoop):
     def _finish_task(self, task):
         process = self.tasks.pop(task)
         if task._log_traceback:
-            self._failed[task] = process
+            self._failed[task] = process, process and process.uptime
 
     def report_failed_tasks(self):
         """Report the exceptions that nobody has retrieved. asyncio does so only when it finalizes their tasks."""
         if any(task._log_traceback for task in self._failed):
             gc.collect()
-        for task, process in self._failed.items():
-            # covey may have been about to retrieve the exception when its process or the run ended.
-            is_interrupted = process is not None and (process.is_dead or self.has_due_callbacks(process))
-            if task._log_traceback and (task.belongs_to_test or not is_interrupted):
+        for task, (process, uptime) in self._failed.items():
+            if task._log_traceback and (task.belongs_to_test or not self._was_interrupted(process, uptime)):
                 message = "Task exception was never retrieved"
                 self.call_exception_handler({"message": message, "exception": task.exception()})
+
+    def _was_interrupted(self, process, uptime):
+        """Return whether a process or the run ended before another task could retrieve an exception of that uptime."""
+        return (
+            process is not None
+            and process.uptime < uptime + _RETRIEVAL_TIME
+            and process in self.tasks.values()
+            and (process.is_dead or self.has_due_callbacks(process))
+        )
 
     def _run_once(self):
         self._iterations += 1

@@ -33,9 +33,15 @@ class Process:
         self._is_stopped = False
         self._blocked_until = -inf
         self._entered = []
+        self._uptime, self._changed_at = 0.0, host.loop.now
 
     def __repr__(self):
         return f"<Process {self.name}>"
+
+    @property
+    def uptime(self):
+        """The seconds for which its event loop has been able to run callbacks."""
+        return self._uptime + (self._loop.now - self._changed_at if self.is_running else 0.0)
 
     def run(self, coroutine):
         """Run a coroutine in this process, and return its task. The task never ends if the process is killed."""
@@ -83,13 +89,15 @@ class Process:
 
     def kill(self):
         """End the process as SIGKILL does: the kernel closes its sockets, and none of its code runs again."""
-        self.is_dead, self.is_running = True, False
+        self.is_dead = True
+        self._set_running(False)
         for sock in list(self.sockets):
             sock.release()
 
     def stop(self):
         """Suspend the process as SIGSTOP does. Its kernel still accepts connections and acknowledges data."""
-        self._is_stopped, self.is_running = True, False
+        self._is_stopped = True
+        self._set_running(False)
 
     def resume(self):
         """Continue after `stop`. Overdue timers run before sockets are read, because the signal interrupted `epoll`."""
@@ -99,7 +107,7 @@ class Process:
     def block(self, seconds):
         """Keep the event loop busy, as a long computation does. Afterwards, sockets are read before timers run."""
         self._blocked_until = max(self._blocked_until, self._loop.now) + seconds
-        self.is_running = False
+        self._set_running(False)
         self._loop.schedule(self._blocked_until, self._continue)
 
     def revive(self):
@@ -107,10 +115,14 @@ class Process:
         self.is_dead, self._blocked_until, self.callback_time = False, -inf, 0.0
         self.resume()
 
+    def _set_running(self, is_running):
+        self._uptime, self._changed_at = self.uptime, self._loop.now
+        self.is_running = is_running
+
     def _continue(self, timers_first=False):
         if self.is_running or self.is_dead or self._is_stopped or self._loop.now < self._blocked_until:
             return
-        self.is_running = True
+        self._set_running(True)
         held, self.held = self.held, []
         self._loop.changed.update(self.sockets)
         for handle in held:
