@@ -1,4 +1,4 @@
-"""The explorer's leak check excuses only the attempts to find a lost peer that the manual states."""
+"""Only those attempts to find a lost peer that the manual states go on, and the leak check excuses no others."""
 
 import asyncio
 from math import inf
@@ -49,3 +49,24 @@ async def test_endless_port_checks(world, reason, has_seed, interval, is_leak):
     await asyncio.sleep(0.5)
     await invariants.check_cleanup(runs)
     assert [call.args[0] for call in scenario.timeline.violation.call_args_list] == ["leaks"] * is_leak
+
+
+@pytest.mark.parametrize("refuses", [False, True])
+@pytest.mark.parametrize(("is_routed", "uses_seed"), [(False, False), (False, True), (True, True)])
+@simulated
+async def test_only_a_lone_seed_keeps_looking_for_a_silent_client(world, is_routed, uses_seed, refuses):
+    seed = await world.host("seed", world.backbone).start_node(discover="beacon", gossip_bind="tcp://*:5670")
+    client = await world.host("client", world.backbone).start_node(discover="beacon", seeds="seed")
+    host = world.host("lost", world.link(routed=True) if is_routed else world.backbone)
+    lost = await host.start_node(discover="beacon", seeds=["seed"] if uses_seed else [])
+    await asyncio.sleep(20)
+    assert len(seed.node.peers()) == len(client.node.peers()) == 2
+    if refuses:
+        lost.kill()
+    else:
+        world.drop(lambda packet, to: host in (packet.sender, to))
+    await asyncio.sleep(420)
+    packets = world.capture()
+    await asyncio.sleep(120)
+    senders = {packet.sender for _, packet in packets if packet.destination[0] == host.address} - {host}
+    assert senders == ({seed.host} if uses_seed and not refuses else set())

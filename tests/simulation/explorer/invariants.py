@@ -402,7 +402,7 @@ class Invariants:
             for run, found in lasting.items():
                 found.intersection_update(references_to(run.process, departed))
         for run, found in lasting.items():
-            # Only a node without a seed never gives up a lost peer beyond its link.
+            # Only a node without a seed never gives up a lost peer that gossip has reported, on any link.
             if [other for other in survivors if other.member.is_seed] == [run]:
                 lost = {
                     uuid: name
