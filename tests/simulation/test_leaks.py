@@ -54,7 +54,7 @@ async def test_endless_port_checks(world, reason, has_seed, interval, is_leak):
 @pytest.mark.parametrize("refuses", [False, True])
 @pytest.mark.parametrize(("is_routed", "uses_seed"), [(False, False), (False, True), (True, True)])
 @simulated
-async def test_only_a_lone_seed_keeps_looking_for_a_silent_client(world, is_routed, uses_seed, refuses):
+async def test_a_lone_seed_keeps_looking_for_a_silent_client(world, is_routed, uses_seed, refuses):
     seed = await world.host("seed", world.backbone).start_node(discover="beacon", gossip_bind="tcp://*:5670")
     client = await world.host("client", world.backbone).start_node(discover="beacon", seeds="seed")
     host = world.host("lost", world.link(routed=True) if is_routed else world.backbone)
