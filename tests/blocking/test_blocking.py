@@ -199,6 +199,28 @@ def test_an_unreferenced_socket_is_flushed_and_closed() -> None:
 
 
 @pytest.mark.integration
+@pytest.mark.parametrize("wait", ["time.sleep(60)", "pull.recv()"])
+def test_ctrl_c_during_a_finalizer_is_not_lost(wait: str) -> None:
+    output = run(
+        f"""
+        import signal, time
+        from unittest.mock import patch
+        import covey.blocking as covey
+        from covey.blocking.program import program
+        with covey.Pull() as pull:
+            push = covey.Push()
+            try:
+                with patch.object(program(), "call_next", lambda _: signal.raise_signal(signal.SIGINT)):
+                    del push
+                {wait}
+            except KeyboardInterrupt:
+                print("interrupted")
+        """
+    )
+    assert output == "interrupted\n"
+
+
+@pytest.mark.integration
 def test_ctrl_c_interrupts_a_wait_and_loses_no_message() -> None:
     output = run(
         """

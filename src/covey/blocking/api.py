@@ -23,6 +23,7 @@ from covey.transports.authentication import with_authenticator
 from .iterators import Reader
 from .messages import FAST_PATHS, next_item
 from .program import Program, in_threads, program
+from .signals import interrupt_later
 from .socket import BlockingSocket
 
 _MODULE = "covey.blocking"
@@ -205,6 +206,12 @@ class Blocking:
         return sorted({*own, *(name for name in dir(self._inner) if not name.startswith("_"))})
 
     def __del__(self) -> None:
+        try:
+            self._finalize()
+        except KeyboardInterrupt:  # Python would print it and carry on.
+            interrupt_later()
+
+    def _finalize(self) -> None:
         """Close unreferenced sockets and iterators, and objects that `open` has replaced."""
         inner = self.__dict__.pop("_inner", None)
         if inner is None or not self._program.is_usable:

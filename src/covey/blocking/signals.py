@@ -12,6 +12,7 @@ import signal
 import threading
 from _thread import interrupt_main
 from collections.abc import Callable
+from contextlib import suppress
 from time import monotonic
 from types import FrameType
 from typing import Any, Final, TypeVar
@@ -33,6 +34,8 @@ _BURST_CALLS, _BURST_PERIOD = 100, 0.05
 """A burst is `_BURST_CALLS` calls within `_BURST_PERIOD` seconds."""
 _PAUSE: Final = 0.05
 """Seconds without a call after which a program has paused."""
+_FINALIZER_TIME: Final = 0.05
+"""Seconds for the main thread to leave a finalizer."""
 _get_handler, _set_handler = native("_signal", "getsignal"), native("_signal", "signal")
 _get_ident, _start_thread = native("_thread", "get_ident"), native("_thread", "start_new_thread")
 _sleep = native("time", "sleep")
@@ -184,6 +187,20 @@ class Signals:
 signals: Final = Signals()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=signals.reset_after_fork)
+
+
+def interrupt_later() -> None:
+    """Repeat a Ctrl-C that has hit a finalizer, from which no exception can propagate."""
+
+    def interrupt() -> None:
+        _sleep(_FINALIZER_TIME)
+        if os.name == "nt":
+            signal.raise_signal(signal.SIGINT)
+        else:
+            os.kill(os.getpid(), signal.SIGINT)
+
+    with suppress(RuntimeError):  # The program is already exiting.
+        _start_thread(interrupt, ())
 
 
 class Lock:
