@@ -221,6 +221,21 @@ def test_ctrl_c_during_a_finalizer_is_not_lost(wait: str) -> None:
 
 
 @pytest.mark.integration
+@pytest.mark.parametrize("handler", ["print", "signal.SIG_DFL", "signal.SIG_IGN"])
+def test_ctrl_c_is_not_repeated_for_a_programs_own_handler(handler: str) -> None:
+    output = run(
+        f"""
+        import signal, time
+        from covey.blocking.signals import interrupt_later
+        signal.signal(signal.SIGINT, {handler})
+        print(interrupt_later())
+        time.sleep(0.2)
+        """
+    )
+    assert output == "False\n"
+
+
+@pytest.mark.integration
 def test_ctrl_c_interrupts_a_wait_and_loses_no_message() -> None:
     output = run(
         """

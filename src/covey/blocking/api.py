@@ -209,7 +209,8 @@ class Blocking:
         try:
             self._finalize()
         except KeyboardInterrupt:  # Python would print it and carry on.
-            interrupt_later()
+            if not interrupt_later():
+                raise
 
     def _finalize(self) -> None:
         """Close unreferenced sockets and iterators, and objects that `open` has replaced."""

@@ -12,7 +12,6 @@ import signal
 import threading
 from _thread import interrupt_main
 from collections.abc import Callable
-from contextlib import suppress
 from time import monotonic
 from types import FrameType
 from typing import Any, Final, TypeVar
@@ -189,8 +188,11 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=signals.reset_after_fork)
 
 
-def interrupt_later() -> None:
-    """Repeat a Ctrl-C that has hit a finalizer, from which no exception can propagate."""
+def interrupt_later() -> bool:
+    """Repeat a Ctrl-C that has hit a finalizer, from which no exception can propagate; return False if it cannot."""
+    handler = _get_handler(signal.SIGINT)
+    if (handler.handler if type(handler) is _DeferringHandler else handler) is not signal.default_int_handler:
+        return False  # The program's own handler has run, and may take a second signal as a forced quit.
 
     def interrupt() -> None:
         _sleep(_FINALIZER_TIME)
@@ -199,8 +201,11 @@ def interrupt_later() -> None:
         else:
             os.kill(os.getpid(), signal.SIGINT)
 
-    with suppress(RuntimeError):  # The program is already exiting.
+    try:
         _start_thread(interrupt, ())
+    except RuntimeError:  # The program is exiting, or has too many threads.
+        return False
+    return True
 
 
 class Lock:
