@@ -398,13 +398,11 @@ class OutgoingConnections:
 
     def has_room(self, uuid: UUID) -> bool:
         """Whether a peer's queue has room."""
-        connection = self._connections.get(uuid)
-        return connection is not None and connection.has_room
+        return (connection := self._connections.get(uuid)) is not None and connection.has_room
 
     def has_unsent(self, uuid: UUID) -> bool:
         """Whether the kernel has yet to accept some messages for a peer."""
-        connection = self._connections.get(uuid)
-        return connection is not None and connection.has_unsent
+        return (connection := self._connections.get(uuid)) is not None and connection.has_unsent
 
     async def wait_reached(self, is_alive: Callable[[UUID], bool]) -> None:
         """Wait for the connections to current peers that have whispers or shouts queued."""

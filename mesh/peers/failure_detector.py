@@ -379,8 +379,8 @@ class FailureDetector:
 
     def _port_closed(self, record: PeerRecord, now: float) -> None:
         """Remove a peer. A connected one that was heard recently gets a moment to announce a new address."""
-        silence = record.silence
-        if not record.is_connected or now - record.health.heard_at >= (record.health.interval or 0.0):
+        silence, recently = record.silence, (SUSPECT_AFTER - _MOVE_GRACE) * (record.health.interval or 0.0)
+        if not record.is_connected or now - record.health.heard_at >= recently:
             self._declare_dead(record, now)
             return
         if not record.is_evasive:
@@ -652,7 +652,10 @@ class FailureDetector:
     def _advance_fixed(self, record: PeerRecord, now: float) -> None:
         ping_at, evasive_at, expires_at = fixed_times(record, self._timings)
         if now >= expires_at:
-            self._peers.departures.failed(record, now)
+            if record.early and record.place and not self._peers.departures.is_leaving(record, now):
+                self._peers.enter(record, now)  # It has proved its presence, and may only be stopped.
+            else:
+                self._peers.departures.failed(record, now)
             return
         if now >= ping_at:
             self._peers.actions.append(SendPing(record.uuid))

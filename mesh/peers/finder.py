@@ -191,18 +191,17 @@ class Finder:
 
     def admit(self, record: PeerRecord, where: Sighting, place: Place) -> None:
         """Make a node that has proved its presence a peer, once it is known how to connect to it."""
-        path = record.path
         self._host.expect(record.uuid)
-        if record.is_off_link and path.is_indirect and self.forwarding is not None:
+        if record.is_off_link and record.path.is_indirect and self.forwarding is not None:
             self._use_hub(record)
-        elif path.hub is not None:
+        elif record.path.hub is not None:
             self._check_unproven(where, place)
         elif self._referrals is not None and self._referrals.is_open(where):
             self._new_node_checked(record.uuid, None)
         else:
             is_translated = (self._announcer.direct_place(record.uuid) or place).port != place.port
             then = partial(self._new_node_checked, record.uuid)
-            self._check_port(path, place, then, asks_owner=is_translated)
+            self._check_port(record.path, place, then, asks_owner=is_translated)
 
     def _new_node_checked(self, uuid: UUID, failure: OSError | None) -> None:
         record = self._table.records.get(uuid)

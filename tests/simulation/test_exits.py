@@ -410,3 +410,24 @@ async def test_a_mailbox_closes_a_connection_whose_peer_vanishes_with_the_end_of
     victim.host.unplug()
     await asyncio.sleep(90)
     assert not observer.host.connections
+
+
+@pytest.mark.parametrize("silence", [0.1, 0.9, 1.02, 1.3])
+@simulated
+async def test_a_moved_peer_stays_although_the_new_owner_of_its_address_refuses(world, silence):
+    lan = world.link()
+    sender, mover = [await world.host(name, lan).start_node() for name in ("sender", "mover")]
+    heir, address = world.host("heir", lan), mover.host.address
+    await asyncio.sleep(2)
+    await sender.run(sender.node.whisper(mover.node.uuid, b"connects"))
+    await asyncio.sleep(2)
+    record = sender.node._running.connections.table.records[mover.node.uuid]
+    await until(lambda: world.loop.now < record.health.heard_at + 0.01, interval=0.005)
+    with world.drop(lambda packet, _: packet.sender is mover.host):  # Its next announcement is late or lost.
+        await asyncio.sleep(silence)
+    mover.host.interface.change_address()
+    heir.interface.change_address(address)
+    await sender.run(sender.node.whisper(mover.node.uuid, b"is refused"))
+    await asyncio.sleep(10)
+    assert record.is_ready
+    assert record.session.is_confirmed
