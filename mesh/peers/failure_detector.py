@@ -83,6 +83,9 @@ class Peers(Protocol):
     departures: Departures
     retries: RetrySchedule
 
+    def enter(self, record: PeerRecord, now: float) -> None:
+        """Report a node as a peer."""
+
     def suspect(self, record: PeerRecord, *, is_shown: bool = True) -> None:
         """Mark a peer as evasive."""
 
@@ -435,8 +438,7 @@ class FailureDetector:
 
         An open port counts, because the backlog of a stopped process may have no room for the asker's probe.
         """
-        record = self._peers.records.get(uuid)
-        if record is None or record.path.is_only_through(asker):
+        if (record := self._peers.records.get(uuid)) is None or record.path.is_only_through(asker):
             return None  # That hub heard the peer first, and a retransmission makes old news look fresh.
         if record.is_evasive:
             return now if record.silence.is_open else None

@@ -204,8 +204,7 @@ class Finder:
             self._check_port(record.path, place, then, asks_owner=is_translated)
 
     def _new_node_checked(self, uuid: UUID, failure: OSError | None) -> None:
-        record = self._table.records.get(uuid)
-        if record is None or record.is_ready or record.is_connected:
+        if (record := self._table.records.get(uuid)) is None or record.is_ready or record.is_connected:
             return
         record.path.set_failure(failure)
         if failure is None:

@@ -309,8 +309,7 @@ class Membership(AnnouncementListener):
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Handle the new address of a peer."""
-        record = self.table.records.get(uuid)
-        if record is None or record.place is None:
+        if (record := self.table.records.get(uuid)) is None or record.place is None:
             return
         self.table.located(record, where := _as_sighting(uuid, advertisement, place, record.place.via))
         self._host.verified(where)

@@ -431,3 +431,21 @@ async def test_a_moved_peer_stays_although_the_new_owner_of_its_address_refuses(
     await asyncio.sleep(10)
     assert record.is_ready
     assert record.session.is_confirmed
+
+
+@simulated
+async def test_a_newcomer_that_stops_before_its_dial_back_stays_until_it_dies(world):
+    await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+    observer = await world.host("observer", world.backbone).start_node(seeds="seed")
+    await asyncio.sleep(2)
+    newcomer = await world.host("newcomer", world.link(nat="cone")).start_node(seeds="seed")
+    await until(lambda: lists(newcomer, observer), interval=0.001)
+    newcomer.run(newcomer.node.whisper(observer.node.uuid, b"early"))
+    records = observer.node._running.connections.table.records
+    await until(lambda: any(record.early for record in records.values()), interval=0.0001)
+    newcomer.stop()
+    await asyncio.sleep(15)
+    assert lists(observer, newcomer)
+    newcomer.kill()
+    await asyncio.sleep(5)
+    assert not lists(observer, newcomer)
