@@ -218,14 +218,15 @@ class LineWriter:
                     self._loop.call_soon_threadsafe(self._printed.set)
             except OSError as error:
                 self._error = error
-                self._loop.call_soon_threadsafe(self._failed)
+                with suppress(RuntimeError):  # The loop may have closed while the write was blocked.
+                    self._loop.call_soon_threadsafe(self._failed)
                 return
             except (RuntimeError, ValueError):  # the loop or the output is closed
                 return
 
     def _failed(self) -> None:
         self._printed.set()
-        if self._owner is not None:
+        if self._owner is not None and not self._is_closed:
             self._owner.cancel()
 
 

@@ -7,6 +7,7 @@ import os
 import pty
 import sys
 import termios
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
@@ -142,3 +143,34 @@ async def test_an_interrupted_command_does_not_wait_for_its_reader(monkeypatch: 
         writing.cancel()
         with pytest.raises(asyncio.CancelledError):
             await writing
+
+
+@pytest.mark.parametrize("is_loop_closed", [False, True])
+def test_a_write_that_fails_after_the_writer_has_closed_is_ignored(monkeypatch, is_loop_closed):
+    reading, writing = os.pipe()
+    # The pipe starts full, so that the blocked write fails instead of returning a partial count.
+    os.set_blocking(writing, False)
+    os.write(writing, bytes(1 << 21))
+    os.set_blocking(writing, True)
+    others = set(threading.enumerate())
+
+    def hang_up():
+        (thread,) = (one for one in set(threading.enumerate()) - others if one.name == "print")
+        os.close(reading)
+        thread.join()
+
+    async def command():
+        with suppress(TimeoutError):
+            async with LineWriter() as writer, asyncio.timeout(0):
+                await writer.write("blocked")
+                await asyncio.Future()
+        if not is_loop_closed:
+            hang_up()
+            await asyncio.sleep(0)
+        return asyncio.current_task().cancelling()
+
+    with os.fdopen(writing, "w") as output, monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", output)
+        assert asyncio.run(command()) == 0
+        if is_loop_closed:
+            hang_up()
