@@ -200,39 +200,38 @@ def test_an_unreferenced_socket_is_flushed_and_closed() -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("wait", ["time.sleep(60)", "pull.recv()"])
-def test_ctrl_c_during_a_finalizer_is_not_lost(wait: str) -> None:
+@pytest.mark.parametrize(
+    ("name", "handler", "expected"),
+    [
+        ("SIGINT", "signal.default_int_handler", "KeyboardInterrupt()"),
+        ("SIGINT", "leave", "handled\nSystemExit(130)"),
+        ("SIGTERM", "leave", "handled\nSystemExit(143)"),
+    ],
+)
+def test_a_signal_during_a_finalizer_is_handled_once_and_not_lost(wait, name, handler, expected) -> None:
     output = run(
         f"""
-        import signal, time
+        import signal, sys, time
         from unittest.mock import patch
         import covey.blocking as covey
         from covey.blocking.program import program
+        def leave(number, _):
+            print("handled")
+            sys.exit(128 + number)
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
+        signal.signal(signal.{name}, {handler})
+        before = signal.getsignal(signal.SIGINT)
         with covey.Pull() as pull:
             push = covey.Push()
             try:
-                with patch.object(program(), "call_next", lambda _: signal.raise_signal(signal.SIGINT)):
+                with patch.object(program(), "call_next", lambda _: signal.raise_signal(signal.{name})):
                     del push
                 {wait}
-            except KeyboardInterrupt:
-                print("interrupted")
+            except BaseException as error:
+                print(repr(error), signal.getsignal(signal.SIGINT) is before)
         """
     )
-    assert output == "interrupted\n"
-
-
-@pytest.mark.integration
-@pytest.mark.parametrize("handler", ["print", "signal.SIG_DFL", "signal.SIG_IGN"])
-def test_ctrl_c_is_not_repeated_for_a_programs_own_handler(handler: str) -> None:
-    output = run(
-        f"""
-        import signal, time
-        from covey.blocking.signals import interrupt_later
-        signal.signal(signal.SIGINT, {handler})
-        print(interrupt_later())
-        time.sleep(0.2)
-        """
-    )
-    assert output == "False\n"
+    assert output == f"{expected} True\n"
 
 
 @pytest.mark.integration

@@ -23,7 +23,7 @@ from covey.transports.authentication import with_authenticator
 from .iterators import Reader
 from .messages import FAST_PATHS, next_item
 from .program import Program, in_threads, program
-from .signals import interrupt_later
+from .signals import raise_later
 from .socket import BlockingSocket
 
 _MODULE = "covey.blocking"
@@ -208,8 +208,8 @@ class Blocking:
     def __del__(self) -> None:
         try:
             self._finalize()
-        except KeyboardInterrupt:  # Python would print it and carry on.
-            if not interrupt_later():
+        except (KeyboardInterrupt, SystemExit) as error:  # Python would print it and carry on.
+            if not raise_later(error):
                 raise
 
     def _finalize(self) -> None:

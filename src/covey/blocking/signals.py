@@ -188,22 +188,39 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=signals.reset_after_fork)
 
 
-def interrupt_later() -> bool:
-    """Repeat a Ctrl-C that has hit a finalizer, from which no exception can propagate; return False if it cannot."""
+def _sigint_handler() -> Any:
     handler = _get_handler(signal.SIGINT)
-    if (handler.handler if type(handler) is _DeferringHandler else handler) is not signal.default_int_handler:
-        return False  # The program's own handler has run, and may take a second signal as a forced quit.
+    return handler.handler if type(handler) is _DeferringHandler else handler
+
+
+def raise_later(error: BaseException) -> bool:
+    """Raise a handler's exception again once the main thread has left a finalizer; return False if that is impossible.
+
+    Only a signal interrupts a sleep, and only SIGINT does so on every platform. It goes to a temporary handler,
+    because the program's own has run, and may take a second signal as a forced quit.
+    """
+    previous = _sigint_handler()
+    if _get_ident() != signals.main or previous is None:
+        return False
+
+    def reraise(number: int, frame: FrameType | None) -> None:
+        _set_handler(signal.SIGINT, previous)
+        raise error
 
     def interrupt() -> None:
         _sleep(_FINALIZER_TIME)
+        if _sigint_handler() is not reraise:
+            return
         if os.name == "nt":
             signal.raise_signal(signal.SIGINT)
         else:
             os.kill(os.getpid(), signal.SIGINT)
 
+    _set_handler(signal.SIGINT, reraise)
     try:
         _start_thread(interrupt, ())
     except RuntimeError:  # The program is exiting, or has too many threads.
+        _set_handler(signal.SIGINT, previous)
         return False
     return True
 
