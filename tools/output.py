@@ -153,6 +153,7 @@ class LineWriter:
         self._is_closed = False
         self._error: OSError | None = None
         self._printed = asyncio.Event()
+        self._has_cancelled = False
 
     async def __aenter__(self) -> Self:
         """Start the thread."""
@@ -166,6 +167,7 @@ class LineWriter:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Wait for the reader to catch up, but only briefly if the command was interrupted."""
+        owner, self._owner = self._owner, None  # From here on, an error only ends the wait.
         try:
             async with asyncio.timeout(None if kind is None else _FLUSH_TIMEOUT):
                 await self._until(0)
@@ -176,8 +178,8 @@ class LineWriter:
                 self._is_closed = True
                 self._changed.notify()
         if self._error is not None:
-            if kind is asyncio.CancelledError and self._owner is not None:
-                self._owner.uncancel()
+            if self._has_cancelled and owner is not None:
+                owner.uncancel()
             raise self._error
 
     async def write(self, line: str) -> None:
@@ -226,8 +228,8 @@ class LineWriter:
 
     def _failed(self) -> None:
         self._printed.set()
-        if self._owner is not None and not self._is_closed:
-            self._owner.cancel()
+        if self._owner is not None:
+            self._has_cancelled = self._owner.cancel()
 
 
 def data_text(data: bytes) -> str:

@@ -174,3 +174,21 @@ def test_a_write_that_fails_after_the_writer_has_closed_is_ignored(monkeypatch, 
         assert asyncio.run(command()) == 0
         if is_loop_closed:
             hang_up()
+
+
+@pytest.mark.parametrize("is_last", [False, True])
+async def test_a_write_error_is_raised_even_for_the_last_line(monkeypatch, is_last):
+    reading, writing = os.pipe()
+    os.close(reading)
+
+    async def command():
+        async with LineWriter() as writer:
+            await writer.write("line")
+            if not is_last:
+                await asyncio.Future()
+
+    with os.fdopen(writing, "w") as output, monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", output)
+        with pytest.raises(BrokenPipeError):
+            await command()
+    assert asyncio.current_task().cancelling() == 0
