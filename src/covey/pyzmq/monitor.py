@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from struct import Struct
 from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
@@ -18,8 +19,8 @@ if TYPE_CHECKING:
 _EVENT_HEADER = Struct("=HI")
 _MAX_EVENTS = 1000
 """Maximum number of events queued for a reader."""
-_LAST_EVENT_TIMEOUT = 0.2
-"""Seconds for which the last event waits for a reader."""
+_LINGER = 0.2
+"""Seconds for which the events of a stopped monitor wait for a reader."""
 _EVENT_NUMBERS: Final = {
     events.Bound: Event.LISTENING,
     events.Accepted: Event.ACCEPTED,
@@ -42,7 +43,8 @@ class Monitor:
         self._wanted = wanted
         self._pair = type(core)(core.context_state, SocketType.PAIR)
         self._pair.bind(endpoint)
-        self._queue: asyncio.Queue[list[bytes]] = asyncio.Queue(_MAX_EVENTS)
+        self._queue: asyncio.Queue[tuple[int, int, str]] = asyncio.Queue(_MAX_EVENTS)
+        self._timeout = asyncio.Timeout(None)
         with self._pair.loop:
             self._sending = self._pair.loop.create_task(self._send())
         self._by_core[core] = self
@@ -63,21 +65,23 @@ class Monitor:
             self._report(number, value, event.endpoint)
 
     def _report(self, number: int, value: int, endpoint: str) -> None:
-        message = [_EVENT_HEADER.pack(number, value), endpoint.encode()]
-        self._pair.loop.call_soon_threadsafe(self._put, message)
+        with suppress(RuntimeError):  # The PAIR and its loop may have closed already.
+            self._pair.loop.call_soon_threadsafe(self._put, number, value, endpoint)
 
-    def _put(self, message: list[bytes]) -> None:
+    def _put(self, number: int, value: int, endpoint: str) -> None:
+        if number == Event.MONITOR_STOPPED and not self._sending.done():
+            # An earlier event may be waiting for a reader that has left, and would keep the context open.
+            self._timeout.reschedule(self._pair.loop.time() + _LINGER)
         if not self._queue.full():
-            self._queue.put_nowait(message)
+            self._queue.put_nowait((number, value, endpoint))
 
     async def _send(self) -> None:
         number = 0
-        while number != Event.MONITOR_STOPPED:
-            message = await self._queue.get()
-            number, _ = _EVENT_HEADER.unpack(message[0])
-            try:
-                async with asyncio.timeout(_LAST_EVENT_TIMEOUT if number == Event.MONITOR_STOPPED else None):
-                    await self._pair.socket.send_multipart(message)
-            except (TimeoutError, CoveyError):
-                break
+        with suppress(TimeoutError, CoveyError):
+            async with self._timeout:
+                while number != Event.MONITOR_STOPPED:
+                    number, value, endpoint = await self._queue.get()
+                    await self._pair.socket.send_multipart(
+                        [_EVENT_HEADER.pack(number, value), endpoint.encode()]
+                    )
         asyncio.get_running_loop().call_soon(self._pair.close_core, 1000)
