@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from importlib import import_module
 from typing import Any, Final
 
@@ -52,12 +53,13 @@ def in_thread(
             future.set_exception(error)
 
     def work() -> None:
+        result = failure = None
         try:
             result = function(*arguments)
         except Exception as error:
-            loop.call_soon_threadsafe(finish, None, error)
-        else:
-            loop.call_soon_threadsafe(finish, result, None)
+            failure = error
+        with suppress(RuntimeError):  # The loop may have closed in the meantime.
+            loop.call_soon_threadsafe(finish, result, failure)
 
     _start_thread(work, ())
     return future
