@@ -212,26 +212,42 @@ def test_a_signal_during_a_finalizer_is_handled_once_and_not_lost(wait, name, ha
     output = run(
         f"""
         import signal, sys, time
-        from unittest.mock import patch
         import covey.blocking as covey
         from covey.blocking.program import program
+        def interrupt(_):
+            del program().call_next
+            signal.raise_signal(signal.{name})
         def leave(number, _):
             print("handled")
             sys.exit(128 + number)
-        signal.signal(signal.SIGINT, signal.SIG_IGN)
         signal.signal(signal.{name}, {handler})
-        before = signal.getsignal(signal.SIGINT)
         with covey.Pull() as pull:
             push = covey.Push()
             try:
-                with patch.object(program(), "call_next", lambda _: signal.raise_signal(signal.{name})):
-                    del push
+                program().call_next = interrupt
+                del push
                 {wait}
             except BaseException as error:
-                print(repr(error), signal.getsignal(signal.SIGINT) is before)
+                print(repr(error), signal.getsignal(signal.SIGURG) is signal.SIG_DFL)
         """
     )
     assert output == f"{expected} True\n"
+
+
+@pytest.mark.integration
+def test_an_exception_from_a_finalizer_does_not_abort_the_cleanup_at_exit() -> None:
+    output = run(
+        """
+        import atexit, signal
+        from covey.blocking.signals import signals
+        @atexit.register
+        def clean_up():
+            signals.raise_later(SystemExit())
+            signal.raise_signal(signal.SIGURG)
+            print("clean")
+        """
+    )
+    assert output == "clean\n"
 
 
 @pytest.mark.integration

@@ -23,7 +23,7 @@ from covey.transports.authentication import with_authenticator
 from .iterators import Reader
 from .messages import FAST_PATHS, next_item
 from .program import Program, in_threads, program
-from .signals import raise_later
+from .signals import signals
 from .socket import BlockingSocket
 
 _MODULE = "covey.blocking"
@@ -209,7 +209,7 @@ class Blocking:
         try:
             self._finalize()
         except (KeyboardInterrupt, SystemExit) as error:  # Python would print it and carry on.
-            if not raise_later(error):
+            if not signals.raise_later(error):
                 raise
 
     def _finalize(self) -> None:

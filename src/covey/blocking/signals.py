@@ -80,6 +80,8 @@ class Signals:
         """Whether the wrappers stay installed between calls."""
         self._calls = 0
         self._since = 0.0
+        self._error: BaseException | None = None
+        """The exception that `raise_later` has yet to raise."""
 
     def hold(self) -> None:
         """Start deferring handlers; calls may be nested."""
@@ -128,7 +130,7 @@ class Signals:
             and _NOTIFY_SIGNAL is not None
             and _get_handler(_NOTIFY_SIGNAL) == _DEFAULT
         ):
-            _set_handler(_NOTIFY_SIGNAL, self._paused)
+            _set_handler(_NOTIFY_SIGNAL, self._notified)
             try:
                 _start_thread(self._watch, ())
                 self._keeps_wrappers = True
@@ -144,16 +146,45 @@ class Signals:
             _sleep(_PAUSE)
         interrupt_main(_NOTIFY_SIGNAL)
 
-    def _paused(self, number: int, frame: FrameType | None) -> None:
-        """Restore the program's handlers, or leave that to `release` if the main thread is inside a loop."""
+    def raise_later(self, error: BaseException) -> bool:
+        """Raise a handler's exception again after the current finalizer; return False if that is impossible.
+
+        Repeating the signal would run the handler twice, and a program may take that as a forced quit.
+        """
+        if _get_ident() != self.main or _NOTIFY_SIGNAL is None:
+            return False
+        if _get_handler(_NOTIFY_SIGNAL) not in (_DEFAULT, self._notified):
+            return False
+
+        def notify() -> None:
+            _sleep(_FINALIZER_TIME)
+            if self._error is error:
+                os.kill(os.getpid(), _NOTIFY_SIGNAL)  # Unlike `interrupt_main`, this ends a sleep.
+
+        _set_handler(_NOTIFY_SIGNAL, self._notified)
+        self._error = error
+        try:
+            _start_thread(notify, ())
+        except RuntimeError:  # The program is exiting, or has too many threads.
+            self._error = None
+            return False
+        return True
+
+    def _notified(self, number: int, frame: FrameType | None) -> None:
+        """Restore the program's handlers, and raise a pending exception. Inside a loop, leave that to `release`."""
         if self._depth:
-            self._deferred[number] = self._paused, frame
+            self._deferred[number] = self._notified, frame
             self.has_deferred = True
+            if self._error is not None and self.may_interrupt:
+                raise Interrupted
             return
+        error, self._error = self._error, None
         self._keeps_wrappers = False
         _set_handler(_NOTIFY_SIGNAL, _DEFAULT)
         self.hold()
         self.release()
+        if error is not None and threading.main_thread().is_alive():  # It must not abort the cleanup at exit.
+            raise error
 
     def arrived(self, number: int, frame: FrameType | None, handler: Handler) -> None:
         """Call a handler, now or as soon as the main thread may be interrupted."""
@@ -179,50 +210,14 @@ class Signals:
         """Reset the state in a forked child, where the thread that forked is the main thread."""
         if self.main != _get_ident():
             self.main, self._depth, self.may_interrupt = _get_ident(), 0, False
-        if self._keeps_wrappers:
-            self._paused(0, None)
+        if self._keeps_wrappers or self._error is not None:
+            self._error = None
+            self._notified(0, None)
 
 
 signals: Final = Signals()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=signals.reset_after_fork)
-
-
-def _sigint_handler() -> Any:
-    handler = _get_handler(signal.SIGINT)
-    return handler.handler if type(handler) is _DeferringHandler else handler
-
-
-def raise_later(error: BaseException) -> bool:
-    """Raise a handler's exception again once the main thread has left a finalizer; return False if that is impossible.
-
-    Only a signal interrupts a sleep, and only SIGINT does so on every platform. It goes to a temporary handler,
-    because the program's own has run, and may take a second signal as a forced quit.
-    """
-    previous = _sigint_handler()
-    if _get_ident() != signals.main or previous is None:
-        return False
-
-    def reraise(number: int, frame: FrameType | None) -> None:
-        _set_handler(signal.SIGINT, previous)
-        raise error
-
-    def interrupt() -> None:
-        _sleep(_FINALIZER_TIME)
-        if _sigint_handler() is not reraise:
-            return
-        if os.name == "nt":
-            signal.raise_signal(signal.SIGINT)
-        else:
-            os.kill(os.getpid(), signal.SIGINT)
-
-    _set_handler(signal.SIGINT, reraise)
-    try:
-        _start_thread(interrupt, ())
-    except RuntimeError:  # The program is exiting, or has too many threads.
-        _set_handler(signal.SIGINT, previous)
-        return False
-    return True
 
 
 class Lock:
