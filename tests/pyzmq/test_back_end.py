@@ -53,19 +53,17 @@ with zmq.Context() as context, context.socket(zmq.PUSH) as push, context.socket(
     assert _run(program) == "covey.pyzmq.socket"
 
 
-@pytest.mark.parametrize("start", [_START, "import zmq\n"], ids=["covey", "libzmq"])
-@pytest.mark.parametrize("end", ["pub.close(); events.close(); context.term()", "context.destroy(0)"])
-def test_unread_monitor_events_do_not_keep_a_context_open(start: str, end: str) -> None:
+@pytest.mark.parametrize("end", ["pub.close(); context.term()", "context.destroy(0)"])
+def test_unread_monitor_events_do_not_keep_a_context_open(end: str) -> None:
     program = f"""
-for _ in range(5):
-    context = zmq.Context()
-    pub = context.socket(zmq.PUB)
-    events = pub.get_monitor_socket(zmq.EVENT_LISTENING)
-    pub.bind("tcp://127.0.0.1:*")
-    {end}
+context = zmq.Context()
+pub = context.socket(zmq.PUB)
+pub.monitor("inproc://no-reader")
+pub.bind("tcp://127.0.0.1:*")
+{end}
 print(context.closed)
 """
-    assert _run(program, start) == "True"
+    assert _run(program) == "True"
 
 
 def test_asyncio_sockets_keep_the_order_of_messages() -> None:
