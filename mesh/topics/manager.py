@@ -21,6 +21,7 @@ from ..peer import Peer
 from .host import AccessPolicy, NodeCounters, TopicHost
 from .message import TopicMessage
 from .properties import WAITED
+from .publishing.history import serve_locally
 from .publishing.publisher import TopicPublisher
 from .publishing.table import TopicTable
 from .subscribing.local import LocalDelivery
@@ -267,7 +268,7 @@ class Topics:
                 subscription.lookback = subscription.opened_at - entered_at + _LOOKBACK
             self._open(subscription)
             for keeper in self.publisher.stored.keepers if own else ():
-                self._tasks.create_task(keeper.deliver_to(subscription), name="stored values")
+                self._tasks.create_task(serve_locally(keeper, subscription), name="stored values")
 
         subscription: Subscription[Any]
         if latest:

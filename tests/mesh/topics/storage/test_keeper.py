@@ -8,6 +8,7 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -376,3 +377,36 @@ async def test_a_message_that_arrives_while_a_keeper_closes_is_stored(enter, tmp
         (reading,) = keeper._tasks - {keeper._cleaning}
         reading.add_done_callback(lambda _: node._runtime.topics.publisher.publish("t", b"late"))
     assert (keeper.stored, keeper.missed) == (1, 0)
+
+
+@pytest.mark.parametrize("is_local", [False, True])
+@pytest.mark.parametrize(("pages_read", "missed"), [(0, 0), (1, 1)])
+async def test_a_keeper_that_ends_while_it_is_asked_marks_no_gap_in_live_messages(
+    enter, tmp_path, monkeypatch, is_local, pages_read, missed
+):
+    keeping = await enter("keeping")
+    reader = keeping if is_local else await enter("reader")
+    asked, ended, answered = asyncio.Event(), asyncio.Event(), asyncio.Event()
+    find = Keeper.find
+
+    async def find_slowly(*arguments):
+        pages = find(*arguments)
+        for _ in range(pages_read):
+            await anext(pages)
+        asked.set()
+        await ended.wait()
+        answered.set()
+        async for page in pages:
+            yield page
+
+    monkeypatch.setattr(Keeper, "find", find_slowly)
+    monkeypatch.setattr(MessageStore, "newest", lambda *_: iter([["first"], ["second"]]))
+    async with AsyncExitStack() as stack, asyncio.timeout(60):
+        async with keeping.keeper([], tmp_path / "a.db"):
+            subscription = await stack.enter_async_context(reader.subscribe("t", own=True))
+            await asked.wait()
+        ended.set()
+        await answered.wait()
+        await keeping.publish("t", "live")
+        message = await anext(subscription)
+        assert (message.value, message.missed, subscription.missed) == ("live", 0, missed)
