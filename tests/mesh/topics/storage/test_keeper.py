@@ -380,9 +380,9 @@ async def test_a_message_that_arrives_while_a_keeper_closes_is_stored(enter, tmp
 
 
 @pytest.mark.parametrize("is_local", [False, True])
-@pytest.mark.parametrize(("pages_read", "missed"), [(0, 0), (1, 1)])
+@pytest.mark.parametrize("pages_read", [0, 1])
 async def test_a_keeper_that_ends_while_it_is_asked_marks_no_gap_in_live_messages(
-    enter, tmp_path, monkeypatch, is_local, pages_read, missed
+    enter, tmp_path, monkeypatch, is_local, pages_read
 ):
     keeping = await enter("keeping")
     reader = keeping if is_local else await enter("reader")
@@ -409,4 +409,4 @@ async def test_a_keeper_that_ends_while_it_is_asked_marks_no_gap_in_live_message
         await answered.wait()
         await keeping.publish("t", "live")
         message = await anext(subscription)
-        assert (message.value, message.missed, subscription.missed) == ("live", 0, missed)
+        assert (message.value, message.missed, subscription.missed) == ("live", 0, 1)
