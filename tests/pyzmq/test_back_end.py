@@ -54,11 +54,12 @@ with zmq.Context() as context, context.socket(zmq.PUSH) as push, context.socket(
 
 
 @pytest.mark.parametrize("end", ["pub.close(); context.term()", "context.destroy(0)"])
-def test_unread_monitor_events_do_not_keep_a_context_open(end: str) -> None:
+@pytest.mark.parametrize("monitor", ["monitor('inproc://no-reader')", "get_monitor_socket().close()"])
+def test_unread_monitor_events_do_not_keep_a_context_open(monitor: str, end: str) -> None:
     program = f"""
 context = zmq.Context()
 pub = context.socket(zmq.PUB)
-pub.monitor("inproc://no-reader")
+pub.{monitor}
 pub.bind("tcp://127.0.0.1:*")
 {end}
 print(context.closed)
