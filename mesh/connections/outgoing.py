@@ -183,6 +183,9 @@ class OutgoingConnection:
             return  # it is being replaced
         self._is_up = self._was_up = True
         self._warning_timer.move(inf)
+        if self._queue and (first := self._queue[0][0])[_ID_FIELD] == _HELLO_ID:
+            self._queue[0] = self.pool.readdress(first, self.endpoint)
+            self._queued_bytes += len(self._queue[0][0]) - len(first)
         self.pool.report_change(self, is_up=True)
         self.flush()
 
@@ -322,6 +325,7 @@ class OutgoingConnections:
         on_event: called with the events of connections that are created from now on.
         transport_for: returns the transport by which a peer is reached, given the default one.
         silent_for: returns the seconds since a peer's last sign of life.
+        readdress: updates this node's address in a queued HELLO, given the peer's endpoint.
     """
 
     def __init__(
@@ -342,6 +346,7 @@ class OutgoingConnections:
         self.on_event: Callable[[SocketEvent], None] | None = None
         self.transport_for: Callable[[UUID, StreamTransport], StreamTransport] = lambda _, usual: usual
         self.silent_for: Callable[[UUID], float] = lambda _uuid: 0.0
+        self.readdress: Callable[[bytes, str], list[bytes]] = lambda hello, _: [hello]
         self._connections: dict[UUID, OutgoingConnection] = {}
         self._running: set[asyncio.Task[None]] = set()
         self._changed = asyncio.Event()

@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from ..events import is_application_message
 from ..peers.actions import Send
 from ..peers.record import OwnGroups, PeerRecord
 from ..peers.session import FIRST_SEQUENCE, LAST_SEQUENCE, PeerSession
 from ..peers.table import PeerTable
 from .identity import HELLO_BUDGET, SMALL_HELLO, OwnNode
-from .messages import Hello, Join, Leave, Message, Ping, ShoutMessage, WhisperMessage, encode
+from .messages import Hello, Join, Leave, Message, Ping, ShoutMessage, WhisperMessage, decode, encode
 
 _CONTENT = (WhisperMessage, ShoutMessage)
 Post = Callable[[UUID, list[bytes]], None]
@@ -92,6 +94,12 @@ class Outbound:
             0 if record.session.heard else abandoned,
         )
         self.send(record, hello)
+
+    def readdress(self, frame: bytes, endpoint: str) -> list[bytes]:
+        """Update a HELLO that has waited for a connection. A peer that has dropped us may know no other address."""
+        (hello, sequence), own = decode([frame]), self.own
+        hello = replace(hello, endpoint=own.endpoint_towards(endpoint), headers=own.headers_towards(endpoint))
+        return encode(hello, sequence)
 
     def ping(self, record: PeerRecord, *, has_no_subscriptions: bool | None = None) -> int:
         """Send PING to a peer; return its number."""
