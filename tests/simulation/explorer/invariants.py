@@ -88,8 +88,13 @@ class Invariants:
             return
         if peer.is_alive:
             self._fail("exits", f"{run.name} drops {name} ({event.reason}), which it can reach")
-        elif peer.left_at < inf and event.reason != "goodbye":
+        elif peer.left_at < inf and event.reason != "goodbye" and not self._has_dropped_goodbye(run, peer):
             self._fail("exits", f"{name} said goodbye, but {run.name} reports {event.reason}")
+
+    def _has_dropped_goodbye(self, run, peer):
+        """Return whether a full receive buffer has dropped the goodbye beacon, a limit that the manual states."""
+        dropped_at = run.process.overflowed_at.get((peer.process, 5670), -inf)
+        return self._scenario.world.loop.now - dropped_at <= self._scenario.now - peer.left_at
 
     def _check_death(self, run, peer):
         scenario = self._scenario

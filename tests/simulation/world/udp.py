@@ -255,6 +255,7 @@ class DatagramSocket(Socket):
             return
         if self._received_size >= self.buffer_size(SO_RCVBUF):
             self.overflows += 1
+            self.process.overflowed_at[packet.process, self.local[1]] = self.loop.now
             return
         self._received.append((packet, interface, self.loop.now))
         self._received_size += len(packet.data) + _OVERHEAD
