@@ -449,3 +449,18 @@ async def test_a_newcomer_that_stops_before_its_dial_back_stays_until_it_dies(wo
     newcomer.kill()
     await asyncio.sleep(5)
     assert not lists(observer, newcomer)
+
+
+@simulated
+async def test_a_hello_that_has_waited_for_its_connection_states_the_current_address(world):
+    lan = world.link()
+    observer, mover = [await world.host(name, lan).start_node() for name in ("observer", "mover")]
+    await asyncio.sleep(2)
+    with world.drop(lambda packet, _: packet.sender is mover.host and packet.protocol is UDP):
+        with world.drop(lambda packet, _: packet.sender is mover.host):
+            mover.run(mover.node.whisper(observer.node.uuid, b"waits"))
+            await asyncio.sleep(1)
+            mover.host.interface.change_address()
+            await until(lambda: not lists(observer, mover))
+        await asyncio.sleep(10)
+        assert lists(observer, mover)
