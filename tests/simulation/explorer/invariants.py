@@ -93,6 +93,10 @@ class Invariants:
 
     def _has_dropped_goodbye(self, run, peer):
         """Return whether a full receive buffer has dropped the goodbye beacon, a limit that the manual states."""
+        if run.uuid in peer.connected_at_end:
+            return False
+        if self._exit_reasons[run, peer.name] not in ("link lost", "expired", "replaced"):
+            return False
         dropped_at = run.process.overflowed_at.get((peer.process, 5670), -inf)
         return self._scenario.world.loop.now - dropped_at <= self._scenario.now - peer.left_at
 

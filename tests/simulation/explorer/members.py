@@ -69,6 +69,8 @@ class Run:
         self.killed_at, self.has_vanished = inf, False
         self.died_at, self.is_keeper = inf, False
         self.published = defaultdict(list)
+        self.connected_at_end = set()
+        """The nodes to which it could say goodbye over a connection."""
         self.present, self.exits = set(), {}
         self.whispers, self.whispered_at = {}, {}
         self.streams, self.pending = [], {}
@@ -95,6 +97,9 @@ class Run:
     async def leave(self, *, fails=False):
         """End the program in order, or with an exception, and wait for that."""
         self.left_at = self.scenario.now
+        if self.node is not None and (runtime := self.node._runtime) is not None:
+            records = runtime.connections.table.records.values()
+            self.connected_at_end = {one.uuid for one in records if one.connection.state.value == "up"}
         if fails:
             self.died_at = self.left_at
         self._ending.set_result(fails)

@@ -30,7 +30,7 @@ class Process:
         self.held = []
         """Callbacks that became due while the process did not run."""
         self.overflowed_at = {}
-        """By sending process and local port, the loop's time when a full receive buffer last dropped a datagram."""
+        """By sender of datagrams and local port, the loop's time when a full receive buffer dropped its last one."""
         self._loop = host.loop
         self._is_stopped = False
         self._blocked_until = -inf

@@ -257,6 +257,7 @@ class DatagramSocket(Socket):
             self.overflows += 1
             self.process.overflowed_at[packet.process, self.local[1]] = self.loop.now
             return
+        self.process.overflowed_at.pop((packet.process, self.local[1]), None)
         self._received.append((packet, interface, self.loop.now))
         self._received_size += len(packet.data) + _OVERHEAD
         self.wake()
