@@ -383,7 +383,13 @@ class Announcer:
                 self._challenged_again(known, place, now)
             self._handle_known(known, notice, now)
         elif notice.kind == wire.KIND_ADVERTISEMENT and not self._departed.is_ignored(uuid, now):
+            is_proven = is_proven and (uuid in self._challenges or not self._is_taken(place))
             (self._meet if is_proven else self._challenge)(notice, place, now)
+
+    def _is_taken(self, place: Place) -> bool:
+        """Whether a known node has this source. A successor that answers in its stead may overtake its goodbye."""
+        others = (known.place for known in self._known.values() if known.place.host == place.host)
+        return place.relay is None and any(other.port == place.port for other in others)
 
     def _time_reply(self, notice: Notice, now: float) -> None:
         """Time the first echo of a token. A query that has one may be the answer to a broadcast instead."""
