@@ -35,6 +35,14 @@ async def test_only_the_newest_message_of_each_topic_is_returned(frames):
     assert (frames.skipped, frames.dropped, frames.missed) == (2, 0, 0)
 
 
+@pytest.mark.parametrize("kept", [False, True])
+async def test_a_successors_value_replaces_last_words_that_were_dated_later(frames, kept):
+    successor = Peer(UUID(int=2), "a", SENDER.endpoint)
+    frames.put(message("status", 2))
+    frames.put(TopicMessage("status", b"online", successor, published=1, keep=True, kept=kept))
+    assert (await anext(frames)).data == b"online"
+
+
 async def test_topics_take_turns(frames):
     frames.put_many([message("busy", 1), message("rare", 2)])
     assert (await anext(frames)).topic == "busy"
