@@ -383,8 +383,16 @@ class Announcer:
                 self._challenged_again(known, place, now)
             self._handle_known(known, notice, now)
         elif notice.kind == wire.KIND_ADVERTISEMENT and not self._departed.is_ignored(uuid, now):
-            is_proven = is_proven and (uuid in self._challenges or not self._is_taken(place))
-            (self._meet if is_proven else self._challenge)(notice, place, now)
+            if is_proven and uuid not in self._challenges and self._is_taken(place):
+                self._challenge_successor(notice, place, now)
+            else:
+                (self._meet if is_proven else self._challenge)(notice, place, now)
+
+    def _challenge_successor(self, notice: Notice, place: Place, now: float) -> None:
+        """Answer first, or the node takes our query for one that has crossed its own, and does not reply."""
+        if notice.flags & WANTS_REPLY and self._reply_limit.take(now):
+            self._send_advertisement(notice.uuid, place, 0, notice.token, now)
+        self._challenge(notice, place, now)
 
     def _is_taken(self, place: Place) -> bool:
         """Whether a known node has this source. A successor that answers in its stead may overtake its goodbye."""

@@ -364,3 +364,16 @@ def test_a_request_from_an_address_that_never_answers_gets_few_censuses() -> Non
     has_census = [len(datagram) > len(request) + 100 for datagram, _ in air.recorded]
     assert len(has_census) > 2
     assert sum(has_census) == 2
+
+
+def test_a_successor_that_answers_in_place_of_a_known_node_is_met_without_a_retry():
+    air = Air()
+    observer, former = Speaker(air, 1), Speaker(air, 2)
+    air.announce(former)
+    air.settle()
+    air.speakers.remove(former)
+    air.now += 2
+    successor = Speaker(air, 2)
+    observer.announcer.ping(former.uuid, air.now)
+    air.settle()
+    assert successor.uuid in observer.peers
