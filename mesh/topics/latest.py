@@ -129,6 +129,6 @@ class LatestSubscription(Subscription[T]):
 def _is_stale(message: TopicMessage[Any], waiting: TopicMessage[Any]) -> bool:
     """Return whether a message is older than the one of its topic that is already waiting."""
     # Last words are dated when the death is noticed, which may be after a successor has published.
-    may_be_late = message.kept or message.sender.uuid != waiting.sender.uuid
+    may_be_late = message.kept or (waiting._died is not None and message.sent > waiting._died)
     undoes_last_words = message.keep and may_be_late and not (message.stored or waiting.keep)
     return message.sent < waiting.sent and not undoes_last_words

@@ -35,12 +35,12 @@ async def test_only_the_newest_message_of_each_topic_is_returned(frames):
     assert (frames.skipped, frames.dropped, frames.missed) == (2, 0, 0)
 
 
-@pytest.mark.parametrize("kept", [False, True])
-async def test_a_successors_value_replaces_last_words_that_were_dated_later(frames, kept):
+@pytest.mark.parametrize(("died", "expected"), [(0.0, b"online"), (1.0, b"2"), (None, b"2")])
+async def test_an_older_value_replaces_only_the_last_words_of_a_predecessor(frames, died, expected):
     successor = Peer(UUID(int=2), "a", SENDER.endpoint)
-    frames.put(message("status", 2))
-    frames.put(TopicMessage("status", b"online", successor, published=1, keep=True, kept=kept))
-    assert (await anext(frames)).data == b"online"
+    frames.put(message("status", 2, _died=died))
+    frames.put(TopicMessage("status", b"online", successor, published=1, keep=True))
+    assert (await anext(frames)).data == expected
 
 
 async def test_topics_take_turns(frames):
