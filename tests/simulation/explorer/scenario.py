@@ -174,11 +174,14 @@ class Scenario:
         """End all but one member and the seeds, in order or not, and check that nothing is left of them."""
         self.timeline.note("DEPARTURES")
         members = [member for member in self.members if not member.is_seed]
-        survivor = self.random.choice([member for member in members if member.revoked_at == inf])
+        admitted = [member for member in members if member.revoked_at == inf]
+        survivor = self.random.choice(admitted)
+        if random.Random(f"survivor {self.seed}").random() < 0.7:  # Only a surviving keeper can be checked.
+            survivor = next((member for member in admitted if programs.keep in member.programs), survivor)
         if self.random.random() < 0.5:  # Datagrams then overtake the goodbyes on connections.
             self.tcp_delay = self.random.choice((0.02, 0.1))
         delay = self.world.delay(self.tcp_delay, lambda packet, _: packet.protocol is TCP)
-        if visitors := [member for member in members if member is not survivor and member.revoked_at == inf]:
+        if visitors := [member for member in admitted if member is not survivor]:
             await self._visit(self.random.choice(visitors))
         self.dozing_until = inf
         for member in members:
