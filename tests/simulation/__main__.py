@@ -50,10 +50,10 @@ class Outcome(NamedTuple):
         return "\n    ".join([head, *(f"{name}: {detail}" for name, detail in self.violations.items())])
 
 
-def play(seed, options, root):
+def play(seed, options, folder):
     """Run a scenario. It needs a process of its own, because it changes the environment and leaves tasks behind."""
     started, world = time.process_time(), World(seed)
-    timeline = Timeline(world, prints=options.timeline, prints_packets=options.packets)
+    timeline = Timeline(world, folder, prints=options.timeline, prints_packets=options.packets)
     logging.basicConfig(handlers=[timeline], format="%(message)s", force=True)
     logging.getLogger("covey").setLevel(logging.DEBUG if options.debug else logging.WARNING)
     world.loop.set_exception_handler(
@@ -63,15 +63,12 @@ def play(seed, options, root):
     )
     signal.signal(signal.SIGPROF, _interrupt)
     signal.setitimer(signal.ITIMER_PROF, _MAX_CPU_TIME)
-    with tempfile.TemporaryDirectory(dir=root) as folder:
-        os.environ.update(HOME=folder, XDG_CONFIG_HOME=folder, COVEY_STATE_DIR=folder)
-        scenario = Scenario(
-            world, timeline, Path(folder), options.nodes, options.faults, is_brief=options.brief
-        )
-        try:
-            world.run(lambda _: scenario.play_trial() if options.trial else scenario.play(), cleans_up=False)
-        except (Exception, KeyboardInterrupt) as error:
-            timeline.error("the scenario", error)
+    os.environ.update(HOME=folder, XDG_CONFIG_HOME=folder, COVEY_STATE_DIR=folder)
+    scenario = Scenario(world, timeline, Path(folder), options.nodes, options.faults, is_brief=options.brief)
+    try:
+        world.run(lambda _: scenario.play_trial() if options.trial else scenario.play(), cleans_up=False)
+    except (Exception, KeyboardInterrupt) as error:
+        timeline.error("the scenario", error)
     sys.stdout.flush()
     cost = world.now, time.process_time() - started
     return Outcome(seed, str(scenario), scenario.size, *cost, timeline.digest, timeline.violations)
@@ -87,7 +84,9 @@ def play_all(options):
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
         gc.disable()  # Otherwise the end of the world starts a collection, just before this process exits.
-        writer.send(play(seed, options, root))
+        with tempfile.TemporaryDirectory(dir=root) as folder:
+            outcome = play(seed, options, folder)
+        writer.send(outcome)
 
     with tempfile.TemporaryDirectory(prefix="covey-simulation-") as root:
         try:

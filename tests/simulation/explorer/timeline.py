@@ -17,11 +17,12 @@ class Timeline(logging.Handler):
         violations: the first description of each violated invariant.
     """
 
-    def __init__(self, world, *, prints, prints_packets=False):
+    def __init__(self, world, folder, *, prints, prints_packets=False):
         super().__init__()
         self.violations = {}
         self.digest = 0
         self._world = world
+        self._folder = str(folder)
         self._prints = prints
         self._prints_packets = prints_packets
         world.network.taps.append(self._note_packet)
@@ -31,8 +32,8 @@ class Timeline(logging.Handler):
         self.show(text)
 
     def show(self, text):
-        if self._prints:
-            print(f"{self._world.now:9.4f} {text}")
+        if self._prints:  # The folder has another name in every run.
+            print(f"{self._world.now:9.4f} {text.replace(self._folder, '~')}")
 
     def violation(self, invariant, detail):
         self.note(f"VIOLATION of {invariant}: {detail}")

@@ -8,6 +8,8 @@ from math import inf
 
 from .loop import PROCESS
 
+_FIRST_PID = 100
+
 
 class Process:
     """Create one with `Host.process`, `Host.start` or `Host.start_node`.
@@ -21,6 +23,7 @@ class Process:
     def __init__(self, host, name):
         self.host = host
         self.name = name
+        self.pid = _FIRST_PID + len(host.processes)
         self.task = None
         self.node = None
         self.callback_time = 0.0

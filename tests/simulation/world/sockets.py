@@ -118,8 +118,6 @@ class Socket:
                 return error
             if name in (SO_RCVBUF, SO_SNDBUF):
                 return self.buffer_size(name)
-            if name == socket.SO_PEERCRED:
-                return struct.pack("@3i", os.getpid(), os.getuid(), os.getgid())
         return self.options.get((level, name), 0)
 
     def buffer_size(self, name):

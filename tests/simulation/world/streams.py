@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import socket
 import struct
 from collections import deque
@@ -26,7 +27,7 @@ class StreamSocket(Socket):
         super().__init__(*arguments)
         self.connection = None
         self.backlog = None
-        self._backlog_size = 0
+        self._backlog_size = self._peer_pid = 0
 
     def release(self):
         super().release()
@@ -55,6 +56,8 @@ class StreamSocket(Socket):
     def getsockopt(self, level, name, size=0):
         if (level, name) == (SOL_SOCKET, socket.SO_ACCEPTCONN):
             return int(self.backlog is not None)
+        if (level, name) == (SOL_SOCKET, socket.SO_PEERCRED):
+            return struct.pack("@3i", self._peer_pid, os.getuid(), os.getgid())
         if level == IPPROTO_TCP and self.family == socket.AF_UNIX:
             raise failure(errno.EOPNOTSUPP)
         if (level, name) == (IPPROTO_TCP, socket.TCP_INFO) and (connection := self.connection) is not None:
@@ -91,6 +94,7 @@ class StreamSocket(Socket):
         sock = StreamSocket(self.process, self.family, self.type, self.proto)
         del self.process.sockets[sock]  # It is the kernel's until it is accepted.
         sock.options, sock.local, sock.remote = dict(self.options), packet.destination, packet.source
+        sock._peer_pid = packet.process.pid
         sock.connection = Connection(sock, sock.local, sock.remote)
         sock.connection.open(self._queue)
 
@@ -113,8 +117,10 @@ class StreamSocket(Socket):
         self._check_open()
         host, port = self._parse(address)
         self.remote = "127.0.0.1" if host == ANY else host, port
-        if host == UNIX and port not in self.host.bound[TCP]:
-            raise failure(errno.ECONNREFUSED)
+        if host == UNIX:
+            if port not in self.host.bound[TCP]:
+                raise failure(errno.ECONNREFUSED)
+            self._peer_pid = self.host.bound[TCP][port][0].process.pid
         if (source := self.host.source_for(self.remote[0])) is None:
             raise failure(errno.ENETUNREACH)
         while self.local is None:
