@@ -82,3 +82,37 @@ async def test_closing_stores_all_changes_although_a_write_is_in_progress(tmp_pa
     file = RetainedFile(path, RetainedMessages())
     assert {batch.topic: batch.payloads[0] for batch, _ in await file.open()} == {"a": b"new", "b": b"old"}
     await file.close()
+
+
+@pytest.mark.parametrize("step", ["opening", "background write", "last write"])
+async def test_a_cancelled_file_is_free_for_another_broker(tmp_path, monkeypatch, step):
+    monkeypatch.setattr(retained_file, "_PAUSE", 0.0)
+    path, retained = str(tmp_path / "retained.db"), RetainedMessages()
+    file, has_begun, may_end = RetainedFile(path, retained), threading.Event(), threading.Event()
+    name = "_open" if step == "opening" else "_store"
+    work = getattr(file, name)
+
+    def slow_work(*arguments):
+        result = work(*arguments)
+        has_begun.set()
+        may_end.wait()
+        return result
+
+    monkeypatch.setattr(file, name, slow_work)
+    if step != "opening":
+        await file.open()
+        retained.put(Batch("a", [b"value"]), time.time(), UUID(int=1))
+    if step == "background write":
+        writing = asyncio.create_task(file.run())
+        await until(has_begun.is_set)
+        await stop_task(writing)
+    task = asyncio.create_task(file.open() if step == "opening" else file.close())
+    await asyncio.sleep(0)
+    await until(has_begun.is_set)
+    task.cancel()
+    may_end.set()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    successor = RetainedFile(path, RetainedMessages())
+    assert [batch.topic for batch, _ in await successor.open()] == ([] if step == "opening" else ["a"])
+    await successor.close()

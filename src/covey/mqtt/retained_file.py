@@ -7,7 +7,8 @@ import logging
 import os
 import sqlite3
 import time
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 
 from covey.errors import ResourceError
 from covey.system.descriptors import closing_on_error
@@ -39,6 +40,9 @@ class RetainedFile:
         self._path = path
         self._retained = retained
         self._database: sqlite3.Connection
+        self._file = ExitStack()
+        self._thread: ThreadPoolExecutor
+        """With a single thread, the file closes only after work whose caller was cancelled."""
         self._is_failing = False
         self._writing: asyncio.Task[None] | None = None
 
@@ -48,7 +52,14 @@ class RetainedFile:
         Raises:
             ResourceError: the file cannot be used.
         """
-        rows = await asyncio.to_thread(self._open)
+        self._thread = ThreadPoolExecutor(1, "covey retained messages")
+        try:
+            rows = await asyncio.get_running_loop().run_in_executor(self._thread, self._open)
+        except (
+            BaseException
+        ):  # After a cancellation, the thread may open the file all the same, which locks it.
+            await self._release()
+            raise
         self._retained.changed = set()
         found = []
         for topic, payload, qos, properties, at, ends in rows:
@@ -87,7 +98,7 @@ class RetainedFile:
             "SELECT topic, payload, qos, properties, at, ends FROM retained"
         ).fetchall()
         execute("COMMIT")
-        self._database = database
+        self._database = self._file.enter_context(closing(database))
         return rows
 
     async def run(self) -> None:
@@ -100,19 +111,35 @@ class RetainedFile:
                 await asyncio.shield(self._writing)
 
     async def close(self) -> None:
-        """Write the last changes. `run` must have ended."""
-        if self._writing is not None:
-            await asyncio.wait([self._writing])
-        await self._write()
-        await asyncio.to_thread(self._database.close)
+        """Write the last changes. `run` must have ended.
+
+        Cancel: the last changes may be lost, but the file is closed.
+        """
+        try:
+            if self._writing is not None:
+                await asyncio.wait([self._writing])
+            await self._write()
+        finally:
+            await self._release()
+
+    async def _release(self) -> None:
+        """Close the file and end the thread. Cancel: still waits, so that another broker can open the file."""
+        thread = self._thread
+        closed = asyncio.get_running_loop().run_in_executor(thread, self._file.close)
+        closed.add_done_callback(lambda _: thread.shutdown(wait=False))
+        try:
+            await asyncio.wait([closed])
+        finally:
+            await asyncio.shield(closed)
 
     async def _write(self) -> None:
         changed = self._retained.changed
         if not changed:
             return
         self._retained.changed = set()
+        rows = [self._row(topic) for topic in changed]
         try:
-            await asyncio.to_thread(self._store, [self._row(topic) for topic in changed])
+            await asyncio.get_running_loop().run_in_executor(self._thread, self._store, rows)
         except sqlite3.Error as error:
             self._retained.changed |= changed
             if not self._is_failing:
