@@ -64,6 +64,7 @@ class NodeGroup:
         name: str,
         *,
         sign: bool,
+        open_groups: list[NodeGroup],
     ) -> None:
         self.keys = SealedGroup(name, sign=sign)
         self.keys.on_refused = self._records_refused
@@ -71,6 +72,8 @@ class NodeGroup:
         self._node = node
         self._authorization = authorization
         self._bus = bus
+        self._open_groups = open_groups
+        """The node's open sealed groups. Those of the same name share one membership."""
         self._group = NODE_GROUP + name
         self._encoded_name = name.encode()
         self._due = asyncio.Event()
@@ -96,7 +99,8 @@ class NodeGroup:
         self._bus.at_end.append(self._changed.set)
         self.keys.sender.on_key_message = self._due.set
         self._task = asyncio.create_task(self._distribute_keys(), name=f"keys of {self.keys.name}")
-        was_member = self._group in self._node.groups
+        was_member = self._group in self._node.groups and self._namesake() is None
+        self._open_groups.append(self)
         try:
             await self._join(present)
         except BaseException:
@@ -116,7 +120,7 @@ class NodeGroup:
                     await self.wait_change()
 
     async def __aexit__(self, *_: object) -> None:
-        """Leave the group; the remaining members then rotate their keys."""
+        """Leave the group unless it is open elsewhere on this node; the other members then rotate their keys."""
         await self._close(stays_member=False)
 
     async def _close(self, *, stays_member: bool) -> None:
@@ -130,12 +134,25 @@ class NodeGroup:
     async def _leave(self, *, stays_member: bool) -> None:
         if self._changed.set in self._bus.at_end:
             self._bus.at_end.remove(self._changed.set)
+        if self in self._open_groups:
+            self._open_groups.remove(self)
         with contextlib.suppress(StateError):  # A node that stops leaves its groups anyway.
             if (authorization := self._authorization()) is not None:
                 authorization.permissions.watchers.discard(self._apply_certificate)
-            if not stays_member and self._group in self._node.groups:
+            if (namesake := self._namesake()) is not None:
+                namesake._exchange_keys_again()
+            elif not stays_member and self._group in self._node.groups:
                 await self._node.leave(self._group)
         self._bus.remove_interceptor(self._handle_event)
+
+    def _namesake(self) -> NodeGroup | None:
+        """Return the newest of the node's open groups that has this name."""
+        return next((group for group in reversed(self._open_groups) if group._group == self._group), None)
+
+    def _exchange_keys_again(self) -> None:
+        """Take over from a namesake, whose keys may have replaced ours, and who may have received the members'."""
+        self.keys.sender.renew(asyncio.get_running_loop().time())
+        self._enqueue([(member, self.keys.asking()) for member in self.keys.members])
 
     async def wait_members(self, count: int = 1, *, timeout: float | None = None) -> None:
         """Wait until the group has `count` other members, and the keys of those that may send have arrived.

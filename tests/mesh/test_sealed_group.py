@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
@@ -13,8 +14,10 @@ from covey.errors import OptionError, StateError
 from covey.mesh import Offence, Refused
 from covey.mesh.events import Whisper
 from covey.mesh.node import Node
+from covey.mesh.sealed_group import NodeGroup
+from covey.security.group.messages import pack
 from covey.security.secret import Secret
-from tests.waiting import event_of
+from tests.waiting import event_of, until
 
 
 async def test_members_exchange_keys_in_hidden_whispers_and_read_each_other(loopback: str) -> None:
@@ -94,3 +97,43 @@ async def test_replayed_and_altered_records_are_reported(loopback: str) -> None:
                     refused = await event_of(events, Refused, offence=offence)
                     assert refused.source == heard_at
                     assert "'weather'" in refused.reason
+
+
+def can_read(reader: NodeGroup, sender: NodeGroup) -> bool:
+    """Return whether a record is readable in a minute, when keys that were replaced have expired."""
+    now = asyncio.get_running_loop().time()
+    record = sender.keys.sender.seal(pack([[b"temp", b"21.5"]]), now)
+    return bool(reader.keys.receiver.open(record, now + 60))
+
+
+@pytest.mark.parametrize("closed", [0, 1], ids=["older", "newer"])
+async def test_a_group_outlives_another_of_its_name_on_the_same_node(
+    loopback: str, monkeypatch: pytest.MonkeyPatch, closed: int
+) -> None:
+    monkeypatch.setattr("covey.mesh.sealed_group._INITIAL_KEYS_TIMEOUT", 0.0)
+    options: dict[str, Any] = {"mesh": "lab", "secret": Secret.generate(), "interface": loopback}
+    async with Node("a", **options) as a, Node("b", **options) as b, b.sealed_group("weather") as remote:
+        async with AsyncExitStack() as older, AsyncExitStack() as newer:
+            groups = [await older.enter_async_context(a.sealed_group("weather"))]
+            await groups[0].wait_members(timeout=60)
+            groups.append(await newer.enter_async_context(a.sealed_group("weather")))
+            await until(lambda: can_read(remote, groups[1]))
+            await (older, newer)[closed].aclose()
+            assert a.groups == {"sealed/weather"}
+            await until(lambda: can_read(remote, groups[1 - closed]))
+            await until(lambda: can_read(groups[1 - closed], remote))
+        assert not a.groups
+
+
+async def test_a_group_that_is_cancelled_after_its_namesake_closed_leaves(loopback: str) -> None:
+    options: dict[str, Any] = {"mesh": "lab", "secret": Secret.generate(), "interface": loopback}
+    async with Node("a", **options) as a, Node("b", **options) as b:
+        await b.join("sealed/weather")  # It never sends keys, so opening waits for them.
+        first = a.sealed_group("weather")
+        await until(lambda: any(peer.groups for peer in a.peers()))
+        tasks = [asyncio.create_task(group.__aenter__()) for group in (first, a.sealed_group("weather"))]
+        await asyncio.sleep(0)
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+        assert not a.groups
