@@ -309,6 +309,22 @@ async def test_a_keeper_reports_its_loss_if_it_is_cancelled_while_the_file_close
         await task
 
 
+@pytest.mark.parametrize("patterns", [["a"], []])
+async def test_a_keeper_that_is_cancelled_while_it_opens_has_ended(enter, tmp_path, patterns):
+    node = await enter("one")
+    cancelled = node.keeper(patterns, tmp_path / "a.db")
+    opening = asyncio.create_task(cancelled.__aenter__())
+    await asyncio.sleep(0)
+    opening.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await opening
+    with pytest.raises(StateError, match="has ended"):
+        await cancelled.__aenter__()
+    async with node.keeper("", tmp_path / "a.db") as keeper:
+        await node.publish("a", 0)
+    assert keeper.stored == 1
+
+
 async def test_a_keeper_that_cannot_subscribe_releases_its_file_and_subscriptions(
     enter, tmp_path, monkeypatch
 ):
