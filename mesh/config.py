@@ -49,6 +49,8 @@ _MAX_USER_HEADERS = MAX_HEADERS - 16
 _MAX_HEADERS_BYTES = MAX_HELLO // 2
 """Maximum total size of the headers; the other half of HELLO is for groups, certificates and the rest."""
 _MAX_MESH_BYTES = 4096
+_MAX_SEALED_GROUP_BYTES = MAX_STRING - len("sealed/")
+"""The members of a sealed group join an ordinary group, whose name has this prefix."""
 
 DEFAULT_MESH = "covey"
 TEST_PORT = "COVEY_TEST_PORT"
@@ -317,7 +319,11 @@ def checked_sealed_group(group: str, trust: Trust | None) -> str:
     """Return a sealed group's name. Raises OptionError if it is invalid, or if the mesh is open."""
     if trust is None:
         raise OptionError("secret", "is needed for a sealed group: its keys are sent through the mesh")
-    return checked_group(group)
+    if not is_short_string("group", group) or not 0 < len(group.encode()) <= _MAX_SEALED_GROUP_BYTES:
+        raise OptionError(
+            "group", f"must have 1 to {_MAX_SEALED_GROUP_BYTES} bytes of UTF-8; got {group[:40]!r}"
+        )
+    return group
 
 
 def checked_service(name: str) -> str:

@@ -53,6 +53,18 @@ async def test_an_open_mesh_has_no_sealed_groups() -> None:
         Node("a").sealed_group("weather")
 
 
+@pytest.mark.parametrize(
+    "name", ["", "x" * 249, "\xe9" * 125, "x" * 256], ids=lambda name: len(name.encode())
+)
+async def test_the_error_for_an_invalid_name_states_the_real_limit(loopback: str, name: str) -> None:
+    async with Node("a", mesh="lab", secret=Secret.generate(), interface=loopback) as node:
+        with pytest.raises(OptionError, match="1 to 248 bytes"):
+            async with node.sealed_group(name):
+                pass
+        async with node.sealed_group("x" * 248):
+            assert node.groups == {"sealed/" + "x" * 248}
+
+
 async def test_a_group_ends_with_its_node(loopback: str) -> None:
     node = Node("a", mesh="lab", secret=Secret.generate(), interface=loopback)
     await node.__aenter__()
