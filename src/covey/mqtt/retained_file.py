@@ -7,11 +7,11 @@ import logging
 import os
 import sqlite3
 import time
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import closing
 
 from covey.errors import ResourceError
 from covey.system.descriptors import closing_on_error
+from covey.system.file_thread import FileThread
 
 from .messages import Batch
 from .retained import TOMBSTONE_LIFETIME, RetainedMessages
@@ -40,9 +40,7 @@ class RetainedFile:
         self._path = path
         self._retained = retained
         self._database: sqlite3.Connection
-        self._file = ExitStack()
-        self._thread: ThreadPoolExecutor
-        """With a single thread, the file closes only after work whose caller was cancelled."""
+        self._thread: FileThread
         self._is_failing = False
         self._writing: asyncio.Task[None] | None = None
 
@@ -52,13 +50,11 @@ class RetainedFile:
         Raises:
             ResourceError: the file cannot be used.
         """
-        self._thread = ThreadPoolExecutor(1, "covey retained messages")
+        self._thread = FileThread("covey retained messages")
         try:
-            rows = await asyncio.get_running_loop().run_in_executor(self._thread, self._open)
-        except (
-            BaseException
-        ):  # After a cancellation, the thread may open the file all the same, which locks it.
-            await self._release()
+            rows = await self._thread.run(self._open)
+        except BaseException:  # Even after a cancellation, the thread may open the file, which locks it.
+            await self._thread.close()
             raise
         self._retained.changed = set()
         found = []
@@ -98,7 +94,7 @@ class RetainedFile:
             "SELECT topic, payload, qos, properties, at, ends FROM retained"
         ).fetchall()
         execute("COMMIT")
-        self._database = self._file.enter_context(closing(database))
+        self._database = self._thread.cleanup.enter_context(closing(database))
         return rows
 
     async def run(self) -> None:
@@ -120,17 +116,7 @@ class RetainedFile:
                 await asyncio.wait([self._writing])
             await self._write()
         finally:
-            await self._release()
-
-    async def _release(self) -> None:
-        """Close the file and end the thread. Cancel: still waits, so that another broker can open the file."""
-        thread = self._thread
-        closed = asyncio.get_running_loop().run_in_executor(thread, self._file.close)
-        closed.add_done_callback(lambda _: thread.shutdown(wait=False))
-        try:
-            await asyncio.wait([closed])
-        finally:
-            await asyncio.shield(closed)
+            await self._thread.close()
 
     async def _write(self) -> None:
         changed = self._retained.changed
@@ -139,7 +125,7 @@ class RetainedFile:
         self._retained.changed = set()
         rows = [self._row(topic) for topic in changed]
         try:
-            await asyncio.get_running_loop().run_in_executor(self._thread, self._store, rows)
+            await self._thread.run(self._store, rows)
         except sqlite3.Error as error:
             self._retained.changed |= changed
             if not self._is_failing:
