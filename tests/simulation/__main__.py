@@ -41,7 +41,8 @@ class Outcome(NamedTuple):
     description: str
     nodes: int
     seconds: float
-    cpu_seconds: float
+    whole_mesh: tuple[float, float] | None
+    """The simulated seconds and the CPU seconds until members depart, if they do."""
     digest: int
     violations: dict[str, str]
 
@@ -70,8 +71,8 @@ def play(seed, options, folder):
     except (Exception, KeyboardInterrupt) as error:
         timeline.error("the scenario", error)
     sys.stdout.flush()
-    cost = world.now, time.process_time() - started
-    return Outcome(seed, str(scenario), scenario.size, *cost, timeline.digest, timeline.violations)
+    cost = scenario.departures_at and (scenario.departures_at, scenario.cpu_time_at_departures - started)
+    return Outcome(seed, str(scenario), scenario.size, world.now, cost, timeline.digest, timeline.violations)
 
 
 def play_all(options):
@@ -127,7 +128,7 @@ def _outcome_of(reader, seed, process):
         except EOFError:
             process.join()
             return Outcome(
-                seed, "unfinished", 0, 0, 0, 0, {"errors": f"its process {exit_text(process.exitcode)}"}
+                seed, "unfinished", 0, 0, None, 0, {"errors": f"its process {exit_text(process.exitcode)}"}
             )
 
 
@@ -236,9 +237,9 @@ def main():
     print(
         f"{len(failed)} of {len(outcomes)} seeds broke a promise{': ' * bool(failed)}{','.join(map(str, failed))}"
     )
-    if six := [outcome for outcome in outcomes if outcome.nodes == 6 and not options.trial]:
-        speed = sum(outcome.seconds for outcome in six) / sum(outcome.cpu_seconds for outcome in six)
-        print(f"Scenarios of six nodes ran at {speed:.0f} simulated seconds per CPU second.")
+    if costs := [outcome.whole_mesh for outcome in outcomes if outcome.nodes == 6 and outcome.whole_mesh]:
+        seconds, cpu_seconds = map(sum, zip(*costs, strict=True))
+        print(f"Meshes of six nodes ran at {seconds / cpu_seconds:.0f} simulated seconds per CPU second.")
     return 1 if failed else status
 
 

@@ -8,6 +8,6 @@
 | `faults.py` | what goes wrong, and at which moment |
 | `trials.py` | a transition that is set up and interrupted on its own, at the end |
 
-`scenario.py` runs them, and `invariants.py` states what must hold; `streams.py` checks each message.
-`old_bugs.py` brings fixed bugs back, to test the explorer itself.
+`scenario.py` runs them, and `invariants.py` states what must hold; `streams.py` checks each message, and
+`requests.py` each call and job. `old_bugs.py` brings fixed bugs back, to test the explorer itself.
 """

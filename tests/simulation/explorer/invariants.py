@@ -6,6 +6,7 @@
 | values | a message or answer is what was sent | topics, services |
 | count | the gap before a message is its `missed`, which the counters of its subscription include | topics |
 | delivery | soon after healing, subscriptions and `get` have the newest values, and `wait=True` loses none | topics |
+| ending | the last burst of a publisher that leaves is delivered, or without `wait=True` counted as missed | topics |
 | replay | nothing is missed in an outage that the replay buffer covers | topics |
 | keepers | a keeper serves the kept values of departed publishers | keepers |
 | whispers | whispers keep their order, and have gaps only across an exit | liveness |
@@ -16,6 +17,7 @@
 | listeners | soon after healing, `wait_for_listeners` waits for every peer that subscribes, and returns | topics |
 | calls | 10 s after healing, every node can call any other; each tries two | services |
 | jobs | every call and every job ends, with one result or documented error; after healing, jobs succeed | services |
+| handlers | without `retry`, a handler runs at most once, and not at all if the error says so | services |
 | permissions | nobody gets what its certificate forbids, and a revoked member is excluded in time | promises |
 | rotation | soon after healing, every member has stored the next secret | security |
 | leaks | no task, timer or socket is left for a departed peer, or by a node that has left | architecture |
@@ -31,7 +33,6 @@ import itertools
 from collections import Counter
 from math import inf
 
-import covey
 from covey.mesh.peers.departures import FINAL_REASONS
 
 from .layouts import KEY_POLL_INTERVAL
@@ -61,6 +62,8 @@ class Invariants:
         """By run and name of a peer, the reason of its latest exit."""
         self._due = {}
         """By run and topic, the number of the last message before the check of recovery."""
+        self._missed_before = Counter()
+        """By stream, the `missed` of its subscription before the departures."""
 
     # While the scenario runs
 
@@ -78,6 +81,7 @@ class Invariants:
             self._fail("views", f"{name} exited at {run.name} without having entered")
         run.present.discard(name)
         run.exits[name] = scenario.now
+        run.exit_counts[name] += 1
         self._exit_reasons[run, name] = event.reason
         peer = scenario.runs[name]
         if event.reason in ("revoked", "unpinned"):
@@ -165,20 +169,6 @@ class Invariants:
             if missed := stream.subscription.missed:
                 self._fail("replay", f"{stream} has missed {missed} messages")
 
-    def check_answer(self, run, expected, answer):
-        if answer != expected:
-            self._fail("values", f"{run.name} got the answer {answer!r} instead of {expected!r}")
-
-    def check_result(self, run, result, possible_errors=()):
-        if result.error is None:
-            self.check_answer(run, result.job**2, result.value)
-        elif not isinstance(result.error, possible_errors):
-            self._fail("jobs", f"a job of {run.name} failed with {result.error!r}")
-
-    def check_results(self, run, jobs, results):
-        if results != Counter(jobs):
-            self._fail("jobs", f"{run.name} gave {len(jobs)} jobs, and got these results: {dict(results)}")
-
     def may_receive(self, run, publisher, topic, sent_at, *, is_stored=False):
         if run.member.is_restricted and topic.startswith("private/"):
             return False
@@ -210,10 +200,7 @@ class Invariants:
         for other in run.random.sample(others, min(2, len(others))):
             # A node with long timeouts may still list an earlier run of the member.
             peer = other.uuid if by_uuid else None
-            try:
-                answer = await run.node.call(f"echo/{other.member.name}", 7, peer=peer, timeout=10)
-                self.check_answer(run, 7, answer)
-            except covey.CoveyError as error:
+            if (error := await run.requests.call(other.member, peer=peer, timeout=10)) is not None:
                 self._fail("calls", f"{run.name} cannot call {other.name}: {error!r}")
 
     def check_liveness(self):
@@ -254,6 +241,7 @@ class Invariants:
         for run in runs:
             for stream in run.streams:
                 self._check_delivery(run, stream)
+                self._missed_before[stream] = stream.subscription.missed
 
     def _check_rotation(self, runs):
         if (security := self._scenario.security).can_rotate:
@@ -311,8 +299,7 @@ class Invariants:
     async def _check_jobs(self, run):
         try:
             async with asyncio.timeout(20):
-                async for result in run.node.map("square", range(3)):
-                    self.check_result(run, result)
+                await run.requests.map(3, may_fail=False)
         except TimeoutError:
             self._fail("jobs", f"{run.name} gets no results on a healed network")
 
@@ -385,6 +372,21 @@ class Invariants:
             if topic.endswith("/state") and found.get(topic, ()) < (publisher.started_at, number):
                 self._fail("keepers", f"{reader.name} does not get the latest value of {topic}")
 
+    def _check_last_bursts(self, run):
+        """No later message reveals a gap in these."""
+        for stream in run.streams:
+            lacking = 0
+            for other in self._scenario.runs.values():
+                topic = f"s/{other.member.name}/last"
+                if other is run or not stream.matches(topic) or stream.subscription.latest:
+                    continue
+                sent, received = len(other.published.get(topic, ())), stream.received[other, topic]
+                if other.waits_at_end and received != sent:
+                    self._fail("ending", f"{stream} has {received} of the last {sent} of {other.name}")
+                lacking += sent - received
+            if lacking > (missed := stream.subscription.missed - self._missed_before[stream]):
+                self._fail("ending", f"{stream} lacks {lacking} last messages, but counts {missed}")
+
     def _check_last_words(self, run):
         for stream in run.streams:
             for other in filter(None, stream.online.values()):
@@ -402,6 +404,7 @@ class Invariants:
             reader = survivors[0]  # This is a seed if there is one, and otherwise the keeper's own node.
             await reader.process.run(self._check_keeper(reader))
         for run in survivors:
+            self._check_last_bursts(run)
             self._check_last_words(run)
         lasting = {run: set(references_to(run.process, departed)) for run in survivors}
         # Without UDP, an attempt keeps a connection pending for 30 s. Gaps begin when the backoff exceeds that.

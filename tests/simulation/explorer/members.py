@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections import defaultdict
+from collections import Counter, defaultdict
 from math import inf
 
 import covey
 
+from .requests import Requests
 from .security import MESH
 from .streams import payload
 
@@ -50,9 +51,10 @@ class Run:
         left_at, killed_at: when it began to leave in order, and when it was killed instead.
         died_at: when its last words became due, because it was killed or its program failed.
         has_vanished: whether its machine has failed with it.
+        waits_at_end: whether it has published its last burst with `wait=True`.
         published: by topic, the time and size of each message; the index is the message's number.
         present: the names of the peers that have entered and not exited.
-        exits: by name, when each peer last exited.
+        exits, exit_counts: by name, when each peer last exited, and how often.
         whispers: by sender, the number of the last whisper, and when it arrived.
         whispered_at: by the receiver's name and number, when each whisper was sent.
         streams: the checks of the subscriptions that stay open.
@@ -67,13 +69,14 @@ class Run:
         self.node = self.uuid = self.note = None
         self.started_at, self.left_at = self.scenario.now, inf
         self.killed_at, self.has_vanished = inf, False
-        self.died_at, self.is_keeper = inf, False
+        self.died_at, self.is_keeper, self.waits_at_end = inf, False, False
         self.published = defaultdict(list)
         self.connected_at_end = set()
         """The nodes to which it could say goodbye over a connection."""
-        self.present, self.exits = set(), {}
+        self.present, self.exits, self.exit_counts = set(), {}, Counter()
         self.whispers, self.whispered_at = {}, {}
         self.streams, self.pending = [], {}
+        self.requests = Requests(self)
         self.wants_burst = asyncio.Event()
         self._group, self._tasks = asyncio.TaskGroup(), []
         self._ending = asyncio.get_running_loop().create_future()

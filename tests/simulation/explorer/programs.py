@@ -35,10 +35,12 @@ async def watch(run):
 async def echo(run):
     """Answer calls, and offer a port. Every member does this."""
     name = run.member.name
-    async with (
-        run.node.serve(f"echo/{name}", lambda call: call.value),
-        run.node.offer(name, 80, check="none"),
-    ):
+
+    def answer(call):
+        run.scenario.runs[call.peer.name].requests.note_start(call.value)
+        return call.value
+
+    async with run.node.serve(f"echo/{name}", answer), run.node.offer(name, 80, check="none"):
         await run.node.forever()
 
 
@@ -108,6 +110,14 @@ async def publish_slowly(run):
         for number in range(2):
             await run.publish(f"s/{run.member.name}/flood{number}", 8)
         await asyncio.sleep(4)
+
+
+async def publish_last_burst(run):
+    """Publish right before leaving, sometimes more than tight queues hold."""
+    run.waits_at_end = run.random.random() < 0.5
+    await run.node.wait_for_listeners(timeout=10)
+    for _ in range(run.random.choice((1, 20) if run.scenario.is_large else (1, 20, 200))):
+        await run.publish(f"s/{run.member.name}/last", 1000, wait=run.waits_at_end)
 
 
 async def flood(run):
@@ -192,21 +202,19 @@ async def call(run):
         member = run.random.choice(run.scenario.members)
         if member is not run.member:
             run.pending["call"] = f"call {number} to {member.name}"
-            with suppress(covey.CoveyError):
-                answer = await run.node.call(f"echo/{member.name}", number, timeout=5)
-                run.scenario.invariants.check_answer(run, number, answer)
+            await run.requests.call(member, timeout=5)
             del run.pending["call"]
         if run.scenario.is_healed:
             return
 
 
 async def call_publisher(run):
-    with suppress(covey.CoveyError):
-        await run.node.call(f"echo/{run.scenario.publishers[0].name}", 7, timeout=1)
+    await run.requests.call(run.scenario.publishers[0], timeout=1)
 
 
 async def work(run):
     async def square(call):
+        run.scenario.runs[call.peer.name].requests.note_start(call.value)
         run.scenario.signal("job", run)
         await asyncio.sleep(run.random.choice((0, 0.1, 1.5)))
         return call.value**2
@@ -217,13 +225,10 @@ async def work(run):
 
 async def give_jobs(run):
     while not run.scenario.is_healed:
-        jobs, results = range(run.random.randint(1, 12)), Counter()
+        count = run.random.randint(1, 12)
         options = {"retry": run.random.random() < 0.6, "timeout": run.random.choice((None, 5))}
-        run.pending["map"] = f"map of {len(jobs)} jobs with {options}"
-        async for result in run.node.map("square", jobs, **options):
-            results[result.job] += 1
-            run.scenario.invariants.check_result(run, result, (covey.ProviderGone, covey.CallTimeout))
-        run.scenario.invariants.check_results(run, jobs, results)
+        run.pending["map"] = f"map of {count} jobs with {options}"
+        await run.requests.map(count, **options)
         del run.pending["map"]
         await run.pause(5)
 

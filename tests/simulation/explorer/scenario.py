@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import time
 from collections import defaultdict
 from math import inf
 
@@ -32,6 +33,7 @@ class Scenario:
         is_healed: whether all faults have ended.
         dozing_until: the end of a long outage, during which programs do little.
         tcp_delay: the seconds by which all TCP segments are delayed while members depart.
+        departures_at, cpu_time_at_departures: when the first member departs, after which the mesh is smaller.
     """
 
     def __init__(self, world, timeline, folder, size=None, faults=None, *, is_brief=False):
@@ -54,6 +56,7 @@ class Scenario:
         self.security, self.has_relays = None, False
         self.members, self.runs = [], {}
         self.is_healed, self.dozing_until, self.tcp_delay = False, 0.0, 0.0
+        self.departures_at = self.cpu_time_at_departures = None
         self._waiters = defaultdict(list)
 
     def __str__(self):
@@ -173,6 +176,7 @@ class Scenario:
     async def _depart(self):
         """End all but one member and the seeds, in order or not, and check that nothing is left of them."""
         self.timeline.note("DEPARTURES")
+        self.departures_at, self.cpu_time_at_departures = self.now, time.process_time()
         members = [member for member in self.members if not member.is_seed]
         admitted = [member for member in members if member.revoked_at == inf]
         survivor = self.random.choice(admitted)
@@ -186,12 +190,18 @@ class Scenario:
         self.dozing_until = inf
         for member in members:
             if member is not survivor and self.random.random() < 0.5:
-                await member.run.leave(fails=member.run.random.random() < 0.4)
+                await self._leave(member.run, fails=member.run.random.random() < 0.4)
             elif member is not survivor:
                 self._kill(member.run)
         await self.invariants.check_cleanup([member.run for member in self.members if member.run.is_alive])
         delay.remove()
         self.tcp_delay = 0.0
+
+    async def _leave(self, run, *, fails=False):
+        """End a run in order. If it has passed the check of recovery, its last messages must be accounted for."""
+        if run.started_at < self.departures_at and run.member.revoked_at == inf:
+            await run.add(programs.publish_last_burst)
+        await run.leave(fails=fails)
 
     def _kill(self, run):
         run.kill(with_host=self.random.random() < 0.4)
@@ -202,7 +212,7 @@ class Scenario:
     async def _visit(self, member):
         """Run a member briefly, several times, as cron does. No fault can excuse a lost goodbye now."""
         for _ in range(self.random.randint(0, 2 if self.is_large else 4)):
-            await member.run.leave()
+            await self._leave(member.run)
             member.start()
             if self.random.random() < 0.7:
                 await asyncio.wait([self.next_signal("entered")], timeout=3)
