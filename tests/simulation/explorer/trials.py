@@ -133,8 +133,17 @@ class Trial:
         await self._join()
 
     async def _return_to_direct_path(self):
-        """Move the pair to a hub, and let the newcomer leave just before it tries UDP again, overtaking its goodbye."""
+        """Let a datagram overtake a goodbye. That takes several tries, because the window is short."""
         await self._join()
+        for _ in range(4):
+            await self._leave_before_direct_attempt()
+            await asyncio.sleep(5)
+            await self._join()
+
+    # Steps
+
+    async def _leave_before_direct_attempt(self):
+        """Move the pair to a hub, and let the newcomer leave just before it tries UDP again."""
         await asyncio.sleep(1)
         world, hosts = self._world, (self._newcomer.host, self._publisher.host)
         attempts = [0.0, 0.0]
@@ -154,10 +163,6 @@ class Trial:
                 next_attempt = 2 * attempts[-1] - attempts[-2]
                 await asyncio.sleep(next_attempt - world.now - self._random.uniform(0, 0.25))
             await self._leave_slowly()
-        await asyncio.sleep(5)
-        await self._join()
-
-    # Steps
 
     async def _join(self):
         self._newcomer.start()
