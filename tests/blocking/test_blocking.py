@@ -280,6 +280,8 @@ def test_repeated_ctrl_c_loses_no_message() -> None:
             push.connect(pull.bind("tcp://127.0.0.1:*"))
             def send():
                 for number in range(count):
+                    while interrupts < number // 100:  # A receiver that never waits is never interrupted.
+                        time.sleep(0.001)
                     push.send(b"%d" % number)
             is_started = is_over = False
             def interrupt():
