@@ -72,7 +72,8 @@ async def test_two_lans_with_an_etcd_are_a_mesh_without_connections(
     await c.ask("join", group="g")
     for node in (a, b):
         await node.wait_event("Joined", name="c")
-    assert connections_to(RIGHT, left) == connections_to(left.address, right) == 0
+    # A probe of a new peer's port may still be open.
+    await until(lambda: connections_to(RIGHT, left) == connections_to(left.address, right) == 0, interval=0.1)
     await a.ask("shout", group="g", frames=["to c"])
     assert (await c.wait_event("Shout"))["frames"] == ["to c"]
     await until_connected(left)
@@ -100,7 +101,7 @@ async def test_a_partition_between_the_lans_is_detected_and_heals(
     router.heal(interface="eth1")
     for node in (a, b):
         await node.wait_event("Entered")
-    assert connections_to(RIGHT, left) == 0
+    await until(lambda: connections_to(RIGHT, left) == 0, interval=0.1)  # A probe may still be open.
 
 
 @pytest.mark.interop
