@@ -1,0 +1,205 @@
+"""Members that cannot connect to each other depend on a seed, also to learn of failures.
+
+The layouts are those of `tests/lan/behind_nat.py`. Nodes have `seeds=` and the default discovery, as in the manual.
+"""
+
+import asyncio
+
+import pytest
+
+from covey.mesh.config import MEDIA
+from covey.mesh.events import Whisper
+from covey.security.secret import Secret
+from tests.simulation import TCP, UDP, simulated
+from tests.simulation.meshes import Mesh, peer_of
+from tests.waiting import event_of, until
+
+pytestmark = pytest.mark.integration
+open_and_secret = pytest.mark.parametrize("secret", [None, Secret(bytes(32))], ids=["open", "secret"])
+
+SEED = "tcp://*:5670"
+
+
+def behind_nat(world):
+    return [world.host(name, world.link("192.168.1", nat="cone")) for name in ("one", "other")]
+
+
+def two_sites(world):
+    return world.host("server", world.backbone), *behind_nat(world)
+
+
+def one_link(world):
+    link = world.link()
+    return [world.host(name, link) for name in ("server", "one", "other")]
+
+
+def isolated_clients(world):
+    server, one, other = one_link(world)
+    world.cut(one, other)
+    return server, one, other
+
+
+def only_the_seed_port(world):
+    server, one, other = one_link(world)
+    server.enable_firewall([(TCP, 5670)])
+    one.enable_firewall()
+    other.enable_firewall()
+    return server, one, other
+
+
+def new_mesh(world, **options):
+    """Return a mesh without seeds of its own, so that a seed is a member like any other."""
+    return Mesh(world, "link", discover=MEDIA, **options)
+
+
+async def meet(world, server, *hosts, **options):
+    """Return a mesh whose first member is the seed of the others, as soon as all know each other."""
+    mesh = new_mesh(world, **options)
+    await mesh.add(server, gossip_bind=SEED)
+    for host in hosts:
+        await mesh.add(host, seeds=server.address)
+    await mesh.heals()
+    return mesh
+
+
+def names(process):
+    return sorted(peer.name for peer in process.node.peers())
+
+
+async def whisper(sender, receiver):
+    events = receiver.call(receiver.node.events)
+    await sender.run(sender.node.whisper(receiver.node.uuid, b"hello"))
+    event = await receiver.run(event_of(events, Whisper))
+    assert (event.peer.uuid, event.data) == (sender.node.uuid, b"hello")
+
+
+async def talk(mesh):
+    """Assert that whispers, calls and topics work between all running members."""
+    for sender in mesh.running:
+        for receiver in mesh.running:
+            if sender is not receiver:
+                await whisper(sender, receiver)
+    await mesh.talk()
+
+
+@pytest.mark.parametrize("relay", [True, False], ids=["allowed", "forbidden"])
+@simulated
+async def test_members_behind_nat_meet_unless_they_forbid_relaying(world, relay):
+    server, *hosts = two_sites(world)
+    mesh = await meet(world, server)
+    one, other = [await mesh.add(host, seeds=server.address, relay=relay) for host in hosts]
+    await asyncio.sleep(30)
+    assert names(one) == (["other", "server"] if relay else ["server"])
+    assert names(other) == (["one", "server"] if relay else ["server"])
+    assert not mesh.exits
+
+
+@open_and_secret
+@simulated
+async def test_a_direct_connection_is_used_as_soon_as_it_works(world, secret):
+    server, *hosts = one_link(world)
+    with world.cut(*hosts):
+        mesh = await meet(world, server, *hosts, secret=secret)
+        seed, one, other = mesh.members
+        assert peer_of(one, other).relay == "server"
+    await talk(mesh)
+    server.interface.loss = 1
+    await mesh.loses(seed, 4.0)
+    await whisper(one, other)
+
+
+@open_and_secret
+@simulated
+async def test_members_stop_using_the_seed_when_a_router_lets_them_through(world, secret):
+    server, *hosts = one_link(world)
+    world.drop(lambda packet, _: packet.protocol is UDP and packet.destination[1] == 5670)  # no beacons
+    with world.cut(*hosts):
+        mesh = await meet(world, server, *hosts, secret=secret)
+        seed, one, other = mesh.members
+        assert peer_of(one, other).relay == "server"
+    await until(lambda: not any(peer.relay for peer in (*one.node.peers(), *other.node.peers())), timeout=10)
+    seed.kill()
+    await talk(mesh)
+    assert {report.peer for report in mesh.exits} <= {"server"}
+
+
+@pytest.mark.parametrize("layout", [two_sites, isolated_clients, only_the_seed_port])
+@pytest.mark.parametrize("fault", ["killed", "vanished"])
+@pytest.mark.parametrize("pause", [0, 10], ids=["just met", "settled"])
+@simulated
+async def test_a_seed_reports_a_failure_to_members_that_have_no_connection(world, layout, fault, pause):
+    mesh = await meet(world, *layout(world))
+    victim = mesh.members[2]
+    await asyncio.sleep(pause)
+    if fault == "killed":
+        victim.kill()
+        await mesh.loses(victim, 2.55)  # The manual's 2.5 s, and two round trips.
+        assert {report.reason for report in mesh.exits} == {"link lost"}
+    else:
+        victim.host.interface.loss = 1
+        await mesh.loses(victim, 5.0)
+
+
+@open_and_secret
+@simulated
+async def test_a_second_seed_takes_over_the_members_of_one_that_has_failed(world, secret):
+    servers = [world.host(name, world.backbone) for name in ("server", "spare")]
+    mesh = new_mesh(world, secret=secret)
+    addresses = [server.address for server in servers]
+    *seeds, observer, victim = [
+        await mesh.add(host, seeds=addresses) for host in (*servers, *behind_nat(world))
+    ]
+    await mesh.heals()
+    (used,) = [seed for seed in seeds if seed.name == peer_of(observer, victim).relay]
+    (spare,) = [seed for seed in seeds if seed is not used]
+    used.kill()
+    await mesh.loses(used, 2.5)
+    await victim.run(victim.node.join("arm"))
+    await until(lambda: "arm" in peer_of(observer, victim).groups, timeout=5)
+    mesh.exits.clear()
+    victim.host.interface.loss = 1
+    await mesh.loses(victim, 5.0)
+    assert [(peer.name, peer.liveness) for peer in observer.node.peers()] == [(spare.name, "alive")]
+
+
+@simulated
+async def test_a_stopped_member_behind_nat_is_kept_and_a_vanished_one_is_removed(world):
+    mesh = await meet(world, *two_sites(world))
+    *observers, victim = mesh.members
+    victim.stop()
+    await asyncio.sleep(25)
+    assert [peer_of(observer, victim).liveness for observer in observers] == ["evasive"] * 2
+    assert {report.observer for report in mesh.suspicions if report.peer == victim.name} == {"server", "one"}
+    victim.resume()
+    await mesh.heals()
+    assert not mesh.exits
+    victim.host.interface.loss = 1
+    await mesh.loses(victim, 5.0)
+
+
+@simulated
+async def test_a_stopped_seed_is_kept_although_only_its_seed_port_is_open(world):
+    mesh = await meet(world, *only_the_seed_port(world)[:2])
+    seed, observer = mesh.members
+    seed.stop()
+    await asyncio.sleep(25)
+    assert [(peer.name, peer.liveness) for peer in observer.node.peers()] == [("server", "evasive")]
+    assert {report.peer for report in mesh.suspicions} == {"server"}
+    seed.resume()
+    await mesh.heals()
+    assert not mesh.exits
+
+
+@simulated
+async def test_members_monitor_each_other_if_their_seed_belongs_to_another_mesh(world):
+    server, *hosts = two_sites(world)
+    await server.start_node(mesh="other", gossip_bind=SEED, discover=MEDIA)
+    mesh = new_mesh(world)
+    observer, victim = [await mesh.add(host, seeds=server.address) for host in hosts]
+    await mesh.heals()
+    await asyncio.sleep(30)
+    assert names(observer) == ["other"]
+    # One connection is for gossip, and the others are relayed.
+    assert sum(connection.is_established for connection in observer.host.connections.values()) > 1
+    victim.kill()
+    await mesh.loses(victim, 5.0)
