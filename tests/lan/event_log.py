@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.mesh.remote import RemoteNode
 
-__all__ = ["EventLog", "all_met"]
+__all__ = ["EventLog", "all_met", "contradictions_in"]
 
 _SPOKEN = ("goodbye", "restarted", "replaced")
 """Exit reasons that are not preceded by silence."""
@@ -43,31 +43,36 @@ class EventLog:
             raise AssertionError(f"nothing of {missing}: {self._events}") from None
 
     def contradictions(self) -> list[str]:
-        """Return inconsistencies: peers that entered twice, acted before entering, or exited without warning."""
+        """Return the inconsistencies in the events so far."""
         self.events("")
-        groups: dict[str, set[str]] = {}
-        suspected: set[str] = set()
-        wrong = []
-        for event in self._events:
-            kind, who = event["event"], event.get("uuid", "")
-            if kind == "Entered":
-                wrong += [f"{event['name']} entered twice"] * (who in groups)
-                groups[who] = set()
-                suspected.discard(who)
-            elif who not in groups:
-                wrong += [f"{kind} of {event['name']}, who is not there"] if who else []
-            elif kind in ("Joined", "Left"):
-                wrong += [f"{kind} twice: {event['name']}"] * (
-                    (event["group"] in groups[who]) == (kind == "Joined")
-                )
-                groups[who] ^= {event["group"]}
-            elif kind == "Evasive":
-                suspected.add(who)
-            elif kind == "Exited":
-                is_sudden = who not in suspected and event["reason"] not in _SPOKEN
-                wrong += [f"{event['name']} gone without a sign: {event['reason']}"] * is_sudden
-                del groups[who]
-        return wrong
+        return contradictions_in(self._events)
+
+
+def contradictions_in(events: list[dict[str, Any]]) -> list[str]:
+    """Return inconsistencies: peers that entered twice, acted before entering, or exited without warning."""
+    groups: dict[str, set[str]] = {}
+    suspected: set[str] = set()
+    wrong = []
+    for event in events:
+        kind, who = event["event"], event.get("uuid", "")
+        if kind == "Entered":
+            wrong += [f"{event['name']} entered twice"] * (who in groups)
+            groups[who] = set()
+            suspected.discard(who)
+        elif who not in groups:
+            wrong += [f"{kind} of {event['name']}, who is not there"] if who else []
+        elif kind in ("Joined", "Left"):
+            wrong += [f"{kind} twice: {event['name']}"] * (
+                (event["group"] in groups[who]) == (kind == "Joined")
+            )
+            groups[who] ^= {event["group"]}
+        elif kind == "Evasive":
+            suspected.add(who)
+        elif kind == "Exited":
+            is_sudden = who not in suspected and event["reason"] not in _SPOKEN
+            wrong += [f"{event['name']} gone without a sign: {event['reason']}"] * is_sudden
+            del groups[who]
+    return wrong
 
 
 async def all_met(*nodes: EventLog, seconds: float = 60) -> None:

@@ -68,8 +68,9 @@ async def test_an_address_change_loses_no_messages_and_no_peers(
     remote: RemoteFactory, lan: LanFactory, options: list[str]
 ) -> None:
     hosts = lan(hosts=2).hosts
-    a = await remote("a", hosts[0], *options)
-    b = await remote("b", hosts[1], *options)
+    # A node that stalls as it moves cannot be probed at its old address. The simulator tries the default timeouts.
+    a = await remote("a", hosts[0], *options, "expired=60")
+    b = await remote("b", hosts[1], *options, "expired=60")
     await a.wait_event("Entered", name="b")
     await b.wait_event("Entered", name="a")
     await talk(a, b, "before")

@@ -1,9 +1,11 @@
 """The tables of `docs/liveness.md` hold in every layout, for idle and for connected members."""
 
 import asyncio
+import socket
 
 import pytest
 
+from covey.security.secret import Secret
 from tests.simulation import UDP, simulated
 from tests.simulation.meshes import Mesh, peer_of
 
@@ -173,3 +175,67 @@ async def test_a_member_that_vanishes_right_after_it_accepted_a_probe_exits_with
     world.network.taps.append(vanish)
     victim.stop()
     await mesh.loses(victim, 15)
+
+
+@simulated
+async def test_the_members_of_a_vanished_host_expire_but_not_those_of_a_briefly_unplugged_one(world):
+    mesh = await started(world, "link", size=2)
+    watchers, host = list(mesh.members), world.host("vanishing", mesh.new_link())
+    for name in ("known", "connected"):
+        await mesh.add(host, name=name)
+    await mesh.heals()
+    for watcher in watchers:
+        await watcher.run(watcher.node.call("connected", 7))
+    host.interface.loss = 1
+    await asyncio.sleep(1.5)
+    host.interface.loss = 0
+    await asyncio.sleep(2)
+    assert not mesh.exits
+    host.interface.loss = 1
+    await asyncio.sleep(5)
+    for watcher in watchers:
+        exits = [(report.peer, report.reason) for report in mesh.exits if report.observer == watcher.name]
+        assert sorted(exits) == [("connected", "expired"), ("known", "expired")]
+
+
+@simulated
+async def test_failure_detection_works_with_ten_times_shorter_intervals(world):
+    mesh = Mesh(world, "link")
+    await mesh.add(evasive=0.15, expired=3)
+    victim = await mesh.add()
+    await mesh.heals()
+    await asyncio.sleep(10)
+    assert not mesh.exits
+    victim.kill()
+    await mesh.loses(victim, 2.0)
+    assert mesh.exits[0].reason == "link lost"
+
+
+@simulated
+async def test_replayed_announcements_and_departures_make_no_member_of_a_secret_mesh_evasive(world):
+    packets = world.capture()
+    mesh = await started(world, "link", secret=Secret.generate())
+    await (leaver := mesh.members[-1]).exit()
+    await mesh.loses(leaver, 0.5)
+    mesh.exits.clear()
+    recorded = [packet for _, packet in packets if packet.is_broadcast or packet.is_multicast]
+    assert {packet.process for packet in recorded} == set(mesh.members)
+    outsider = world.host("outsider", lan := mesh.new_link())
+    garbage = [b"", b"ZRE", b"CVY\x01" + bytes(104), bytes(512)]
+
+    def replay():
+        with outsider.process().call(socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+            for data in [packet.data for packet in recorded] * 3 + garbage:
+                sock.sendto(data, (f"{lan.subnet}.255", 5670))
+
+    replay()
+    await mesh.add()
+    replay()
+    await asyncio.sleep(10)
+    await mesh.call_each_other()
+    assert not mesh.suspicions
+    assert not mesh.exits
+    for member in mesh.running:
+        assert len(member.node.peers()) == 2
+        assert all(f"//{outsider.address}:" not in peer.endpoint for peer in member.node.peers())
