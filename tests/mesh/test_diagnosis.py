@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -44,16 +43,6 @@ async def test_a_node_reports_nearby_meshes(
 ) -> None:
     first, second = (Node(name, interface=loopback, **given) for name, given in (("a", ours), ("b", theirs)))
     assert words in await diagnosis_of(first, second)
-
-
-@pytest.mark.integration
-async def test_a_diagnosis_is_logged_once(loopback: str, caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level(logging.WARNING, "covey.mesh.diagnosis")
-    async with Node("a", interface=loopback, secret=OURS), Node("b", interface=loopback, secret=THEIRS):
-        await until(lambda: len(caplog.records) == 2)  # one of each node
-        await asyncio.sleep(1)
-    assert len(caplog.records) == 2
-    assert "no other node found: 1 node nearby uses another secret" in caplog.text
 
 
 async def test_a_member_that_announces_thousands_of_nodes_fills_neither_log_nor_memory(

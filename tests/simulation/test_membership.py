@@ -193,6 +193,23 @@ async def test_a_mesh_heals_after_a_long_outage(world, layout, seed_is):
 
 
 @simulated
+async def test_members_with_short_timeouts_that_only_a_hub_joined_meet_again_after_a_partition(world):
+    mesh = Mesh(world, "link", evasive=1, expired=2)
+    left, right = world.link(routed=True), world.link(routed=True)
+    await mesh.start_seed(world.host("hub", left))
+    await mesh.add(world.host("near", left), gossip_connect="hub")
+    far = await mesh.add(world.host("far", right), gossip_connect="hub")
+    await mesh.heals()
+    far.host.interface.loss = 1
+    await until(
+        lambda: {("near", "far"), ("far", "near")} <= {(one.observer, one.peer) for one in mesh.exits}
+    )
+    far.host.interface.loss = 0
+    await mesh.heals()
+    await mesh.call_each_other()
+
+
+@simulated
 async def test_members_with_separate_seeds_that_were_connected_by_hand_heal_after_a_long_outage(world):
     mesh = Mesh(world, "routed", seeds=2)
     for host in mesh.seed_hosts:

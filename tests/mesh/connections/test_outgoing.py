@@ -162,24 +162,6 @@ async def test_cancelling_closes_at_once(router: tuple[Router, str]) -> None:
 
 
 @pytest.mark.integration
-async def test_a_warning_is_logged_when_a_peer_accepts_no_connections(
-    router: tuple[Router, str], caplog: pytest.LogCaptureFixture
-) -> None:
-    # The handshake with the router must fit into its delay, even on a busy machine.
-    for endpoint, delay, warnings in ((router[1], 1.0, 0), ("tcp://127.0.0.1:1", 0.1, 1)):
-        connection = connection_to(endpoint, Link(), warn_after=delay)
-        running = asyncio.create_task(connection.run())
-        connection.post([b"hello", b"content"])
-        await asyncio.sleep(delay + 0.2)
-        await until(lambda: len(caplog.records) >= warnings)  # noqa: B023 - used at once
-        connection.close()
-        await running
-        assert [record.getMessage().split(",")[0] for record in caplog.records] == warnings * [
-            f"{endpoint} accepts no connections"
-        ]
-
-
-@pytest.mark.integration
 async def test_a_node_whose_loop_was_blocked_does_not_blame_its_peer(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,0 +1,45 @@
+"""Warnings that explain a lack of peers or connections come once, and only where they apply."""
+
+import asyncio
+import logging
+
+import pytest
+
+from covey.messaging import Router
+from covey.security.secret import Secret
+from tests.mesh.connections.test_outgoing import Link, connection_to
+from tests.simulation import simulated
+
+pytestmark = pytest.mark.integration
+
+
+@simulated
+async def test_a_diagnosis_is_logged_once(world, caplog):
+    caplog.set_level(logging.WARNING, "covey.mesh.diagnosis")
+    host = world.host("machine", world.link())
+    for name in "ab":
+        await host.start_node(name, secret=Secret.generate())
+    await asyncio.sleep(60)
+    assert len(caplog.messages) == 2  # one of each node
+    assert all("no other node found: 1 node nearby uses another secret" in text for text in caplog.messages)
+
+
+@pytest.mark.parametrize("accepts", [True, False])
+@simulated
+async def test_a_warning_is_logged_when_a_peer_accepts_no_connections(world, caplog, accepts):
+    endpoint = "tcp://127.0.0.1:7000"
+
+    async def program():
+        async with Router(linger=0) as router:
+            if accepts:
+                await router.bind(endpoint)
+            connection = connection_to(endpoint, Link())
+            running = asyncio.create_task(connection.run())
+            connection.post([b"hello", b"content"])
+            await asyncio.sleep(60)
+            connection.close()
+            await running
+
+    await world.host("machine", world.link()).start(program()).task
+    warnings = [text.split(",")[0] for text in caplog.messages]
+    assert warnings == ([] if accepts else [f"{endpoint} accepts no connections"])
