@@ -1,8 +1,9 @@
-"""Nodes of earlier commits work in one mesh with the current one, in every security mode."""
+"""Nodes of earlier commits work in one mesh with the current one, in every security mode and behind NAT."""
 
 from __future__ import annotations
 
-import asyncio
+import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -11,13 +12,16 @@ import pytest
 
 from covey import Secret
 from tests.conftest import missing
+from tests.lan.behind_nat import two_sites
 from tests.mesh.key_helpers import CertificateAuthority, Pins
+from tests.waiting import until
 
 pytestmark = [pytest.mark.lan, pytest.mark.slow, pytest.mark.xdist_group("earlier releases")]
 
 ROOT = Path(__file__).parents[2]
 PROGRAM = Path(__file__).parent / "programs" / "any_release.py"
 COMMITS = ("c992b84", "4ec92f87")
+RELEASES = ("current", *COMMITS)
 PARTS = ("src", "discovery", "mesh", "messaging", "security", "tools", "transports")
 
 
@@ -49,34 +53,118 @@ def enroll(names, mode, folder):
             authority.member(name)
 
 
-@pytest.mark.parametrize("mode", ["open", "secret", "pinned", "authority"])
-async def test_topics_calls_and_goodbyes_cross_releases(lan, sources, tmp_path, mode):
-    enroll(sources, mode, tmp_path)
-    hosts, members = lan(hosts=len(sources)).hosts, {}
-    for host, (name, source) in zip(hosts, sources.items(), strict=True):
-        arguments = name, ",".join(sources.keys() - {name}), mode, str(tmp_path)
-        members[name] = await host.start(
-            [sys.executable, str(PROGRAM), *arguments], env={"PYTHONPATH": str(source)}
-        )
+def starting_with(release):
+    """Return all releases, rotated so that one comes first."""
+    index = RELEASES.index(release)
+    return RELEASES[index:] + RELEASES[:index]
+
+
+@pytest.fixture
+def start_mesh(sources, tmp_path):
+    """Return a function that starts each release on its host, and waits until numbers flow between all of them."""
+
+    async def start(hosts, mode, seed=None):
+        enroll(hosts, mode, tmp_path)
+        members = {}
+        for name, host in hosts.items():
+            options = {"discover": "beacon"}
+            if seed:
+                options = (
+                    {"gossip_bind": "tcp://*:5670"} if name == seed else {"seeds": [hosts[seed].address]}
+                )
+            arguments = name, ",".join(hosts.keys() - {name}), mode, str(tmp_path), json.dumps(options)
+            members[name] = await host.start(
+                [sys.executable, str(PROGRAM), *arguments], env={"PYTHONPATH": str(sources[name])}
+            )
+        for name, report in (await command(members, "listen")).items():
+            assert Path(report["source"]).is_relative_to(sources[name])
+        return members
+
+    return start
+
+
+async def command(members, text):
+    """Give all members a command, and return their reports."""
     for member in members.values():
-        await member.read_json(step="subscribed", timeout=120)
+        await member.write(f"{text}\n")
+    return {name: await member.read_json(done=text, timeout=120) for name, member in members.items()}
 
-    # Every session of the current node has to be resumed, in both directions.
-    await asyncio.sleep(0.5)
-    hosts[0].shell(
-        "nft 'table ip harm { chain input { type filter hook input priority 0; "
-        "meta l4proto tcp reject with tcp reset; }; }'\nsleep 0.3\nnft delete table ip harm"
-    )
 
-    for name, member in members.items():
-        report, peers = await member.read_json(step="done", timeout=120), sources.keys() - {name}
-        assert Path(report["source"]).is_relative_to(sources[name])
-        assert (report["numbers"], report["missed"]) == ({peer: list(range(60)) for peer in peers}, 0)
-        assert report["answers"] == dict.fromkeys(peers, 42)
-        assert report["kept"] == {f"state/{member}": "online" for member in sources}
-    for leaving in (COMMITS[0], "current"):
-        member = members.pop(leaving)
-        await member.write("\n")
-        assert await member.wait(60) == 0, member.stderr()
+async def reset_connections(host):
+    """Reset a host's connections when they next carry a packet, and wait until that has hit every peer.
+
+    The rules stay, so whatever arrives later has used a new connection. They spare those, because a refused one would
+    mean that the node is dead.
+    """
+    rules, peers = [], set()
+    for line in host.shell("ss -4Htn state established").splitlines():
+        (_, port), (peer, peer_port) = (end.split(":") for end in line.split()[2:4])
+        rules.append(f"ip saddr {peer} tcp sport {peer_port} tcp dport {port} counter reject with tcp reset;")
+        peers.add(peer)
+    assert len(peers) == len(COMMITS)
+    chain = f"type filter hook input priority 0; tcp flags rst accept; {' '.join(rules)}"
+    host.shell(f"nft 'table ip harm {{ chain input {{ {chain} }}; }}'")
+
+    def peers_hit():
+        return set(re.findall(r"saddr (\S+) .* packets [1-9]", host.shell("nft list table ip harm")))
+
+    await until(lambda: peers_hit() == peers, interval=0.1)
+
+
+async def check_services_and_kept_values(members):
+    for name, report in (await command(members, "ask")).items():
+        peers = members.keys() - {name}
+        assert report["answers"] == dict.fromkeys(peers, 42), name
+        assert report["results"] == {peer: [[0, 0], [1, 2], [2, 4]] for peer in peers}, name
+        assert report["kept"] == {f"state/{member}": "online" for member in members}, name
+
+
+async def check_numbers(members):
+    """Stop the publishers, and check that every member has all their numbers, in order."""
+    for name, report in (await command(members, "stop")).items():
+        for peer, numbers in report["numbers"].items():
+            assert numbers == list(range(len(numbers))), f"from {peer} to {name}"
+        assert report["missed"] == 0, name
+
+
+async def check_goodbyes(members, staying):
+    """Let all members but one leave in turn."""
+    remaining = dict(members)
+    for leaving in starting_with(staying)[1:]:
+        member = remaining.pop(leaving)
+        await member.write("leave\n")
+        assert await member.wait() == 0, member.errors()
+        for name, other in remaining.items():
+            assert (await other.read_json(exited=leaving))["reason"] == "goodbye", f"from {leaving} to {name}"
+
+
+@pytest.mark.parametrize(
+    ("mode", "staying"),
+    [("open", COMMITS[1]), ("secret", COMMITS[1]), ("pinned", "current"), ("authority", COMMITS[0])],
+)
+async def test_releases_on_one_link_resume_after_a_reset_and_say_goodbye(lan, start_mesh, mode, staying):
+    hosts = dict(zip(RELEASES, lan(hosts=len(RELEASES)).hosts, strict=True))
+    members = await start_mesh(hosts, mode)
+    await check_services_and_kept_values(members)
+    await reset_connections(hosts["current"])
+    await check_numbers(members)
+    await check_services_and_kept_values(members)
+    await check_goodbyes(members, staying)
+
+
+@pytest.mark.parametrize("seed", RELEASES)
+async def test_a_seed_of_any_release_relays_between_the_others_behind_nat(lan, start_mesh, seed):
+    # No reset here: a member behind NAT that stalls while its connection to the seed breaks counts as dead.
+    members = await start_mesh(dict(zip(starting_with(seed), two_sites(lan), strict=True)), "secret", seed)
+    await check_services_and_kept_values(members)
+    await check_numbers(members)
+    await check_goodbyes(members, staying=seed)
+
+
+@pytest.mark.parametrize("order", [RELEASES, RELEASES[::-1]], ids=["current dies first", "current survives"])
+async def test_last_words_cross_releases(lan, start_mesh, order):
+    members = await start_mesh(dict(zip(order, lan(hosts=len(order)).hosts, strict=True)), "secret")
+    for dying in order[:-1]:
+        members.pop(dying).kill()
         for other in members.values():
-            assert (await other.read_json(exited=leaving, timeout=60))["reason"] == "goodbye"
+            assert (await other.read_json(topic=f"words/{dying}"))["value"] == "lost"

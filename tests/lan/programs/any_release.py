@@ -1,6 +1,7 @@
-"""A member that exchanges everything with its peers, using only what every release has. It prints what it got.
+"""A member that uses only what every release has. It publishes numbers, obeys commands, and prints what it gets.
 
-Arguments: its name, the names of its peers, the security mode, and the folder with the keys.
+Arguments: its name, the names of its peers, the security mode, the folder with the keys, and `Node` options as JSON.
+Each line of input names a command of `Member`. At the end of the input, the node leaves.
 """
 
 import asyncio
@@ -9,8 +10,6 @@ import sys
 from pathlib import Path
 
 import covey
-
-COUNT = 60
 
 
 def say(**fields):
@@ -25,49 +24,103 @@ def credentials(name, mode, folder):
     return {"trust": covey.Authority(folder / name)} if mode == "authority" else {}
 
 
-async def read_numbers(messages, peers):
-    """Return the numbers of each peer, and the losses that their messages report."""
-    numbers, missed = {peer: [] for peer in peers}, 0
-    async for message in messages:
-        numbers[message.sender.name].append(message.value["number"])
-        missed += message.missed
-        if all(got and got[-1] == COUNT - 1 for got in numbers.values()):
-            break
-    return numbers, missed
-
-
-async def publish_numbers(node):
-    for number in range(COUNT):
-        await node.publish("numbers", {"number": number, "fill": bytes(30_000 * (number % 7 == 0))})
+async def until(condition):
+    while not condition():  # noqa: ASYNC110
         await asyncio.sleep(0.05)
 
 
-async def report_events(node):
+class Member:
+    def __init__(self, node, peers):
+        self.node, self.peers = node, peers
+        self.stopping = False
+        self.numbers = {peer: [] for peer in peers}
+        self.stopped_peers = set()
+        self.missed = 0
+
+    async def publish_numbers(self):
+        await self.node.wait_subscribed("numbers", len(self.peers))
+        number, last = 0, False
+        while not last:
+            last, fill = self.stopping, bytes(30_000 * (number % 10 == 0))
+            await self.node.publish("numbers", {"number": number, "last": last, "fill": fill})
+            number += 1
+            await asyncio.sleep(0.05)
+
+    async def read_numbers(self, messages):
+        async for message in messages:
+            self.numbers[message.sender.name].append(message.value["number"])
+            self.missed += message.missed
+            if message.value["last"]:
+                self.stopped_peers.add(message.sender.name)
+
+    async def listen(self):
+        """Wait until numbers flow from every peer."""
+        await until(lambda: all(len(numbers) > 10 for numbers in self.numbers.values()))
+        return {"source": covey.__file__}
+
+    async def ask(self):
+        """Use every peer's service, and get the kept values."""
+        answers, results = {}, {}
+        for peer in self.peers:
+            service = f"double/{peer}"
+            await self.node.wait_for_service(service)
+            answers[peer] = await self.node.call(service, 21, timeout=None)
+            results[peer] = sorted(
+                [(done.job, done.value) async for done in self.node.map(service, range(3))]
+            )
+        kept = {message.topic: message.value for message in await self.node.get("state/", timeout=None)}
+        return {"answers": answers, "results": results, "kept": kept}
+
+    async def stop(self):
+        """Publish a last number, and wait for that of every peer."""
+        self.stopping = True
+        await until(lambda: len(self.stopped_peers) == len(self.peers))
+        return {"numbers": self.numbers, "missed": self.missed}
+
+
+async def report_exits(node):
     async for event in node.events():
         if isinstance(event, covey.Exited):
             say(exited=event.peer.name, reason=event.reason)
 
 
-async def main(name, peers, mode, folder):
-    node = covey.Node(name, mesh="lab", discover="beacon", **credentials(name, mode, folder))
+async def report_last_words(messages):
+    async for message in messages:
+        say(topic=message.topic, value=message.value)
+
+
+async def main(name, peers, mode, folder, options):
+    node = covey.Node(
+        name, mesh="lab", evasive=120, expired=240, **options, **credentials(name, mode, folder)
+    )
+    member = Member(node, peers)
     async with (
         node,
         node.serve(f"double/{name}", lambda call: 2 * call.value),
-        node.subscribe("numbers") as messages,
+        node.subscribe("words/") as words,
+        node.subscribe("numbers") as numbers,
+        asyncio.TaskGroup() as group,
     ):
+        # Last words travel ahead of the numbers, so a peer that gets numbers holds them.
+        await node.last_words(f"words/{name}", "lost")
         await node.publish(f"state/{name}", "online", keep=True)
-        await node.wait_subscribed("numbers", len(peers))
-        say(step="subscribed")
-        (numbers, missed), _ = await asyncio.gather(read_numbers(messages, peers), publish_numbers(node))
-        answers = {}
-        for peer in peers:
-            await node.wait_for_service(f"double/{peer}")
-            answers[peer] = await node.call(f"double/{peer}", 21, timeout=None)
-        kept = {message.topic: message.value for message in await node.get("state/", timeout=None)}
-        say(step="done", numbers=numbers, missed=missed, answers=answers, kept=kept, source=covey.__file__)
-        reporting = asyncio.create_task(report_events(node))
-        await asyncio.to_thread(sys.stdin.readline)
-        reporting.cancel()
+        duties = (
+            member.publish_numbers(),
+            member.read_numbers(numbers),
+            report_exits(node),
+            report_last_words(words),
+        )
+        tasks = [group.create_task(duty) for duty in duties]
+        commands = asyncio.StreamReader()
+        await asyncio.get_running_loop().connect_read_pipe(
+            lambda: asyncio.StreamReaderProtocol(commands), sys.stdin
+        )
+        while (command := (await commands.readline()).decode().strip()) not in ("leave", ""):
+            say(done=command, **await getattr(member, command)())
+        for task in tasks:
+            task.cancel()
 
 
-asyncio.run(main(sys.argv[1], sys.argv[2].split(","), sys.argv[3], Path(sys.argv[4])))
+asyncio.run(
+    main(sys.argv[1], sys.argv[2].split(","), sys.argv[3], Path(sys.argv[4]), json.loads(sys.argv[5]))
+)
