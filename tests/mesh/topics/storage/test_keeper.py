@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import sys
+import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
@@ -309,19 +310,17 @@ async def test_a_keeper_reports_its_loss_if_it_is_cancelled_while_the_file_close
         await task
 
 
-@pytest.mark.parametrize("patterns", [["a"], []])
-async def test_a_keeper_that_is_cancelled_while_it_opens_has_ended(enter, tmp_path, patterns):
+async def test_a_keeper_that_is_cancelled_while_it_opens_can_try_again(enter, tmp_path):
     node = await enter("one")
-    cancelled = node.keeper(patterns, tmp_path / "a.db")
-    opening = asyncio.create_task(cancelled.__aenter__())
+    keeper = node.keeper("a", tmp_path / "a.db")
+    opening = asyncio.create_task(keeper.__aenter__())
     await asyncio.sleep(0)
     opening.cancel()
     with pytest.raises(asyncio.CancelledError):
         await opening
-    with pytest.raises(StateError, match="has ended"):
-        await cancelled.__aenter__()
-    async with node.keeper("", tmp_path / "a.db") as keeper:
+    async with keeper:
         await node.publish("a", 0)
+        assert await keeper._thread.run(threading.get_ident) != threading.get_ident()
     assert keeper.stored == 1
 
 
