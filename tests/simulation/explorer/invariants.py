@@ -383,17 +383,10 @@ class Invariants:
                 sent, received = len(other.published.get(topic, ())), stream.received[other, topic]
                 if other.waits_at_end and received != sent:
                     self._fail("ending", f"{stream} has {received} of the last {sent} of {other.name}")
-                if not self._has_lost_power(other):
+                if not other.has_lost_output:  # "Its machine fails while the kernel still holds them."
                     lacking += sent - received
             if lacking > (missed := stream.subscription.missed - self._missed_before[stream]):
                 self._fail("ending", f"{stream} lacks {lacking} last messages, but counts {missed}")
-
-    def _has_lost_power(self, run):
-        """Return whether a run's machine failed so soon after it left that the kernel may still have been sending."""
-        crashes = (
-            one.killed_at for one in self._scenario.runs.values() if one.has_vanished and one.host is run.host
-        )
-        return any(run.left_at < at < run.left_at + 5 for at in crashes)
 
     def _check_last_words(self, run):
         for stream in run.streams:

@@ -51,6 +51,7 @@ class Run:
         left_at, killed_at: when it began to leave in order, and when it was killed instead.
         died_at: when its last words became due, because it was killed or its program failed.
         has_vanished: whether its machine has failed with it.
+        has_lost_output: whether its machine failed with data that it had sent, even after it had left.
         waits_at_end: whether it has published its last burst with `wait=True`.
         published: by topic, the time and size of each message; the index is the message's number.
         present: the names of the peers that have entered and not exited.
@@ -68,7 +69,7 @@ class Run:
         self.random = random.Random(f"{self.scenario.seed} {self.name}")
         self.node = self.uuid = self.note = None
         self.started_at, self.left_at = self.scenario.now, inf
-        self.killed_at, self.has_vanished = inf, False
+        self.killed_at, self.has_vanished, self.has_lost_output = inf, False, False
         self.died_at, self.is_keeper, self.waits_at_end = inf, False, False
         self.published = defaultdict(list)
         self.connected_at_end = set()
@@ -117,6 +118,9 @@ class Run:
         self.killed_at = self.died_at = self.scenario.now
         self.has_vanished = with_host and is_alone
         if self.has_vanished:
+            for connection in self.host.connections.values():
+                if connection.queued_size:
+                    self.scenario.runs[connection.sock.process.name].has_lost_output = True
             self.host.crash()
         else:
             self.process.kill()
