@@ -120,7 +120,7 @@ class NodeGroup:
                     await self.wait_change()
 
     async def __aexit__(self, *_: object) -> None:
-        """Leave the group unless it is open elsewhere on this node; the other members then rotate their keys."""
+        """Close the group. If it is the last of its name, the node leaves, and the members rotate their keys."""
         await self._close(stays_member=False)
 
     async def _close(self, *, stays_member: bool) -> None:

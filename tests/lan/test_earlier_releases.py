@@ -93,8 +93,8 @@ async def command(members, text):
 async def reset_connections(host):
     """Reset a host's connections when they next carry a packet, and wait until that has hit every peer.
 
-    The rules stay, so whatever arrives later has used a new connection. They spare those, because a refused one would
-    mean that the node is dead.
+    The rules stay, so whatever arrives later has used a new connection. New connections pass, because a refusal
+    would mean that the node is dead.
     """
     rules, peers = [], set()
     for line in host.shell("ss -4Htn state established").splitlines():

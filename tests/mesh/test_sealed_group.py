@@ -137,7 +137,7 @@ async def test_a_group_outlives_another_of_its_name_on_the_same_node(
         assert not a.groups
 
 
-async def test_a_group_that_is_cancelled_after_its_namesake_closed_leaves(loopback: str) -> None:
+async def test_a_node_leaves_if_both_groups_of_a_name_are_cancelled_while_they_open(loopback: str) -> None:
     options: dict[str, Any] = {"mesh": "lab", "secret": Secret.generate(), "interface": loopback}
     async with Node("a", **options) as a, Node("b", **options) as b:
         await b.join("sealed/weather")  # It never sends keys, so opening waits for them.
