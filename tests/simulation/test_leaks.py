@@ -2,7 +2,7 @@
 
 import asyncio
 from math import inf
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 from uuid import uuid4
 
 import pytest
@@ -41,7 +41,7 @@ async def test_endless_port_checks(world, reason, has_seed, interval, is_leak):
     process = world.host("seed", link).start(retry())
     other = world.host("other", link).start(asyncio.sleep(0))
     runs = [
-        Mock(process=one, node=Mock(peers=list), is_keeper=False, streams=[], present={peer.name}, exits={})
+        MagicMock(process=one, node=Mock(peers=list), is_keeper=False, streams=[], present={peer.name})
         for one in ([process, other] if has_seed else [process])
     ]
     invariants = Invariants(scenario := Mock(runs={peer.name: peer}))
