@@ -383,15 +383,23 @@ class Announcer:
                 self._challenged_again(known, place, now)
             self._handle_known(known, notice, now)
         elif notice.kind == wire.KIND_ADVERTISEMENT and not self._departed.is_ignored(uuid, now):
-            if is_proven and uuid not in self._challenges and self._is_taken(place):
+            if is_proven and not self._may_answer_challenge(notice, now) and self._is_taken(place):
                 self._challenge_successor(notice, place, now)
             else:
                 (self._meet if is_proven else self._challenge)(notice, place, now)
+
+    def _may_answer_challenge(self, notice: Notice, now: float) -> bool:
+        """Whether we have challenged the sender, and this is not a query that has crossed ours."""
+        challenge = self._challenges.get(notice.uuid)
+        return challenge is not None and not (
+            notice.flags & WANTS_REPLY and challenge.was_just_sent(notice, now)
+        )
 
     def _challenge_successor(self, notice: Notice, place: Place, now: float) -> None:
         """Answer first, or the node takes our query for one that has crossed its own, and does not reply."""
         if notice.flags & WANTS_REPLY and self._reply_limit.take(now):
             self._send_advertisement(notice.uuid, place, 0, notice.token, now)
+        self._challenges.pop(notice.uuid, None)  # It would not reply to a query that preceded this answer.
         self._challenge(notice, place, now)
 
     def _is_taken(self, place: Place) -> bool:

@@ -377,3 +377,24 @@ def test_a_successor_that_answers_in_place_of_a_known_node_is_met_without_a_retr
     observer.announcer.ping(former.uuid, air.now)
     air.settle()
     assert successor.uuid in observer.peers
+
+
+def test_a_query_of_a_successor_that_crosses_our_challenge_is_no_answer():
+    """The round trip of a challenge gives the predecessor's goodbye time to arrive."""
+    air = Air()
+    observer, former = Speaker(air, 1), Speaker(air, 2)
+    air.announce(former)
+    air.settle()
+    air.speakers.remove(former)
+    air.now += 2
+    successor = Speaker(air, 2)
+    observer.announcer.ping(former.uuid, air.now)
+    [(_, ping)] = observer.announcer.datagrams_to_send()
+    announcement = successor.announcer.announcement(air.now)
+    successor.hear(ping, observer.place)
+    [(_, query)] = successor.announcer.datagrams_to_send()
+    for datagram in (announcement, query):
+        observer.hear(datagram, successor.place)
+    assert successor.uuid not in observer.peers
+    air.settle()
+    assert successor.uuid in observer.peers
