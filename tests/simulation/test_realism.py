@@ -7,12 +7,19 @@ import asyncio
 import errno
 import signal
 import socket
+import struct
 from contextlib import ExitStack
 
 import pytest
 
 from covey import Exited
-from covey.system.sockets import keep_alive, set_user_timeout, unacknowledged, unanswered_for
+from covey.system.sockets import (
+    is_retransmitting,
+    keep_alive,
+    set_user_timeout,
+    unacknowledged,
+    unanswered_for,
+)
 from tests.mesh.conftest import remote
 from tests.simulation import World
 from tests.waiting import event_of, until
@@ -122,6 +129,17 @@ async def data_for_a_silent_host_stays_unacknowledged_until_the_user_timeout(net
     assert await error_of(asyncio.get_running_loop().sock_recv(client, 1)) == errno.ETIMEDOUT
 
 
+async def new_data_waits_while_a_retransmission_is_unanswered(network, stack):
+    client, _ = await connected(network, stack)
+    client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    network.silence(1)
+    client.send(b"first")
+    await until(lambda: is_retransmitting(client))
+    client.send(b"second")
+    info = client.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 28)
+    assert struct.unpack("=24xI", info) == (1,)  # the number of unacknowledged segments
+
+
 async def keep_alive_probes_end_an_idle_connection_to_a_silent_host(network, stack):
     client, _ = await connected(network, stack)
     client.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -152,6 +170,7 @@ scenarios = pytest.mark.parametrize(
         closed_ports_refuse,
         closing_resets_only_if_data_is_unread,
         data_for_a_silent_host_stays_unacknowledged_until_the_user_timeout,
+        new_data_waits_while_a_retransmission_is_unanswered,
         keep_alive_probes_end_an_idle_connection_to_a_silent_host,
         a_killed_node_exits_with_a_lost_link,
         a_stopped_node_exits_only_when_its_host_vanishes,

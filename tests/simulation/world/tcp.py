@@ -158,6 +158,8 @@ class Connection:
         unsent = self.unsent
         if self.is_over or not self.is_established or not (unsent or self.in_flight or self.is_shut_down):
             return
+        if self.retries and self.in_flight:  # After a timeout, Linux's window holds only the retransmission.
+            return
         while unsent:
             size = min(
                 len(unsent), min(self._peer_limit, self._acknowledged + self._congestion_window) - self._next
