@@ -27,7 +27,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.discovery.sighting import Sighting
+from covey.discovery.sighting import Sighting, announces
 from covey.errors import ProtocolError
 from covey.fields import uuid_of
 from covey.rate_limits import RateLimits
@@ -142,15 +142,21 @@ class ZreCore:
         elif record is None:
             self._handle_new_node(sighting, endpoint, now)
         elif record.is_connected and (not self._own.secret or sighting.public_key == record.public_key):
-            # A node that got our HELLO so long ago has given up connecting back.
-            is_unanswered = not record.is_ready and now >= record.connection.since + self._timings.expired
-            if sighting.via != "beacon" and is_unanswered and record.connection.state is ConnectionState.UP:
+            is_unanswered = not record.is_ready and now >= record.connection.since + self._patience(sighting)
+            if record.connection.state is ConnectionState.UP and is_unanswered:
                 record = self._greet_again(record, record.met_at, now)  # `Node.unreached` keeps listing it.
             self.connector.add_endpoint(record, endpoint)
             # A server may repeat the tuple of a dead peer. Only plain ZRE nodes have no better sign of life.
             if sighting.via == "beacon" or sighting.interval is not None or has_fixed_times(record):
                 self.table.detector.sighted(record, endpoint, now, sighting.interval)
             self.connector.wake_for(record)
+
+    def _patience(self, sighting: Sighting) -> float:
+        """Return the seconds after our HELLO at which a node has given up connecting back, and needs another."""
+        if sighting.via != "beacon":
+            return self._timings.expired
+        # A plain ZRE node starts over at our next beacon. A member that lacks the newest secret cannot read ours.
+        return 2 * self._timings.evasive if announces(sighting.uuid) else inf
 
     def _greet_again(self, record: PeerRecord, met_at: float, now: float) -> PeerRecord:
         """Start over with a node that is not a peer yet; return its new record."""

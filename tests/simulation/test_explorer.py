@@ -15,9 +15,9 @@ SEEDS = [
     "1-20 --trial",
     "700,1700",  # outages of an hour, behind NAT and on a link
     # These have found faults, in covey or in the model.
-    "2,3,40,103,120,122,129,180,206,254,9112,9177,70046,667,1367",
+    "2,3,40,45,103,120,122,129,180,206,254,9112,9177,70046,667,1367",
     "639,699,881,1289,1458,1620,2228,2316,2501,1640,1131,2084,2092,3350,3843,4214,9800017,9800240",
-    "382,440,511,651,662,669,861,1047,1158,1441,1609,1910,1994,2030,9600815",
+    "382,440,511,651,662,669,861,1047,1158,1441,1609,1910,1994,2030,9600815,13000392,13000519",
     "463,540,558,936,968,1048,1146,1298,1891,1941,2683,8100268,8800315,8900006,8900089,8900180,9400049",
     "850,869,991,2182,2814,5137,10364,300015,300586,300711,700107,700165,700191,700216,9100231",
     "1-10,80,444,529,400072,400573,400848,401348,401408,500316 --brief",
@@ -27,11 +27,12 @@ SEEDS = [
 ]
 MODES = {"open": 4, "secret": 1, "pinned": 2, "authority": 3}
 OLD_BUGS = [
-    ("41b5cbe6", "count", "1-100 --nodes 2"),
-    ("4bf9a69a", "listeners", "1-100 --nodes 2"),
-    ("dc2add13", "count", "1-100 --nodes 2"),
-    ("daac907a", "delivery", "1-100 --nodes 2"),
-    ("8412528b", "exits", "162-500"),  # Few seeds have a protected mesh with routers and relays.
+    ("41b5cbe6", "count", "1-100 --nodes 2 --trial"),
+    ("4bf9a69a", "listeners", "1-100 --nodes 2 --trial"),
+    ("dc2add13", "count", "1-100 --nodes 2 --trial"),
+    ("daac907a", "delivery", "1-100 --nodes 2 --trial"),
+    ("8412528b", "exits", "162-500 --trial"),  # Few seeds have a protected mesh with routers and relays.
+    ("71fbd005", "meeting", "45-500"),
 ]
 COMMAND = [sys.executable, "-m", "tests.simulation", "--processes", "1"]
 ROOT = Path(__file__).parents[2]
@@ -62,7 +63,7 @@ def test_a_seed_gives_the_same_run_with_and_without_the_debug_log(mode):
 
 @pytest.mark.parametrize(("fix", "promise", "seeds"), OLD_BUGS)
 def test_an_old_bug_is_found_again(fix, promise, seeds):
-    output = explore("--seeds", *seeds.split(), "--trial", "--undo", fix, "--first", status=1)
+    output = explore("--seeds", *seeds.split(), "--undo", fix, "--first", status=1)
     assert f"    {promise}: " in output
 
 

@@ -9,7 +9,7 @@ import pytest
 from covey.security.secret import Secret, Successor
 from tests.simulation import simulated
 from tests.simulation.explorer.security import MESH, Certificates, SharedSecret
-from tests.simulation.meshes import Mesh
+from tests.simulation.meshes import Mesh, is_syn
 
 pytestmark = pytest.mark.integration
 
@@ -51,6 +51,21 @@ async def test_a_member_that_missed_a_revocation_reads_the_records_that_came_bef
     await mesh.add(**security.credentials("informed"))  # Its record is sealed with the list's secret.
     await asyncio.sleep(10)
     await mesh.add(**security.credentials("late"))
+    await mesh.heals()
+
+
+@pytest.mark.parametrize("seconds", [5, 11, 15, 19, 22, 45])
+@simulated
+async def test_a_member_that_missed_a_revocation_and_could_not_connect_back_is_met(world, tmp_path, seconds):
+    """It cannot read the other's announcements, so only the other can start again."""
+    mesh, security = Mesh(world, "link", mesh=MESH), Certificates(tmp_path)
+    for name in ("informed", "late", "revoked"):
+        security.enroll(name, restricted=False)
+    security.revoke("revoked", await mesh.add(name="informed", **security.credentials("informed")))
+    await asyncio.sleep(15)
+    with world.drop(lambda packet, _: is_syn(packet, but_to=None) and packet.sender.name == "m2"):
+        await mesh.add(**security.credentials("late"))
+        await asyncio.sleep(seconds)
     await mesh.heals()
 
 
