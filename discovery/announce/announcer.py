@@ -397,10 +397,9 @@ class Announcer:
 
     def _challenge_successor(self, notice: Notice, place: Place, now: float) -> None:
         """Answer first, or the node takes our query for one that has crossed its own, and does not reply."""
-        if notice.flags & WANTS_REPLY and self._reply_limit.take(now):
+        if is_answered := bool(notice.flags & WANTS_REPLY) and self._reply_limit.take(now):
             self._send_advertisement(notice.uuid, place, 0, notice.token, now)
-        self._challenges.pop(notice.uuid, None)  # It would not reply to a query that preceded this answer.
-        self._challenge(notice, place, now)
+        self._challenge(notice, place, now, at_once=is_answered)
 
     def _is_taken(self, place: Place) -> bool:
         """Whether a known node has this source. A successor that answers in its stead may overtake its goodbye."""
@@ -451,9 +450,10 @@ class Announcer:
         if self._dropped_by.is_reached(uuid, now) and self._rejoin_limit.take(now):
             self.listener.rejoined()
 
-    def _challenge(self, notice: Notice, place: Place, now: float) -> None:
+    def _challenge(self, notice: Notice, place: Place, now: float, *, at_once: bool = False) -> None:
         challenge = self._challenges.get(notice.uuid)
-        if (challenge is not None and challenge.was_just_sent(notice, now)) or self._is_foreign(notice, now):
+        is_early = not at_once and challenge is not None and challenge.was_just_sent(notice, now)
+        if is_early or self._is_foreign(notice, now):
             return
         if notice.is_for_all:
             self._off_link.pop(notice.uuid, None)

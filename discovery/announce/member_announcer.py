@@ -186,10 +186,10 @@ class MemberAnnouncer(Announcer):
             # Its signature cannot be checked, so its sequence does not count.
             self._challenge(notice, place, now)
 
-    def _challenge(self, notice: Notice, place: Place, now: float) -> None:
+    def _challenge(self, notice: Notice, place: Place, now: float, *, at_once: bool = False) -> None:
         """Query an unknown node, or connect if it could not decrypt the query, so that it learns why."""
         if not notice.flags & wire.BEHIND:
-            super()._challenge(notice, place, now)
+            super()._challenge(notice, place, now, at_once=at_once)
         elif self._query_limit.take(now):
             self.listener.met(notice.uuid, wire.decode_advertisement(notice.content), place, partial=True)
 
