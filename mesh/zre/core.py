@@ -36,7 +36,7 @@ from covey.unexpected import note
 
 from ..events import Shout, Whisper
 from ..headers import HEADER_KEY, HEADER_MESH
-from ..peer import Peer, Timings
+from ..peer import EVASIVE_AFTER, Peer, Timings
 from ..peers.actions import Action, Evidence, Introduce, SendIndirectProbe, SendPing
 from ..peers.ping_schedule import has_fixed_times
 from ..peers.record import ConnectionState, OwnGroups, PeerRecord
@@ -63,6 +63,8 @@ from .outbound import Outbound, Post
 _UNKNOWN_NODE_LIMITS = (25.0, 150.0, 256, (25.0, 300.0))
 """Limits on connections triggered by forgeable beacons: rate and burst per address, the number of addresses
 tracked, and the global (rate, burst)."""
+_CONNECT_BACK_TIME = 2 * EVASIVE_AFTER
+"""Seconds for which a node tries to connect back by default. Our own timeouts say nothing about its load."""
 _HELLO_GRACE = 3.0
 """Seconds after first contact in which a second HELLO is not a restart; the peer may have missed ours."""
 
@@ -156,7 +158,7 @@ class ZreCore:
         if sighting.via != "beacon":
             return self._timings.expired
         # A plain ZRE node starts over at our next beacon. A member that lacks the newest secret cannot read ours.
-        return 2 * self._timings.evasive if announces(sighting.uuid) else inf
+        return _CONNECT_BACK_TIME if announces(sighting.uuid) else inf
 
     def _greet_again(self, record: PeerRecord, met_at: float, now: float) -> PeerRecord:
         """Start over with a node that is not a peer yet; return its new record."""

@@ -54,14 +54,17 @@ async def test_a_member_that_missed_a_revocation_reads_the_records_that_came_bef
     await mesh.heals()
 
 
-@pytest.mark.parametrize("seconds", [5, 11, 15, 19, 22, 45])
+@pytest.mark.parametrize(("seconds", "evasive"), [(5, None), (11, None), (19, None), (45, None), (12, 60)])
 @simulated
-async def test_a_member_that_missed_a_revocation_and_could_not_connect_back_is_met(world, tmp_path, seconds):
+async def test_a_member_that_missed_a_revocation_and_could_not_connect_back_is_met(
+    world, tmp_path, seconds, evasive
+):
     """It cannot read the other's announcements, so only the other can start again."""
     mesh, security = Mesh(world, "link", mesh=MESH), Certificates(tmp_path)
     for name in ("informed", "late", "revoked"):
         security.enroll(name, restricted=False)
-    security.revoke("revoked", await mesh.add(name="informed", **security.credentials("informed")))
+    informed = await mesh.add(name="informed", evasive=evasive, **security.credentials("informed"))
+    security.revoke("revoked", informed)
     await asyncio.sleep(15)
     with world.drop(lambda packet, _: is_syn(packet, but_to=None) and packet.sender.name == "m2"):
         await mesh.add(**security.credentials("late"))
