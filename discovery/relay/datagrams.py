@@ -25,6 +25,8 @@ _MAX_ATTEMPTS = 8
 """Maximum number of hubs that are tried for one datagram."""
 _COPY = 255
 """The attempt of a copy, which is not retried if it is returned, and makes no hub monitor its ends."""
+_GOODBYE = 128
+"""Added to the attempt of a goodbye, which a hub could not tell from other sealed datagrams."""
 
 
 class DatagramListener:
@@ -148,7 +150,8 @@ class DatagramSwitch:
         elif connections := self._recipients.get(message.recipient, []):
             recipient = connections[-1]
             # Datagrams would fill the socket buffer of a stopped process, and then the connection would time out.
-            if self._listener.is_responsive(recipient.member):
+            # A goodbye is the exception, because it is never repeated.
+            if _GOODBYE <= message.attempt < _COPY or self._listener.is_responsive(recipient.member):
                 self._send(recipient.routing_id, encode(message))
             if message.attempt != _COPY:
                 self._monitor.forwarded_for(sender.member)
@@ -208,13 +211,15 @@ class DatagramClient:
         """Send a datagram through a hub that this node runs; return False if the member is not its client."""
         return any(switch.send(member, datagram) for switch in self.switches)
 
-    def send(self, member: UUID, datagram: bytes, preferred: UUID | None = None) -> None:
+    def send(
+        self, member: UUID, datagram: bytes, preferred: UUID | None = None, *, is_goodbye: bool = False
+    ) -> None:
         """Send a datagram through the first hub that knows its recipient."""
         # A client that was last heard through another hub may have lost its connection to this node.
         is_elsewhere = preferred and self.is_hub(preferred) and self.listener.is_responsive(preferred)
         if is_elsewhere or not self.send_to_client(member, datagram):
             self._recipients[digest := member_digest(member)] = member, preferred
-            self._try_hub(Forward(digest, 0, datagram))
+            self._try_hub(Forward(digest, _GOODBYE if is_goodbye else 0, datagram))
 
     def send_copies(self, member: UUID, datagram: bytes, but: UUID | None) -> None:
         """Send a datagram through all hubs but one at once. Its recipient discards all copies after the first."""
@@ -238,7 +243,7 @@ class DatagramClient:
         member, preferred = self._recipients[message.recipient]
         senders, is_responsive = {hub: send for send, hub in self.hubs.items()}, self.listener.is_responsive
         order = sorted(senders, key=lambda hub: (not is_responsive(hub), hub != preferred, hub))
-        if message.attempt < min(len(order), _MAX_ATTEMPTS):
-            senders[order[message.attempt]](encode(message))
+        if (attempt := message.attempt % _GOODBYE) < min(len(order), _MAX_ATTEMPTS):
+            senders[order[attempt]](encode(message))
         elif not self.send_to_client(member, message.datagram):
             self.listener.undeliverable(member)

@@ -134,7 +134,7 @@ class Forward(Value):
     recipient: bytes
     """The result of `member_digest`."""
     attempt: int
-    """The number of hubs that have returned it."""
+    """The number of hubs that have returned it. Higher values mark goodbyes and copies."""
     datagram: bytes
     is_returned: bool = False
     """Whether the hub returns it to its sender, because it does not know the recipient."""

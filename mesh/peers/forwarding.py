@@ -89,8 +89,8 @@ class Forwarding(DatagramListener):
 
     def close(self) -> bool:
         """Say goodbye to the peers that are reached through hubs, and answer no more; return False if none is."""
-        has_peers = not self._has_left and self._announcer.forward_goodbyes(self._clock())
-        self._has_left = True
+        had_left, self._has_left = self._has_left, True
+        has_peers = not had_left and self._announcer.forward_goodbyes(self._clock())
         self.monitor.close()
         self._announcer.forward = lambda *_: None  # In an open mesh, a later ping would refute the goodbye.
         return has_peers and bool(self.datagrams.hubs)
@@ -162,7 +162,7 @@ class Forwarding(DatagramListener):
             self.datagrams.send_copies(uuid, datagram, but=record.path.hub)
             if record.path.hub is None:
                 return
-        self.datagrams.send(uuid, datagram, hub)
+        self.datagrams.send(uuid, datagram, hub, is_goodbye=self._has_left)
 
     def rerouted(self, hub: UUID | None) -> None:
         """Tell the hubs to stop monitoring this node once none of its peers needs one."""

@@ -177,6 +177,25 @@ async def test_a_stopped_member_behind_nat_is_kept_and_a_vanished_one_is_removed
     await mesh.loses(victim, 5.0)
 
 
+@open_and_secret
+@pytest.mark.parametrize("layout", [two_sites, isolated_clients, only_the_seed_port])
+@pytest.mark.parametrize(("before", "after"), [(0.5, 5), (5, 0.1), (5, 40)])
+@simulated
+async def test_a_stopped_member_finds_a_forwarded_goodbye_when_it_resumes(
+    world, secret, layout, before, after
+):
+    mesh = await meet(world, *layout(world), secret=secret)
+    _, observer, leaver = mesh.members
+    await asyncio.sleep(10)
+    observer.stop()
+    await asyncio.sleep(before)
+    await leaver.exit()
+    await asyncio.sleep(after)
+    observer.resume()
+    await mesh.loses(leaver, 1.0)
+    assert {report.reason for report in mesh.exits} == {"goodbye"}
+
+
 @simulated
 async def test_a_stopped_seed_is_kept_although_only_its_seed_port_is_open(world):
     mesh = await meet(world, *only_the_seed_port(world)[:2])

@@ -115,12 +115,14 @@ def test_a_connection_that_has_not_registered_is_ignored(members):
     assert recipient.events == hub.events == []
 
 
-def test_only_the_hubs_own_datagrams_are_queued_for_a_stopped_member(members):
+def test_only_goodbyes_and_the_hubs_own_datagrams_are_queued_for_a_stopped_member(members):
     _, hub, sender, recipient = members
     hub.unresponsive.add(recipient.uuid)
     sender.client.send(recipient.uuid, b"ping")
+    sender.client.send_copies(recipient.uuid, b"copy", but=None)
+    sender.client.send(recipient.uuid, b"goodbye", is_goodbye=True)  # The first hub returns it.
     hub.client.send(recipient.uuid, b"report")
-    assert (recipient.events, sender.events) == ([(2, b"report")], [])
+    assert (recipient.events, sender.events) == ([(2, b"goodbye"), (2, b"report")], [])
 
 
 def test_an_empty_datagram_is_a_probe_that_the_node_does_not_see(members):
