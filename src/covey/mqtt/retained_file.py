@@ -7,7 +7,7 @@ import logging
 import os
 import sqlite3
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 from covey.errors import ResourceError
 from covey.system.descriptors import closing_on_error
@@ -52,7 +52,7 @@ class RetainedFile:
         """
         self._thread = FileThread("covey retained messages")
         try:
-            rows = await self._thread.run(self._open)
+            rows = await self._thread.run(self._open, self._thread.cleanup)
         except BaseException:  # Even after a cancellation, the thread may open the file, which locks it.
             await self._thread.close()
             raise
@@ -65,7 +65,7 @@ class RetainedFile:
             )
         return found
 
-    def _open(self) -> list[_Row]:
+    def _open(self, cleanup: ExitStack) -> list[_Row]:
         try:
             descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)  # SQLite keeps this mode
             os.close(descriptor)
@@ -74,10 +74,12 @@ class RetainedFile:
         try:
             database = sqlite3.connect(self._path, isolation_level=None, check_same_thread=False, timeout=1)
             with closing_on_error(database):
-                return self._prepare(database)
+                rows = self._prepare(database)
         except sqlite3.Error as error:
             is_busy = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_BUSY
             raise ResourceError(self._path, "another broker uses it" if is_busy else str(error)) from error
+        self._database = cleanup.enter_context(closing(database))
+        return rows
 
     def _prepare(self, database: sqlite3.Connection) -> list[_Row]:
         execute = database.execute
@@ -94,7 +96,6 @@ class RetainedFile:
             "SELECT topic, payload, qos, properties, at, ends FROM retained"
         ).fetchall()
         execute("COMMIT")
-        self._database = self._thread.cleanup.enter_context(closing(database))
         return rows
 
     async def run(self) -> None:

@@ -324,6 +324,32 @@ async def test_a_keeper_that_is_cancelled_while_it_opens_can_try_again(enter, tm
     assert keeper.stored == 1
 
 
+@pytest.mark.parametrize("cancellations", [1, 2, 3, 4])
+async def test_a_file_that_opens_after_its_keeper_was_cancelled_is_closed(
+    enter, tmp_path, monkeypatch, cancellations
+):
+    keeper = (await enter("one")).keeper("a", tmp_path / "a.db")
+    has_begun, may_open, closed = threading.Event(), threading.Event(), []
+    open_store, close = keeper._open_store, MessageStore.close
+
+    def open_slowly():
+        has_begun.set()
+        may_open.wait()
+        return open_store()
+
+    monkeypatch.setattr(keeper, "_open_store", open_slowly)
+    monkeypatch.setattr(MessageStore, "close", lambda store: closed.append(close(store)))
+    opening = asyncio.create_task(keeper.__aenter__())
+    await until(has_begun.is_set)
+    for _ in range(cancellations):
+        opening.cancel()
+        await asyncio.wait([opening], timeout=0.01)
+    may_open.set()
+    with pytest.raises(asyncio.CancelledError):
+        await opening
+    await until(lambda: closed)
+
+
 async def test_a_keeper_that_cannot_subscribe_releases_its_file_and_subscriptions(
     enter, tmp_path, monkeypatch
 ):
