@@ -88,13 +88,12 @@ class Host:
         *,
         env: Mapping[str, str] | None = None,
         cwd: str | Path | None = None,
-        fresh: bool = False,
     ) -> Program:
         """Start a program; it is killed when the LAN closes. `env` adds to the caller's variables.
 
-        A Python program finds covey already imported, unless `fresh` asks for a new interpreter.
+        A Python program finds covey already imported, unless an option such as `-B` needs a new interpreter.
         """
-        if not fresh and can_fork(argv, env or {}):
+        if can_fork(argv, env or {}):
             program = await Program.fork(
                 self.holder.pid, argv, environment(env), os.path.join(os.getcwd(), cwd or "")
             )

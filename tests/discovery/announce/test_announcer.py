@@ -366,7 +366,7 @@ def test_a_request_from_an_address_that_never_answers_gets_few_censuses() -> Non
     assert sum(has_census) == 2
 
 
-def test_a_successor_that_answers_in_place_of_a_known_node_is_met_without_a_retry():
+def ping_a_replaced_node():
     air = Air()
     observer, former = Speaker(air, 1), Speaker(air, 2)
     air.announce(former)
@@ -375,20 +375,18 @@ def test_a_successor_that_answers_in_place_of_a_known_node_is_met_without_a_retr
     air.now += 2
     successor = Speaker(air, 2)
     observer.announcer.ping(former.uuid, air.now)
+    return air, observer, successor
+
+
+def test_a_successor_that_answers_in_place_of_a_known_node_is_met_without_a_retry():
+    air, observer, successor = ping_a_replaced_node()
     air.settle()
     assert successor.uuid in observer.peers
 
 
 def test_a_query_of_a_successor_that_crosses_our_challenge_is_no_answer():
     """The round trip of a challenge gives the predecessor's goodbye time to arrive."""
-    air = Air()
-    observer, former = Speaker(air, 1), Speaker(air, 2)
-    air.announce(former)
-    air.settle()
-    air.speakers.remove(former)
-    air.now += 2
-    successor = Speaker(air, 2)
-    observer.announcer.ping(former.uuid, air.now)
+    air, observer, successor = ping_a_replaced_node()
     [(_, ping)] = observer.announcer.datagrams_to_send()
     announcement = successor.announcer.announcement(air.now)
     successor.hear(ping, observer.place)
