@@ -16,7 +16,15 @@ from covey.errors import MessageTooLarge, OptionError
 from covey.values import Value
 from covey.version import __version__
 
-from .headers import HEADER_HUB, HEADER_VERSION, MAX_FRAME_SIZE, MAX_HEADERS, MAX_HELLO, MAX_STRING
+from .headers import (
+    HEADER_HUB,
+    HEADER_VERSION,
+    MAX_FRAME_SIZE,
+    MAX_HEADERS,
+    MAX_HELLO,
+    MAX_STRING,
+    SEALED_GROUP_PREFIX,
+)
 from .peer import EVASIVE_AFTER, EXPIRED_AFTER, Peer, Timings
 from .port_range import DEFAULT_PORTS, PortRange, PortsOption
 from .topics.pattern import without_mqtt
@@ -49,8 +57,7 @@ _MAX_USER_HEADERS = MAX_HEADERS - 16
 _MAX_HEADERS_BYTES = MAX_HELLO // 2
 """Maximum total size of the headers; the other half of HELLO is for groups, certificates and the rest."""
 _MAX_MESH_BYTES = 4096
-_MAX_SEALED_GROUP_BYTES = MAX_STRING - len("sealed/")
-"""The members of a sealed group join an ordinary group, whose name has this prefix."""
+_MAX_SEALED_GROUP_BYTES = MAX_STRING - len(SEALED_GROUP_PREFIX)
 
 DEFAULT_MESH = "covey"
 TEST_PORT = "COVEY_TEST_PORT"

@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Protocol, Self
 from uuid import UUID
 
 from covey.errors import CoveyError, NoRoute, StateError
-from covey.security.group.messages import NODE_GROUP, Key, group_of
+from covey.security.group.messages import Key, group_of
 from covey.security.sealed_group import KeyDelivery, SealedGroup
 
 from .events import AnyEvent, Exited, Joined, Left, Whisper
+from .headers import SEALED_GROUP_PREFIX
 from .peer import Peer
 from .zre.messages import ShoutMessage
 
@@ -74,7 +75,7 @@ class NodeGroup:
         self._bus = bus
         self._open_groups = open_groups
         """The node's open sealed groups. Those of the same name share one membership."""
-        self._group = NODE_GROUP + name
+        self._group = SEALED_GROUP_PREFIX + name
         self._encoded_name = name.encode()
         self._due = asyncio.Event()
         self._changed = asyncio.Event()

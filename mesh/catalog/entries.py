@@ -12,7 +12,7 @@ from covey.system.sockets import CONNECTS_UNNOTICED
 
 from ..connections.addresses import is_local_address
 from ..connections.manager import Connections
-from ..headers import HEADER_ADDRESS, HEADER_HOST
+from ..headers import HEADER_ADDRESS, HEADER_HOST, SEALED_GROUP_PREFIX
 from ..peer import Liveness, Peer
 from ..peers.record import PeerRecord
 from . import wire
@@ -21,7 +21,7 @@ from .instance import Instance, State
 from .machine import Networks
 from .paths import Paths
 
-_INTERNAL_GROUPS = ("$covey/", "sealed/")
+_INTERNAL_GROUPS = ("$covey/", SEALED_GROUP_PREFIX)
 _MAX_PROBED_PORTS = 6 if CONNECTS_UNNOTICED else 2
 _NO_DETAILS = wire.PortDetails()
 

@@ -20,7 +20,7 @@ from covey.errors import HandshakeTimeout, MechanismMismatch, PeerRefused, Remot
 from covey.messaging.events import Disconnected, HandshakeFailure, SocketEvent
 from covey.messaging.events import EventStream as SocketEvents
 from covey.messaging.events import Refused as TurnedAway
-from covey.security.group.messages import MAGIC, NODE_GROUP, group_of
+from covey.security.group.messages import MAGIC, group_of
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Action
 from covey.security.z85 import decode_z85
@@ -28,6 +28,7 @@ from covey.transports.zmtp.events import PeerProperties, WrongListener
 from covey.unexpected import contained, keep_running
 
 from ..events import Entered, Event, Exited, Offence, Refused, Whisper
+from ..headers import SEALED_GROUP_PREFIX
 from ..peer import ExitReason, Peer, Timings
 from ..services.messages import Offers
 from ..streams import EventBus
@@ -177,7 +178,7 @@ class Authorization:
         first = event.frames[0] if event.frames else b""
         if MAGIC.startswith(first[: len(MAGIC)]) and (sealed_group := group_of(event.data)) is not None:
             # A key message: the group consumes it if this node is a member. Applications must never see it.
-            return NODE_GROUP + sealed_group.decode(errors="replace") not in self._groups()
+            return SEALED_GROUP_PREFIX + sealed_group.decode(errors="replace") not in self._groups()
         if self._exchange is None:
             return False
         if self._renewals is not None:

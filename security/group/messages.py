@@ -69,8 +69,6 @@ def unpack(content: bytes) -> list[Message]:
 
 
 MAGIC = b"CVG\x01"
-NODE_GROUP = "sealed/"
-"""Name prefix of the node group whose members share the keys of a sealed group."""
 _KEY, _HAVE, _WANT = 1, 2, 3
 _KEY_LAYOUT = Struct(f">B{EPOCH_SIZE}sQ{CHAIN_SIZE}s32s")
 _CIPHERS = (1, 2)
