@@ -162,7 +162,9 @@ class Forwarding(DatagramListener):
             self.datagrams.send_copies(uuid, datagram, but=record.path.hub)
             if record.path.hub is None:
                 return
-        self.datagrams.send(uuid, datagram, hub, is_goodbye=self._has_left)
+        # A node that was only queried may be stopped, and the goodbyes of strangers would fill its buffer.
+        is_goodbye = self._has_left and self._announcer.is_present(uuid)
+        self.datagrams.send(uuid, datagram, hub, is_goodbye=is_goodbye)
 
     def rerouted(self, hub: UUID | None) -> None:
         """Tell the hubs to stop monitoring this node once none of its peers needs one."""

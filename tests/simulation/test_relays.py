@@ -197,6 +197,24 @@ async def test_a_stopped_member_finds_a_forwarded_goodbye_when_it_resumes(
 
 
 @simulated
+async def test_a_stopped_member_is_kept_while_members_that_it_never_meets_come_and_go(world):
+    """What the seed sends it must fit into its receive buffer, which is small here."""
+    server, one, other = two_sites(world)
+    one.tcp_buffer_size = 6144
+    mesh = await meet(world, server, one)
+    _, stopped = mesh.members
+    await asyncio.sleep(10)
+    stopped.stop()
+    await asyncio.sleep(4)
+    for _ in range(40):
+        visitor = await other.start_node(discover=MEDIA, seeds=server.address)
+        await asyncio.sleep(0.5)
+        await visitor.exit()
+    await asyncio.sleep(15)
+    assert stopped.name not in {report.peer for report in mesh.exits}
+
+
+@simulated
 async def test_a_stopped_seed_is_kept_although_only_its_seed_port_is_open(world):
     mesh = await meet(world, *only_the_seed_port(world)[:2])
     seed, observer = mesh.members
