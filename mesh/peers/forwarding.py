@@ -162,7 +162,7 @@ class Forwarding(DatagramListener):
             self.datagrams.send_copies(uuid, datagram, but=record.path.hub)
             if record.path.hub is None:
                 return
-        # A node that was only queried may be stopped, and the goodbyes of strangers would fill its buffer.
+        # A node that was only queried may be stopped, and a goodbye from every such sender would fill its buffer.
         is_goodbye = self._has_left and self._announcer.is_present(uuid)
         self.datagrams.send(uuid, datagram, hub, is_goodbye=is_goodbye)
 
