@@ -89,7 +89,10 @@ async def terminate(process: Process, seconds: float) -> None:
 
 
 async def kill_group(process: Process) -> None:
-    """Kill a child that was started with `DETACHED` and its descendants, even if the child has already exited."""
+    """Kill a child that was started with `DETACHED` and its descendants, even if the child has already exited.
+
+    Its pipes are closed afterwards.
+    """
     if sys.platform == "win32":
         command = ("taskkill", "/F", "/T", "/PID", str(process.pid))
         with suppress(OSError):
@@ -99,6 +102,10 @@ async def kill_group(process: Process) -> None:
             os.killpg(process.pid, _KILL)
     _signal(process, _KILL)
     await _wait(process, _PIPE_TIMEOUT)
+    # For a child that had already exited, that does not wait for the pipes. asyncio has no public way to close them.
+    with suppress(PermissionError):
+        process._transport.close()  # type: ignore[attr-defined]
+    await asyncio.sleep(0)  # The pipes close in the next iteration.
 
 
 async def _wait(process: Process, seconds: float) -> None:
