@@ -173,7 +173,8 @@ class EventBus:
         self._streams: weakref.WeakSet[EventStream] = weakref.WeakSet()
         self._early: EventStream | None = EventStream(self, _MAX_EARLY_BYTES)
         self._streams.add(self._early)
-        self._waiters: set[asyncio.Future[None]] = set()
+        self._waiters: dict[asyncio.Future[None], None] = {}
+        """Not a set, which would wake them in the order of their addresses in memory."""
         self._interceptors: list[Callable[[AnyEvent], bool]] = []
 
     def add_interceptor(self, interceptor: Callable[[AnyEvent], bool]) -> None:
@@ -221,11 +222,11 @@ class EventBus:
         if self.ended:
             raise StateError(_NODE_STOPPED)
         waiter = asyncio.get_running_loop().create_future()
-        self._waiters.add(waiter)
+        self._waiters[waiter] = None
         try:
             await waiter
         finally:
-            self._waiters.discard(waiter)
+            del self._waiters[waiter]
 
     async def wait_until(
         self, condition: Callable[[], bool], timeout: float | None, describe_timeout: Callable[[], str]

@@ -61,6 +61,12 @@ def test_a_seed_gives_the_same_run_with_and_without_the_debug_log(mode):
     assert "FAULT" in plain
 
 
+def test_a_run_does_not_depend_on_addresses_in_memory(monkeypatch):
+    usual = explore("--seeds", 1116)  # Several tasks of one node wait for the same event.
+    monkeypatch.setenv("PYTHONMALLOC", "malloc")
+    assert explore("--seeds", 1116) == usual
+
+
 @pytest.mark.parametrize(("fix", "promise", "seeds"), OLD_BUGS)
 def test_an_old_bug_is_found_again(fix, promise, seeds):
     output = explore("--seeds", *seeds.split(), "--undo", fix, "--first", status=1)
