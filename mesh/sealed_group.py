@@ -95,7 +95,7 @@ class NodeGroup:
         authorization = self._authorization()
         if authorization is not None:
             self.keys.sender.may_sign |= authorization.trust.enforces_permissions
-            authorization.permissions.watchers.add(self._apply_certificate)
+            authorization.permissions.watchers.append(self._apply_certificate)
         self._bus.add_interceptor(self._handle_event)
         self._bus.at_end.append(self._changed.set)
         self.keys.sender.on_key_message = self._due.set
@@ -138,8 +138,9 @@ class NodeGroup:
         if self in self._open_groups:
             self._open_groups.remove(self)
         with contextlib.suppress(StateError):  # A node that stops leaves its groups anyway.
-            if (authorization := self._authorization()) is not None:
-                authorization.permissions.watchers.discard(self._apply_certificate)
+            authorization = self._authorization()
+            if authorization is not None and self._apply_certificate in authorization.permissions.watchers:
+                authorization.permissions.watchers.remove(self._apply_certificate)
             if (namesake := self._namesake()) is not None:
                 namesake._exchange_keys_again()
             elif not stays_member and self._group in self._node.groups:

@@ -75,7 +75,7 @@ class SocketNames:
         """Follows the trust's files and clock for the sockets that outlive their node."""
         node._bus.add_interceptor(self._on_event)
         if node._config.has_long_term_keys and (authorization := node._running.authorization) is not None:
-            authorization.permissions.watchers.add(self._recheck)
+            authorization.permissions.watchers.append(self._recheck)
             authorization.on_stop = self._watch_alone
 
     @classmethod

@@ -105,8 +105,8 @@ class Catalog:
         self._paths = Paths(tasks, self._path_changed)
         self._bus.add_interceptor(self._on_event)
         self._connections.table.on_details = self._refresh
-        self._services.observers.add(self.refresh_own)
-        self._machine.observers.add(self._networks_changed)
+        self._services.observers.append(self.refresh_own)
+        self._machine.observers.append(self._networks_changed)
         self.refresh_all()
         self._update()
         self._task = tasks.create_task(keep_running("the catalog", self._run), name="the catalog")

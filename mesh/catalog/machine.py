@@ -114,7 +114,7 @@ class OwnMachine:
     _task: asyncio.Task[None]
 
     def __init__(self, config: NodeConfig, connections: Connections, services: ServiceDispatcher) -> None:
-        self.observers: set[Callable[[], None]] = set()
+        self.observers: list[Callable[[], None]] = []
         self.version = 0
         self._config = config
         self._connections = connections

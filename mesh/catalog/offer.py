@@ -121,7 +121,7 @@ class OwnOffers:
         self.checker = Checker()
         self.active: dict[tuple[str, str, int], Offer] = {}
         self.is_closed = False
-        machine.observers.add(self._addresses_changed)
+        machine.observers.append(self._addresses_changed)
 
     def _addresses_changed(self) -> None:
         for offer in self.active.values():

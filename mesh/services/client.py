@@ -171,7 +171,7 @@ class Caller:
         self.sender = sender
         self.made = self.failed = self.late = 0
         self.is_closed = False
-        self.observers: set[Callable[[], None]] = set()
+        self.observers: list[Callable[[], None]] = []
         self._peer_of = peer_of
         self._may_offer = may_offer
         self._loop = asyncio.get_running_loop()

@@ -40,7 +40,7 @@ class ServiceDispatcher:
         may_offer: Callable[[Peer, str], bool] = lambda _peer, _service: True,
         authorize: Callable[[str], object] = lambda _service: None,
     ) -> None:
-        self.observers: set[Callable[[], None]] = set()
+        self.observers: list[Callable[[], None]] = []
         self._connections = connections
         self._announced_details = ""
         self._is_closed = False

@@ -267,7 +267,7 @@ class Jobs(Generic[J, R]):
     def _start(self) -> None:
         self._is_started = True
         self._bus.add_interceptor(self._handle_event)
-        self._caller.observers.add(self._schedule)
+        self._caller.observers.append(self._schedule)
         if isinstance(self._source, AsyncIterator):
             self._reader = self._loop.create_task(self._read(self._source), name=f"jobs for {self._service}")
         self._schedule()
@@ -275,7 +275,7 @@ class Jobs(Generic[J, R]):
     def _close(self) -> None:
         if self._is_started and not self._is_closed:
             self._bus.remove_interceptor(self._handle_event)
-            self._caller.observers.discard(self._schedule)
+            self._caller.observers.remove(self._schedule)
         self._is_closed = True
         self._changed.set()
         self._stop_background()

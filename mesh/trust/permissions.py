@@ -124,7 +124,7 @@ class PermissionChecks:
 
     def __init__(self, trust: Trust, note: Callable[[Offence, str, str, str], None]) -> None:
         self.trust = trust
-        self.watchers: set[Callable[[bytes | None], None]] = set()
+        self.watchers: list[Callable[[bytes | None], None]] = []
         """Called with the key of a member that has a new certificate or was expelled; None means this node."""
         self._note = note
         self._generation = 0

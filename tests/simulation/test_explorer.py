@@ -51,9 +51,10 @@ def test_seeds_keep_every_promise(seeds):
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_a_seed_gives_the_same_run_with_and_without_the_debug_log(mode):
+def test_a_seed_gives_the_same_run_with_the_debug_log_and_with_another_allocator(mode, monkeypatch):
     arguments = "--seeds", MODES[mode], "--nodes", 2
     plain, verbose = explore(*arguments), explore(*arguments, "--debug")
+    monkeypatch.setenv("PYTHONMALLOC", "malloc")
     assert explore(*arguments, "--debug") == verbose
     summary = re.search(rf"seed \d+ \(.*, {mode}, .* digest \w+", plain)[0]
     assert summary in verbose
