@@ -15,18 +15,26 @@ from tests.waiting import until
 pytestmark = pytest.mark.integration
 
 
-@pytest.mark.parametrize("has_exited", [False, True], ids=["running", "exited"])
+@pytest.mark.parametrize("case", ["running", "exited", "unread input", "cancelled"])
 @pytest.mark.parametrize("prefix", ["", "setsid"], ids=["child", "daemon"])
-async def test_killing_a_group_closes_its_pipes_whoever_holds_them(monkeypatch, prefix, has_exited):
+async def test_killing_a_group_closes_its_pipes_whoever_holds_them(monkeypatch, prefix, case):
     monkeypatch.setattr(processes, "_PIPE_TIMEOUT", 0.1)
-    script = f"{prefix} sh -c 'echo $$; exec sleep 300' & {'exit' if has_exited else 'wait'}"
-    process = await start_detached(("sh", "-c", script), stdout=PIPE)
-    pipe = process._transport.get_pipe_transport(1).get_extra_info("pipe")
+    has_exited = case == "exited"
+    script = f"exec 3<&0; {prefix} sh -c 'echo $$; exec sleep 300' & {'exit' if has_exited else 'wait'}"
+    process = await start_detached(("sh", "-c", script), stdin=PIPE, stdout=PIPE)
+    pipes = [process._transport.get_pipe_transport(number).get_extra_info("pipe") for number in (0, 1)]
     holder = int(await process.stdout.readline())
     try:
         await until(lambda: not has_exited or process.returncode is not None)
-        await kill_group(process)
-        assert pipe.closed
+        if case == "unread input":
+            process.stdin.write(bytes(2**21))
+        killing = asyncio.create_task(kill_group(process))
+        await asyncio.sleep(0)
+        if case == "cancelled":
+            killing.cancel()
+        with suppress(asyncio.CancelledError):
+            await killing
+        assert [pipe.closed for pipe in pipes] == [True, True]
     finally:
         if prefix:
             with suppress(ProcessLookupError):

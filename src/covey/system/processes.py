@@ -101,10 +101,20 @@ async def kill_group(process: Process) -> None:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, _KILL)
     _signal(process, _KILL)
-    await _wait(process, _PIPE_TIMEOUT)
-    # For a child that had already exited, that does not wait for the pipes. asyncio has no public way to close them.
-    with suppress(PermissionError):
-        process._transport.close()  # type: ignore[attr-defined]
+    if process.stdin is not None and process.stdin.transport.get_write_buffer_size():
+        process.stdin.transport.abort()  # Closing would wait until the input has been read.
+    try:
+        # For a child that had already exited, this does not wait for the pipes.
+        await _wait(process, _PIPE_TIMEOUT)
+    finally:
+        await _close_pipes(process)
+
+
+async def _close_pipes(process: Process) -> None:
+    transport = process._transport  # type: ignore[attr-defined]  # asyncio has no public way to close them.
+    # Closing the whole transport could reap the child before the loop's watcher does.
+    for pipe in filter(None, map(transport.get_pipe_transport, range(3))):
+        pipe.close()
     await asyncio.sleep(0)  # The pipes close in the next iteration.
 
 
