@@ -4,7 +4,7 @@ Every node is both, as with zgossip. A new tuple is reported, and forwarded to a
 
 In zgossip, tuples never expire. Ours do: the owner refreshes them periodically with the full TTL, and hubs forward them
 with the remaining TTL. Only the owner ever extends a TTL, and a hub forwards a known tuple only if its TTL was
-extended, so tuples cannot circulate forever in a ring of hubs.
+extended, and ignores a value that was just replaced, so tuples cannot circulate forever in a ring of hubs.
 
 Forwarding every refresh to every client would make a hub's traffic quadratic. Clients therefore state their interest,
 and let the tuples expire whose refreshes they do not need ("Refreshes" in `docs/wire/gossip.md`).
@@ -23,7 +23,7 @@ from covey.errors import ProtocolError
 from . import wire
 from .clients import ClientTable
 from .remote import Remote
-from .store import TupleChange, TupleStore
+from .store import HOLD_DOWN, TupleChange, TupleStore
 from .wire import ControlMessage, Interest, Publish, encode
 
 _SWEEP_INTERVAL = 5.0
@@ -64,9 +64,13 @@ class GossipCore:
         """
         message = Publish(key, value, int(ttl * 1000))
         encode(message)
-        self._own[key] = (message, now + ttl * _REFRESH_AFTER if ttl else inf)
+        change = self.store.accept(message, now)
+        delay = ttl * _REFRESH_AFTER if ttl else inf
+        if change is TupleChange.KNOWN and self.store.entries[key].value != value:
+            delay = min(delay, HOLD_DOWN)  # The other nodes would ignore it too.
+        self._own[key] = (message, now + delay)
         self._schedule_sweep(now)
-        self._forward(message, self.store.accept(message, now), origin=None)
+        self._forward(message, change, origin=None)
 
     def withdraw(self, key: str) -> None:
         """Stop refreshing a tuple of ours, so that it expires everywhere."""

@@ -9,10 +9,15 @@ from math import ceil, inf
 
 from msgspec import Struct
 
+from covey.bounded import BoundedTable
+
 from .wire import Publish, encode
 
 MAX_BYTES = 8 << 20
 """Maximum total bytes of keys and values. Any program can publish, and every client receives everything."""
+HOLD_DOWN = 5.0
+"""Seconds for which a replaced value is ignored. Copies of it may still be in flight with the full TTL, and would take
+turns with the new value forever in a ring of hubs."""
 
 _FRAME_CACHE_TIME = 2.5
 """Seconds for which the encoded frame of an expiring tuple is reused."""
@@ -47,6 +52,8 @@ class TupleStore:
         self._limit = limit
         self.entries: OrderedDict[str, _Tuple] = OrderedDict()
         self._bytes = 0
+        self._replaced_at: BoundedTable[int, float] = BoundedTable(limit)
+        """When values were replaced, by the hash of key and value."""
         self.displaced = 0
         """The number of tuples that were dropped because the store was full."""
 
@@ -63,10 +70,13 @@ class TupleStore:
             entry.expires, entry.framed_for, entry.is_withheld = expires, -1.0, False
             self.entries.move_to_end(received.key)
             return TupleChange.NEW if was_omitted else TupleChange.REFRESHED
-        if entry is not None and expires < entry.expires < inf:
-            # This value is outdated, because the owner always publishes a new one with the full TTL.
-            return TupleChange.KNOWN
         if entry is not None:
+            if expires < entry.expires < inf:
+                # This value is outdated, because the owner always publishes a new one with the full TTL.
+                return TupleChange.KNOWN
+            if now < self._replaced_at.get(hash((received.key, received.value)), -inf) + HOLD_DOWN:
+                return TupleChange.KNOWN
+            self._replaced_at[hash((received.key, entry.value))] = now
             self._forget(received.key)
         self.entries[received.key] = _Tuple(received.value, expires)
         self._bytes += len(received.key) + len(received.value)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable
+from random import Random
 
 from covey.discovery.gossip.core import GossipCore
 
@@ -55,15 +56,30 @@ class Network:
             core = self.cores[node := busy.pop()]
             self.reported[node] += [key for key, _ in iter(core.next_news, None)]
             for recipient, frame in core.frames_to_send():
-                is_hub = isinstance(recipient, int)
-                to = recipient if is_hub else int.from_bytes(recipient)
-                if is_hub:
-                    self.cores[to].client_message(node.to_bytes(4), frame, self.now)
-                else:
-                    self.cores[to].remote_message(node, frame, self.now)
-                self.traffic[node] += len(frame)
-                self.traffic[to] += len(frame)
-                busy.add(to)
+                busy.add(self._pass_on(node, recipient, frame))
+
+    def interleave(self, chance: Random) -> None:
+        """Pass on all frames, each from a random connection, and fail if they never end."""
+        queues: defaultdict[tuple[int, bytes | int], deque[bytes]] = defaultdict(deque)
+        for _ in range(2000):
+            for node, core in self.cores.items():
+                for recipient, frame in core.frames_to_send():
+                    queues[node, recipient].append(frame)
+            if not (busy := [ends for ends, queue in queues.items() if queue]):
+                return
+            self.now += 0.001
+            ends = chance.choice(busy)
+            self._pass_on(*ends, queues[ends].popleft())
+        raise AssertionError("frames keep circulating")
+
+    def _pass_on(self, node: int, recipient: bytes | int, frame: bytes) -> int:
+        if isinstance(recipient, int):
+            self.cores[to := recipient].client_message(node.to_bytes(4), frame, self.now)
+        else:
+            self.cores[to := int.from_bytes(recipient)].remote_message(node, frame, self.now)
+        self.traffic[node] += len(frame)
+        self.traffic[to] += len(frame)
+        return to
 
     def found_through(self, hub: int) -> set[int]:
         """Return the nodes that a newcomer learns of immediately."""

@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -7,6 +9,7 @@ from hypothesis import strategies as st
 from covey.discovery.gossip.core import GossipCore
 from covey.discovery.gossip.store import MAX_BYTES
 from covey.discovery.gossip.wire import ControlMessage, Message, Publish, decode, encode
+from tests.discovery.gossip.network import TTL, Network
 
 ANN, BOB = b"ann", b"bob"
 
@@ -205,6 +208,41 @@ def test_refreshes_do_not_loop_in_a_ring_of_hubs() -> None:
                     ring[number - 1].remote_message(0, frame, now)
     assert frames <= 24
     assert all(len(core.store.entries) == 1 for core in ring)
+
+
+@pytest.mark.parametrize("ttl", [TTL, 0.0])
+@pytest.mark.parametrize("values", ["AB", "BC", "ABCD", "BA", "BAB"])
+@pytest.mark.parametrize("seed", range(10))
+def test_values_that_are_in_flight_together_settle_on_the_last(seed: int, values: str, ttl: float) -> None:
+    """The value is A at first, so publishing it again is a refresh or a return."""
+    chance, network = Random(seed), Network()
+    seeds = [network.add() for _ in range(chance.randint(2, 3))]
+    for _ in range(chance.randint(2, 5)):
+        network.add(*chance.sample(seeds, 2), sends_interest=chance.random() < 0.8)
+    network.connect(0, 1)
+    network.connect(seeds[-1], 0)
+    owner = chance.choice(list(network.cores.values()))
+    owner.publish("k", "A", network.now, ttl)
+    network.run(15)
+    for value in values:
+        owner.publish("k", value, network.now, ttl)
+    network.interleave(chance)
+    if values.endswith("BA"):
+        network.run(11)
+    assert {core.store.entries["k"].value for core in network.cores.values()} == {values[-1]}
+
+
+def test_the_owner_corrects_an_old_value_that_a_stalled_node_forwards() -> None:
+    network = Network()
+    seed = network.cores[network.add()]
+    owner, stalled = network.cores[network.add(0)], network.add(0)
+    for value in "AB":
+        owner.publish("k", value, network.now, TTL)
+    network.run(19)
+    for value in "AB":
+        seed.client_message(stalled.to_bytes(4), encode(Publish("k", value, 60_000)), network.now)
+    network.run(30)
+    assert seed.store.entries["k"].value == "B"
 
 
 def test_memory_is_bounded_under_a_flood() -> None:
