@@ -261,7 +261,9 @@ class GossipCore:
         change = self.store.accept(message, now)
         if change is not TupleChange.KNOWN:
             self._news.append((message.key, message.value if change is TupleChange.NEW else None))
-        self._forward(message, change, origin)
+        # A tuple that is about to expire could return after it has expired here, and look new.
+        if not 0 < message.ttl <= 1000 * HOLD_DOWN:
+            self._forward(message, change, origin)
 
     def _forward(self, message: Publish, change: TupleChange, origin: bytes | int | None) -> None:
         if change is TupleChange.KNOWN:

@@ -16,8 +16,8 @@ from .wire import Publish, encode
 MAX_BYTES = 8 << 20
 """Maximum total bytes of keys and values. Any program can publish, and every client receives everything."""
 HOLD_DOWN = 5.0
-"""Seconds for which a replaced value is ignored. Copies of it may still be in flight with the full TTL, and would take
-turns with the new value forever in a ring of hubs."""
+"""Seconds that a tuple may take around a ring of hubs. It returns with its TTL unchanged, so it looks newer than it is.
+A replaced value is therefore ignored for this long, and a tuple must extend a lifetime by more to be forwarded."""
 
 _FRAME_CACHE_TIME = 2.5
 """Seconds for which the encoded frame of an expiring tuple is reused."""
@@ -63,10 +63,10 @@ class TupleStore:
         expires = now + ttl if ttl else inf
         entry = self.entries.get(received.key)
         if entry is not None and entry.value == received.value:
-            if expires - entry.expires <= ttl * _MIN_GAIN or entry.expires == inf:
+            if expires - entry.expires <= max(ttl * _MIN_GAIN, HOLD_DOWN) or entry.expires == inf:
                 return TupleChange.KNOWN
-            # `frames` omits tuples that are about to expire, so some clients may never have received this one.
-            was_omitted = entry.is_withheld or entry.expires <= now + 2 * _FRAME_CACHE_TIME
+            # Tuples that are about to expire are not passed on, so some clients may never have received this one.
+            was_omitted = entry.is_withheld or entry.expires <= now + max(2 * _FRAME_CACHE_TIME, HOLD_DOWN)
             entry.expires, entry.framed_for, entry.is_withheld = expires, -1.0, False
             self.entries.move_to_end(received.key)
             return TupleChange.NEW if was_omitted else TupleChange.REFRESHED

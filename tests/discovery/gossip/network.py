@@ -58,8 +58,8 @@ class Network:
             for recipient, frame in core.frames_to_send():
                 busy.add(self._pass_on(node, recipient, frame))
 
-    def interleave(self, chance: Random) -> None:
-        """Pass on all frames, each from a random connection, and fail if they never end."""
+    def interleave(self, chance: Random, interval: float = 0.001) -> None:
+        """Pass on one frame of a random connection per interval, and fail if the frames never end."""
         queues: defaultdict[tuple[int, bytes | int], deque[bytes]] = defaultdict(deque)
         for _ in range(2000):
             for node, core in self.cores.items():
@@ -67,7 +67,7 @@ class Network:
                     queues[node, recipient].append(frame)
             if not (busy := [ends for ends, queue in queues.items() if queue]):
                 return
-            self.now += 0.001
+            self.now += interval
             ends = chance.choice(busy)
             self._pass_on(*ends, queues[ends].popleft())
         raise AssertionError("frames keep circulating")

@@ -232,6 +232,21 @@ def test_values_that_are_in_flight_together_settle_on_the_last(seed: int, values
     assert {core.store.entries["k"].value for core in network.cores.values()} == {values[-1]}
 
 
+@pytest.mark.parametrize("interval", [0.001, 0.03, 0.2])
+@pytest.mark.parametrize("milliseconds", [1, 100, 1000, 5000, 5001, 8000])
+def test_a_dying_tuple_stops_circulating_and_its_refresh_reaches_all(
+    milliseconds: int, interval: float
+) -> None:
+    network = Network()
+    seeds = network.add(), network.add()
+    owner, *_ = (network.add(*seeds) for _ in range(4))
+    network.cores[0].client_message(owner.to_bytes(4), encode(Publish("k", "v", milliseconds)), network.now)
+    network.interleave(Random(milliseconds), interval)
+    network.cores[owner].publish("k", "v", network.now, TTL)
+    network.deliver(owner)
+    assert all("k" in core.store.entries for core in network.cores.values())
+
+
 def test_the_owner_corrects_an_old_value_that_a_stalled_node_forwards() -> None:
     network = Network()
     seed = network.cores[network.add()]
