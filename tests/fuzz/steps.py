@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
+from contextlib import suppress
 from types import FrameType
 from typing import Any
+
+from tests.tracing import run_traced
 
 __all__ = ["steps"]
 
@@ -29,12 +31,6 @@ def steps(function: Callable[[Any], object], given: Any) -> int:
                 count += len(value) // _BYTES_PER_STEP
         return trace
 
-    before = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        function(given)
-    except Exception:  # a quick rejection is fine too
-        pass
-    finally:
-        sys.settrace(before)
+    with suppress(Exception):  # A quick rejection is fine too.
+        run_traced(trace, function, given)
     return max(count, 50)

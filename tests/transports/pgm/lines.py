@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from types import FrameType
 from typing import Any
+
+from tests.tracing import run_traced
 
 __all__ = ["count_lines"]
 
@@ -19,10 +20,5 @@ def count_lines(work: Callable[[], object]) -> int:
         count += event == "line"
         return trace
 
-    before = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        work()
-    finally:
-        sys.settrace(before)
+    run_traced(trace, work)
     return count
