@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from contextlib import ExitStack
 
 import pytest
 
 import covey
+from covey.mesh.environment import isolation_port
 from covey.testing import network
 
 PROGRAM = '''
@@ -57,6 +59,22 @@ def test_the_fixture_keeps_many_tests_apart(tmp_path):
     done = subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     assert "41 passed" in done.stdout, done.stdout
     assert "unprotected" not in done.stdout
+
+
+@pytest.fixture
+def three_ports(monkeypatch):
+    """Leave three networks, below the range that other tests use."""
+    monkeypatch.setattr(covey.testing, "_PORTS", ports := range(19_990, 19_996, 2))
+    return list(ports)
+
+
+def test_a_network_without_nodes_keeps_its_port_until_it_ends(three_ports):
+    for _ in range(2):
+        with ExitStack() as stack:
+            ports = [stack.enter_context(network()) or isolation_port() for _ in three_ports]
+            assert sorted(ports) == three_ports
+            with pytest.raises(OSError, match="two free UDP ports from 19990 to 19995"):
+                stack.enter_context(network())
 
 
 async def test_nodes_of_two_networks_do_not_meet():

@@ -14,13 +14,14 @@ import os
 import random
 import socket
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
+from itertools import chain
 
 from covey.mesh.config import TEST_PORT
 from covey.mesh.environment import active_test_ports
 
 __all__ = ["network"]
-_PORTS = range(20_000, 32_000)
+_PORTS = range(20_000, 32_000, 2)
 """Below the range of ephemeral ports."""
 
 
@@ -31,24 +32,43 @@ def network() -> Iterator[None]:
     This applies to all nodes that are created or entered in the context, also in child processes. They find each other
     within milliseconds, and ignore interfaces, seeds, hubs and etcd, so they cannot reach a real mesh or another test.
     """
-    previous, port = os.environ.get(TEST_PORT), _free_port()
-    os.environ[TEST_PORT] = str(port)
-    active_test_ports.append(port)
-    try:
-        yield
-    finally:
-        active_test_ports.remove(port)
-        if previous is None:
-            os.environ.pop(TEST_PORT, None)
-        else:
-            os.environ[TEST_PORT] = previous
+    with _reserved_port() as port:
+        previous = os.environ.get(TEST_PORT)
+        os.environ[TEST_PORT] = str(port)
+        active_test_ports.append(port)
+        try:
+            yield
+        finally:
+            active_test_ports.remove(port)
+            if previous is None:
+                os.environ.pop(TEST_PORT, None)
+            else:
+                os.environ[TEST_PORT] = previous
 
 
-def _free_port() -> int:
-    """Return a UDP port that no program uses."""
-    system_random = random.SystemRandom()  # A test may have seeded the default generator.
-    while True:
-        port = system_random.choice(_PORTS)
-        with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-            sock.bind(("", port))
-            return port
+@contextmanager
+def _reserved_port() -> Iterator[int]:
+    """Yield an unused UDP port that no other test can choose until the context ends.
+
+    The nodes must be able to bind that port, so a socket on the next one serves as the lock.
+    """
+    start = random.SystemRandom().randrange(len(_PORTS))  # A test may have seeded the default generator.
+    for port in chain(_PORTS[start:], _PORTS[:start]):
+        with _udp_socket() as lock:
+            try:
+                lock.bind(("127.0.0.1", port + 1))
+                with _udp_socket() as probe:
+                    probe.bind(("", port))
+            except OSError as error:
+                reason = error
+            else:
+                yield port
+                return
+    raise OSError(
+        f"a test network needs two free UDP ports from {_PORTS.start} to {_PORTS.stop - 1}"
+        f" and a loopback interface that is up: {reason}"
+    )
+
+
+def _udp_socket() -> socket.socket:
+    return socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
