@@ -34,6 +34,7 @@ _CATCH_UP_TIMEOUT = 1.0
 """Maximum seconds that PONGs are delayed while this node fetches all tuples for its first client."""
 _REFRESH_AFTER = 1 / 3
 """Fraction of the TTL after which our own tuples are refreshed."""
+_NEWS = TupleChange.NEW, TupleChange.REFRESHED
 Outgoing = tuple[bytes | int, bytes]
 """The routing ID of a client or the number of a hub, and a frame for it."""
 _HELLO, _PING, _PONG, _INVALID = map(encode, ControlMessage)
@@ -66,7 +67,7 @@ class GossipCore:
         encode(message)
         change = self.store.accept(message, now)
         delay = ttl * _REFRESH_AFTER if ttl else inf
-        if change is TupleChange.KNOWN and self.store.entries[key].value != value:
+        if change is TupleChange.OUTDATED:
             delay = min(delay, HOLD_DOWN)  # The other nodes would ignore it too.
         self._own[key] = (message, now + delay)
         self._schedule_sweep(now)
@@ -259,14 +260,14 @@ class GossipCore:
         if message.ttl:
             self._schedule_sweep(now)
         change = self.store.accept(message, now)
-        if change is not TupleChange.KNOWN:
+        if change in _NEWS:
             self._news.append((message.key, message.value if change is TupleChange.NEW else None))
         # A tuple that is about to expire could return after it has expired here, and look new.
         if not 0 < message.ttl <= 1000 * HOLD_DOWN:
             self._forward(message, change, origin)
 
     def _forward(self, message: Publish, change: TupleChange, origin: bytes | int | None) -> None:
-        if change is TupleChange.KNOWN:
+        if change not in _NEWS:
             return
         remotes = self._connected_remotes()
         clients: Iterable[bytes] = self.clients

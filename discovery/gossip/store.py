@@ -33,6 +33,9 @@ class TupleChange(enum.Enum):
     REFRESHED = "refreshed"
     """The same value with a later expiry."""
     KNOWN = "known"
+    """The same value, with about the same expiry."""
+    OUTDATED = "outdated"
+    """A value that is older than the stored one, or was just replaced by it."""
 
 
 class _Tuple(Struct):
@@ -73,9 +76,9 @@ class TupleStore:
         if entry is not None:
             if expires < entry.expires < inf:
                 # This value is outdated, because the owner always publishes a new one with the full TTL.
-                return TupleChange.KNOWN
+                return TupleChange.OUTDATED
             if now < self._replaced_at.get(hash((received.key, received.value)), -inf) + HOLD_DOWN:
-                return TupleChange.KNOWN
+                return TupleChange.OUTDATED
             self._replaced_at[hash((received.key, entry.value))] = now
             self._forget(received.key)
         self.entries[received.key] = _Tuple(received.value, expires)

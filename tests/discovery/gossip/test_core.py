@@ -256,6 +256,7 @@ def test_the_owner_corrects_an_old_value_that_a_stalled_node_forwards() -> None:
     network.run(19)
     for value in "AB":
         seed.client_message(stalled.to_bytes(4), encode(Publish("k", value, 60_000)), network.now)
+    assert seed.store.entries["k"].value == "A"
     network.run(30)
     assert seed.store.entries["k"].value == "B"
 
