@@ -36,7 +36,7 @@ from .config import (
     checked_mesh,
     checked_name,
 )
-from .port_range import DEFAULT_PORTS, PortRange, read_ports
+from .port_range import ANY_PORT, DEFAULT_PORTS, PortRange, read_ports
 from .trust.choice import MODES, TrustOptions, check_arguments, chosen_mode
 
 if TYPE_CHECKING:
@@ -362,8 +362,11 @@ def isolated(config: NodeConfig) -> NodeConfig:
     """Inside `covey.testing`, replace all discovery with beacons on the test's own loopback port."""
     if config.test_port or not (port := isolation_port()):
         return config
+    # Peers keep contacting a killed node. In the small default range, a node of another test would soon answer.
+    ports = config.ports if config.ports.is_explicit else ANY_PORT
+    discover = Discover(("beacon",))
     return replace(
-        config, interfaces=TEST_INTERFACES, discover=Discover(("beacon",)), media=None, test_port=port
+        config, interfaces=TEST_INTERFACES, discover=discover, media=None, ports=ports, test_port=port
     )
 
 

@@ -9,7 +9,9 @@ from contextlib import ExitStack
 import pytest
 
 import covey
+from covey.endpoint import parse_tcp
 from covey.mesh.environment import isolation_port
+from covey.mesh.port_range import DEFAULT_PORTS
 from covey.testing import network
 
 PROGRAM = '''
@@ -80,12 +82,19 @@ def test_a_network_without_nodes_keeps_its_port_until_it_ends(three_ports):
 async def test_nodes_of_two_networks_do_not_meet():
     with network():
         one, two = covey.Node("one"), covey.Node("two")
-    with network():
-        outsider = covey.Node("outsider", interface="no such interface")
+        with network():
+            outsider = covey.Node("outsider", interface="no such interface")
     async with outsider, one, two:
         await one.wait_for_peers(1, timeout=30)
         assert [peer.name for peer in one.peers()] == ["two"]
         assert not outsider.peers()
+
+
+@pytest.mark.parametrize("ports", [None, str(DEFAULT_PORTS)])
+async def test_nodes_avoid_the_ports_of_real_nodes_unless_they_are_given(ports):
+    with network():
+        async with covey.Node("one", ports=ports) as node:
+            assert (parse_tcp(node.endpoint, for_bind=False).port in DEFAULT_PORTS) == bool(ports)
 
 
 async def test_a_test_does_not_reach_a_real_node_through_its_seed(loopback, unused_tcp_port):
