@@ -274,7 +274,10 @@ class FailureDetector:
 
     def ping(self, records: Iterable[PeerRecord], now: float) -> None:
         """Ping those of these peers that are not connected, in batches, until they answer."""
-        for number, record in enumerate(record for record in records if not record.is_connected):
+        self._ping_in_batches((record for record in records if not record.is_connected), now)
+
+    def _ping_in_batches(self, records: Iterable[PeerRecord], now: float) -> None:
+        for number, record in enumerate(records):
             record.health.needs_ping = True
             self._plan_by(record, now + _BATCH_DELAY * (number // _BATCH_SIZE))
 
@@ -579,11 +582,20 @@ class FailureDetector:
                 note("the timer of a peer", error)
                 self._peers.departures.abandon(record.uuid)
         if late > self._timings.evasive and self._sweep_limit.take(now):
-            self.ping_all(now + _PAUSED)  # Reports may be lost, and packets that have waited prove nothing.
+            self._check_after_pause(now)
         if self._lost_neighbours:
             self._update_neighbours(now)
         self._reporter.handle_timeout(now)
         self.wake_at = self._next_timeout()
+
+    def _check_after_pause(self, now: float) -> None:
+        """Ping the peers beyond the link, because reports may be lost and packets that have waited prove nothing.
+
+        An established connection would break if its peer were dead, but a pending one would not.
+        """
+        off_link = (record for record in self._peers.records.values() if record.is_off_link)
+        unsure = (record for record in off_link if record.connection.state is not ConnectionState.UP)
+        self._ping_in_batches(unsure, now + _PAUSED)
 
     def _advance(self, record: PeerRecord, now: float) -> None:
         """Advance a peer by one step on the way from silence to its exit."""

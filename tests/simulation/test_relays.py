@@ -196,6 +196,26 @@ async def test_a_stopped_member_finds_a_forwarded_goodbye_when_it_resumes(
     assert {report.reason for report in mesh.exits} == {"goodbye"}
 
 
+@open_and_secret
+@pytest.mark.parametrize("layout", [two_sites, only_the_seed_port])
+@pytest.mark.parametrize("delay", [0.001, 0.05])
+@simulated
+async def test_a_member_that_was_stopped_while_it_reconnected_checks_its_peer(world, secret, layout, delay):
+    """The datagrams that have waited make the dead peer look alive, and no connection is left that could break."""
+    mesh = await meet(world, *layout(world), secret=secret, evasive=8, expired=26)
+    _, observer, victim = mesh.members
+    await whisper(observer, victim)
+    await asyncio.sleep(10)
+    victim.host.reset_connections()
+    await asyncio.sleep(delay)
+    observer.stop()
+    await asyncio.sleep(3)
+    victim.kill()
+    await asyncio.sleep(20)
+    observer.resume()
+    await mesh.loses(victim, 26 + 2)
+
+
 @simulated
 async def test_a_stopped_member_is_kept_while_members_that_it_never_meets_come_and_go(world):
     """What the seed sends it must fit into its receive buffer, which is small here."""
