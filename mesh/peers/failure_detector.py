@@ -71,6 +71,7 @@ _UNMET_REPORTS = (.7, 3) # seconds      until an unmet client is reported; other
 _BATCH_SIZE = 25         # peers        that are pinged together when all have to be
 _BATCH_DELAY = 0.05      # seconds      between those batches
 _PAUSED = 0.5            # seconds      of timer lateness after which this process counts as having been paused
+_LONG_PAUSE = 5.0        # seconds      of lateness after which distant peers are checked, however long `evasive` is
 # fmt: on
 _LOST = ConnectionState.LOST
 
@@ -581,7 +582,7 @@ class FailureDetector:
             except Exception as error:  # An error with one peer must not stop the checks of others.
                 note("the timer of a peer", error)
                 self._peers.departures.abandon(record.uuid)
-        if late > self._timings.evasive and self._sweep_limit.take(now):
+        if late > min(self._timings.evasive, _LONG_PAUSE) and self._sweep_limit.take(now):
             self._check_after_pause(now)
         if self._lost_neighbours:
             self._update_neighbours(now)
@@ -591,7 +592,7 @@ class FailureDetector:
     def _check_after_pause(self, now: float) -> None:
         """Ping the peers beyond the link, because reports may be lost and packets that have waited prove nothing.
 
-        An established connection would break if its peer were dead, but a pending one would not.
+        An established connection has checks of its own, but a pending one does not.
         """
         off_link = (record for record in self._peers.records.values() if record.is_off_link)
         unsure = (record for record in off_link if record.connection.state is not ConnectionState.UP)

@@ -199,10 +199,13 @@ async def test_a_stopped_member_finds_a_forwarded_goodbye_when_it_resumes(
 @open_and_secret
 @pytest.mark.parametrize("layout", [two_sites, only_the_seed_port])
 @pytest.mark.parametrize("delay", [0.001, 0.05])
+@pytest.mark.parametrize("evasive", [None, 8, 25])
 @simulated
-async def test_a_member_that_was_stopped_while_it_reconnected_checks_its_peer(world, secret, layout, delay):
+async def test_a_member_that_was_stopped_while_it_reconnected_checks_its_peer(
+    world, secret, layout, delay, evasive
+):
     """The datagrams that have waited make the dead peer look alive, and no connection is left that could break."""
-    mesh = await meet(world, *layout(world), secret=secret, evasive=8, expired=26)
+    mesh = await meet(world, *layout(world), secret=secret, evasive=evasive, expired=evasive and 26)
     _, observer, victim = mesh.members
     await whisper(observer, victim)
     await asyncio.sleep(10)
@@ -213,7 +216,7 @@ async def test_a_member_that_was_stopped_while_it_reconnected_checks_its_peer(wo
     victim.kill()
     await asyncio.sleep(20)
     observer.resume()
-    await mesh.loses(victim, 26 + 2)
+    await mesh.loses(victim, 26 + 2 if evasive else 6)
 
 
 @simulated
