@@ -23,7 +23,7 @@ def _tasks(process):
 
 
 def _timers(process):
-    return [timer for timer in process.host.loop.timers() if timer._context.get(PROCESS) is process]
+    return [timer for timer in process.host.loop.timers() if timer.context.get(PROCESS) is process]
 
 
 def _describe_task(task):
@@ -31,7 +31,7 @@ def _describe_task(task):
 
 
 def _describe_timer(timer):
-    return f"a timer of {getattr(timer._callback, '__qualname__', '?')}"
+    return f"a timer of {getattr(timer.callback, '__qualname__', '?')}"
 
 
 async def leftovers(process):
@@ -56,7 +56,7 @@ def references_to(process, departed):
     found += [
         f"{_describe_timer(timer)} for {name}"
         for timer in _timers(process)
-        if (name := _owner([*_bound_to(timer._callback), *timer._args], departed))
+        if (name := _owner([*_bound_to(timer.callback), *timer.arguments], departed))
     ]
     found += [repr(sock) for sock in process.sockets if _is_stale(sock)]
     return found

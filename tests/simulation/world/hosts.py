@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import cache
 
 import covey
 from covey.system import interface as system
@@ -115,6 +116,9 @@ class Host:
         self._last_index = 0
         self._by_address = {}
         self.loopback = Interface(self, "lo", None, "127.0.0.1")
+        for name in ("owns", "next_hop", "source_for", "find_interface"):
+            setattr(self, name, lookup := cache(getattr(self, name)))
+            self.network.lookups.append(lookup)
 
     def __repr__(self):
         return f"<Host {self.name}>"
@@ -195,6 +199,8 @@ class Host:
 
     def interfaces_changed(self):
         self._by_address = {interface.address: interface for interface in self.interfaces}
+        for lookup in self.network.lookups:
+            lookup.cache_clear()
         for watcher in self.interface_watchers:
             watcher.notify()
 

@@ -8,10 +8,12 @@ import itertools
 import selectors
 import weakref
 from asyncio.selector_events import BaseSelectorEventLoop
-from contextvars import ContextVar, copy_context
+from contextvars import Context, ContextVar, copy_context
 from heapq import heappop, heappush
 from inspect import iscoroutine
 from pathlib import Path
+
+from msgspec import Struct
 
 PROCESS = ContextVar("process", default=None)
 """The running process. Tasks and callbacks inherit it from the code that creates them."""
@@ -50,31 +52,37 @@ class _Task(asyncio.Task):
         return super().cancel(msg)
 
 
-class _Handle(asyncio.Handle):
-    """A handle without the debug mode, which makes up much of the cost of asyncio's."""
+class _Handle(Struct, eq=False):
+    """Replaces asyncio's handle, which is several times slower to create."""
 
-    __slots__ = ()
-    _repr = _source_traceback = None
-
-    def __init__(self, callback, arguments, loop, context=None):
-        self._callback, self._args, self._loop = callback, arguments, loop
-        self._context = copy_context() if context is None else context
-        self._cancelled = False
+    callback: object
+    arguments: tuple
+    context: Context
+    is_cancelled: bool = False
 
     def cancel(self):
-        self._cancelled = True
-        self._callback = self._args = None
+        self.is_cancelled = True
+        self.callback = self.arguments = None
+
+    def cancelled(self):
+        return self.is_cancelled
 
 
 class _SocketHandle(_Handle):
-    __slots__ = ()
+    pass
 
 
-class _TimerHandle(_Handle, asyncio.TimerHandle):
-    __slots__ = ()
+class TimerHandle(_Handle):
+    due: float = 0.0
+
+    def when(self):
+        return self.due
 
 
 class Loop(BaseSelectorEventLoop):
+    # A loop has so many attributes that Python's fast lookup would not apply to these.
+    __slots__ = ("_closed", "_events", "_ready", "_stopping", "changed", "now", "numbers")
+
     def __init__(self, random):
         super().__init__(selectors.SelectSelector())
         self._debug = False
@@ -83,7 +91,7 @@ class Loop(BaseSelectorEventLoop):
         self.sockets = {}
         """Open sockets by descriptor."""
         self.changed = {}
-        """The sockets that may be ready, as an ordered set."""
+        """The sockets that may be ready, by descriptor."""
         self.tasks = {}
         """The process of each unfinished task. The references keep a killed process's tasks from being finalized."""
         self.thread_time = None
@@ -103,7 +111,9 @@ class Loop(BaseSelectorEventLoop):
     def call_soon(self, callback, *arguments, context=None):
         if self._closed:
             raise RuntimeError("Event loop is closed")
-        self._ready.append(handle := _Handle(callback, arguments, self, context))
+        self._ready.append(
+            handle := _Handle(callback, arguments, copy_context() if context is None else context)
+        )
         return handle
 
     def schedule(self, when, function, *arguments):
@@ -111,8 +121,7 @@ class Loop(BaseSelectorEventLoop):
         heappush(self._events, (when, next(self.numbers), function, arguments))
 
     def call_at(self, when, callback, *arguments, context=None):
-        timer = _TimerHandle(callback, arguments, self, context)
-        timer._when = when
+        timer = TimerHandle(callback, arguments, copy_context() if context is None else context, False, when)
         heappush(self._events, (when, next(self.numbers), None, timer))
         return timer
 
@@ -125,7 +134,7 @@ class Loop(BaseSelectorEventLoop):
     def has_due_callbacks(self, process):
         """A repeating timer is among these from its expiry until it is set again."""
         handles = (*self._ready, *process.held)
-        return any(not one.cancelled() and one._context.get(PROCESS) is process for one in handles)
+        return any(not one.cancelled() and one.context.get(PROCESS) is process for one in handles)
 
     def _create_task(self, loop, coroutine, **options):
         task = _Task(coroutine, loop=loop, **options)
@@ -156,61 +165,78 @@ class Loop(BaseSelectorEventLoop):
             and (process.is_dead or self.has_due_callbacks(process))
         )
 
-    def _run_once(self):
-        self._iterations += 1
-        if self._iterations % _COLLECT_INTERVAL == 0:
-            gc.collect(0)
-        ready, computed = self._ready, {}
-        if not ready or self.changed or (self._events and self._events[0][0] <= self.now):
-            ready += self._advance()
-        for _ in range(len(ready)):
-            handle = ready.popleft()
-            if handle._cancelled:
-                continue
-            process = handle._context.get(PROCESS)
-            if process is None or process.is_running:
-                self.now += _CALLBACK_TIME
-                handle._run()
-                if process is not None and process.callback_time:
-                    computed[process] = computed.get(process, 0.0) + process.callback_time
-            elif type(handle) is not _SocketHandle:  # A socket that is still ready is reported again.
-                process.held.append(handle)
-        for process, seconds in computed.items():
-            process.block(seconds)
+    def _run_once(self):  # noqa: C901 - helper calls would slow down every callback
+        """Run iterations until the loop stops, which saves two calls for each."""
+        ready, events, computed = self._ready, self._events, {}
+        while True:
+            self._iterations += 1
+            if self._iterations % _COLLECT_INTERVAL == 0:
+                gc.collect(0)
+            if not ready or self.changed or (events and events[0][0] <= self.now):
+                self._advance()
+            count = len(ready)
+            while count:
+                count -= 1
+                handle = ready.popleft()
+                if handle.is_cancelled:
+                    continue
+                process = handle.context.get(PROCESS)
+                if process is None or process.is_running:
+                    self.now += _CALLBACK_TIME
+                    try:
+                        handle.context.run(handle.callback, *handle.arguments)
+                    except (SystemExit, KeyboardInterrupt):
+                        raise
+                    except BaseException as error:
+                        self.call_exception_handler(
+                            {"message": "Exception in a callback", "exception": error}
+                        )
+                    if process is not None and process.callback_time:
+                        computed[process] = computed.get(process, 0.0) + process.callback_time
+                elif type(handle) is not _SocketHandle:  # A socket that is still ready is reported again.
+                    process.held.append(handle)
+            handle = None  # It must not keep its callback's objects alive.
+            if computed:
+                for process, seconds in computed.items():
+                    process.block(seconds)
+                computed.clear()
+            if self._stopping:
+                return
 
     def _advance(self):
-        """Move the clock until there is something to run. Queue the callbacks of sockets, and return the due timers."""
+        """Move the clock until there is something to run. Queue the callbacks of sockets, and then the due timers."""
         events, timers = self._events, []
         while True:
             while events and events[0][0] <= self.now:
                 _, _, function, argument = heappop(events)
                 if function is not None:
                     function(*argument)
-                elif not argument._cancelled:
+                elif not argument.is_cancelled:
                     timers.append(argument)
             if self.changed:
                 self._poll()
             if timers or self._ready or self._stopping:
-                return timers
-            while events and events[0][2] is None and events[0][3]._cancelled:
+                self._ready += timers
+                return
+            while events and events[0][2] is None and events[0][3].is_cancelled:
                 heappop(events)
             if not events:
                 raise Deadlock("every task waits, and no timer is set")
             self.now = events[0][0]
 
     def _poll(self):
-        sockets, self.changed = list(self.changed), {}
+        sockets, self.changed = self.changed.values(), {}
         if len(sockets) > 1:
-            self._random.shuffle(sockets)
+            self._random.shuffle(sockets := list(sockets))
         for sock in sockets:
             if not sock.process.is_running:
                 continue
             if sock.reader is not None and sock.is_readable():
                 self._ready.append(sock.reader)
-                self.changed[sock] = None
+                self.changed[sock.descriptor] = sock
             if sock.writer is not None and sock.is_writable():
                 self._ready.append(sock.writer)
-                self.changed[sock] = None
+                self.changed[sock.descriptor] = sock
 
     def resume(self, handle):
         """Queue a callback that was held while its process did not run."""
@@ -228,17 +254,17 @@ class Loop(BaseSelectorEventLoop):
             return False
         previous = getattr(sock, role)
         setattr(sock, role, handle)
-        self.changed[sock] = None
+        sock.wake()
         if previous is not None:
             previous.cancel()
         return previous is not None
 
     def _add_reader(self, descriptor, callback, *arguments):
-        self._watch(descriptor, "reader", handle := _SocketHandle(callback, arguments, self))
+        self._watch(descriptor, "reader", handle := _SocketHandle(callback, arguments, copy_context()))
         return handle
 
     def _add_writer(self, descriptor, callback, *arguments):
-        self._watch(descriptor, "writer", handle := _SocketHandle(callback, arguments, self))
+        self._watch(descriptor, "writer", handle := _SocketHandle(callback, arguments, copy_context()))
         return handle
 
     def _remove_reader(self, descriptor):

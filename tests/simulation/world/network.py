@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections import defaultdict
 from functools import lru_cache
 
+from msgspec import Struct
+
 TCP, UDP, ICMP = "tcp", "udp", "icmp"
 MTU = 1500
 _HEADER_SIZE = 66
@@ -32,7 +34,7 @@ def is_for_many(address):
     return address.endswith(".255") or is_multicast(address)
 
 
-class Packet:
+class Packet(Struct, eq=False):
     """A datagram or TCP segment. `source` and `destination` are pairs of address and port, which NAT rewrites.
 
     Attributes:
@@ -41,16 +43,13 @@ class Packet:
         header: the `Segment` of a TCP packet.
     """
 
-    __slots__ = ("data", "destination", "header", "process", "protocol", "sender", "source")
-
-    def __init__(self, protocol, source, destination, data, process=None, header=None):
-        self.protocol = protocol
-        self.source = source
-        self.destination = destination
-        self.data = data
-        self.process = process
-        self.header = header
-        self.sender = None
+    protocol: str
+    source: tuple
+    destination: tuple
+    data: bytes
+    process: object = None
+    header: object = None
+    sender: object = None
 
     def __repr__(self):
         ends = "{}:{} > {}:{}".format(*self.source, *self.destination)
@@ -134,16 +133,18 @@ class Network:
     Attributes:
         packets: how many were sent, by protocol.
         taps: functions that see each packet once, as it is sent.
+        lookups: the hosts' cached lookups of addresses and routes, which a change of any interface invalidates.
     """
 
     def __init__(self, loop, random):
         self.rules = []
         self.taps = []
+        self.lookups = []
         self.packets = defaultdict(int)
         self._loop = loop
         self._random = random.random
 
-    def send(self, host, packet, interface=None, *, loops_back=True):
+    def send(self, host, packet, interface=None, loops_back=True):
         """Send a packet, through a certain interface if it is for many; return when it will have left the host."""
         now, address = self._loop.now, packet.destination[0]
         packet.sender = host
@@ -178,13 +179,15 @@ class Network:
 
     def _route(self, when, packet, host, hops=0):
         interface, neighbour = host.next_hop(packet.destination[0])
-        if neighbour is None or hops > _MAX_HOPS or (left_at := self._leave(packet, interface, when)) is None:
+        if neighbour is None or hops > _MAX_HOPS:
             return when
-        if left_at == when:
+        is_ideal = interface.is_plugged and not interface.loss and interface.bandwidth is None
+        if is_ideal or (left_at := self._leave(packet, interface, when)) == when:
             self._pass_on(when, packet, neighbour, hops)
-        else:
+        elif left_at is not None:
             self._continue_at(left_at, self._pass_on, packet, neighbour, hops)
-        return left_at
+            return left_at
+        return when
 
     def _pass_on(self, when, packet, interface, hops):
         if (when := self._cross(packet, interface, when)) is None:
@@ -228,7 +231,10 @@ class Network:
                 interface.overflows += 1
                 return None
             when = max(when, interface.receiving_until) + _wire_size(packet) / interface.bandwidth
-        when = interface.receiving_until = max(when, interface.receiving_until)
+        if when > interface.receiving_until:
+            interface.receiving_until = when
+        else:
+            when = interface.receiving_until
         if link.reordering and self._random() < link.reordering:
             when += link.reordering_delay * self._random()
         return when

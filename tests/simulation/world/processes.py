@@ -6,7 +6,7 @@ import asyncio
 from contextvars import Context
 from math import inf
 
-from .loop import PROCESS
+from .loop import PROCESS, TimerHandle
 
 _FIRST_PID = 100
 
@@ -129,9 +129,10 @@ class Process:
             return
         self._set_running(True)
         held, self.held = self.held, []
-        self._loop.changed.update(self.sockets)
+        for sock in self.sockets:
+            sock.wake()
         for handle in held:
-            if isinstance(handle, asyncio.TimerHandle) and not timers_first:
+            if isinstance(handle, TimerHandle) and not timers_first:
                 self._loop.requeue(handle)
             else:
                 self._loop.resume(handle)

@@ -6,6 +6,7 @@ import errno
 import os
 import socket
 import struct
+from functools import cache
 from socket import AF_INET, AF_UNIX, SO_RCVBUF, SO_SNDBUF, SOL_SOCKET
 
 from .network import is_for_many
@@ -18,6 +19,8 @@ _FIRST_DESCRIPTOR = 1 << 24
 """Far above real descriptors, so that a system call which gets one by mistake fails."""
 _SO_RCVBUFFORCE = 33
 _RTM_NEWADDR = 20
+_HOST_NAMES = {"": ANY, "localhost": "127.0.0.1", "<broadcast>": "255.255.255.255"}
+_family_of, _kind_of = cache(socket.AddressFamily), cache(socket.SocketKind)
 
 
 def failure(code):
@@ -29,22 +32,22 @@ class Socket:
 
     def __init__(self, process, family, kind, proto=0):
         self.process, self.host, self.loop = process, process.host, process.host.loop
-        self.family, self.type, self.proto = socket.AddressFamily(family), socket.SocketKind(kind), proto
+        self.family, self.type, self.proto = _family_of(family), _kind_of(kind), proto
         self.reader = self.writer = None
         self.local = self.remote = None
         self.options = {}
         self.error = 0
         self.is_closed = False
         self._is_bound = False
-        self._descriptor = _FIRST_DESCRIPTOR + next(self.loop.numbers)
-        self.loop.sockets[self._descriptor] = self
+        self.descriptor = _FIRST_DESCRIPTOR + next(self.loop.numbers)
+        self.loop.sockets[self.descriptor] = self
         process.sockets[self] = None
 
     def __repr__(self):
         return f"<{type(self).__name__} of {self.process.name}, {self.local} to {self.remote}>"
 
     def __hash__(self):
-        return self._descriptor
+        return self.descriptor
 
     def __enter__(self):
         return self
@@ -59,7 +62,7 @@ class Socket:
         return True
 
     def wake(self):
-        self.loop.changed[self] = None
+        self.loop.changed[self.descriptor] = self
 
     def release(self):
         """Free what the kernel holds for this socket. The descriptor stays valid until it is closed."""
@@ -78,14 +81,14 @@ class Socket:
         if not self.is_closed:
             self.is_closed = True
             self.reader = self.writer = None
-            del self.loop.sockets[self._descriptor]
+            del self.loop.sockets[self.descriptor]
             self.release()
 
     def fileno(self):
-        return -1 if self.is_closed else self._descriptor
+        return -1 if self.is_closed else self.descriptor
 
     def detach(self):
-        return self._descriptor
+        return self.descriptor
 
     def setblocking(self, _):
         """Do nothing: simulated sockets never block."""
@@ -151,10 +154,7 @@ class Socket:
     def _parse(self, address):
         if self.family == AF_UNIX:
             return UNIX, os.fsencode(address)
-        host = {"": ANY, "localhost": "127.0.0.1", "<broadcast>": "255.255.255.255"}.get(
-            address[0], address[0]
-        )
-        return host, address[1]
+        return _HOST_NAMES.get(address[0], address[0]), address[1]
 
     def _present(self, end):
         if self.family == AF_INET:

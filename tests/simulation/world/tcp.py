@@ -145,18 +145,18 @@ class Connection:
     # Sending
 
     def _send(self, kind, sequence=0, data=b"", echo=None):
-        if self._host.owns(self._ends[0][0]):
-            window = max(0, self.sock.buffer_size(SO_RCVBUF) - len(self.received))
-            self._advertised = self._expected + window
-            header = Segment(kind, sequence, self._expected, window, self._loop.now if echo is None else echo)
-            return self._host.network.send(
-                self._host, Packet(TCP, *self._ends, data, self.sock.process, header)
-            )
-        return self._loop.now
+        host, sock, (local, remote) = self._host, self.sock, self._ends
+        if not host.owns(local[0]):
+            return self._loop.now
+        if (window := sock.buffer_size(SO_RCVBUF) - len(self.received)) < 0:
+            window = 0
+        self._advertised = self._expected + window
+        header = Segment(kind, sequence, self._expected, window, self._loop.now if echo is None else echo)
+        return host.network.send(host, Packet(TCP, local, remote, data, sock.process, header))
 
     def _send_more(self):
         unsent = self.unsent
-        if self.is_over or not self.is_established or not (unsent or self.in_flight or self.is_shut_down):
+        if self.is_over or not self.is_established:
             return
         if self.retries and self.in_flight:  # After a timeout, Linux's window holds only the retransmission.
             return
@@ -164,7 +164,7 @@ class Connection:
             size = min(
                 len(unsent), min(self._peer_limit, self._acknowledged + self._congestion_window) - self._next
             )
-            if size <= 0 or self._throttle():
+            if size <= 0 or (self._leaving and self._throttle()):
                 break
             if size > _MSS:
                 size = min(size, self._host.random.choice(self._host.segment_sizes))
@@ -178,10 +178,10 @@ class Connection:
             self._restart_retransmission()
 
     def _send_new(self, kind, data):
-        self.in_flight.append(segment := (kind, self._next, data))
+        self.in_flight.append((kind, sequence := self._next, data))
         self._next += len(data) or 1
-        if (left_at := self._send(*segment)) > self._loop.now:
-            self._leaving.append((left_at, segment[1]))
+        if (left_at := self._send(kind, sequence, data)) > self._loop.now:
+            self._leaving.append((left_at, sequence))
 
     def _throttle(self):
         leaving = self._leaving
@@ -212,7 +212,8 @@ class Connection:
         self.heard_at, self.probes = self._loop.now, 0
         if not self.is_established and not self._establish(kind):
             return
-        self._peer_limit = max(self._peer_limit, header.acknowledged + header.window)
+        if (limit := header.acknowledged + header.window) > self._peer_limit:
+            self._peer_limit = limit
         if kind is DATA and self._is_orphan:
             self._send(RESET)
             self.discard()
@@ -225,7 +226,8 @@ class Connection:
         if self._undo and header.acknowledged > self._acknowledged:
             self._undo_if_spurious(header.timestamp)
         self._handle_acknowledgement(header.acknowledged, has_gap=kind is ACK and header.sequence)
-        self._end_if_finished()
+        if self.has_received_fin:
+            self._end_if_finished()
 
     def _establish(self, kind):
         if self._on_established is None and kind is not SYN_ACK:
@@ -275,7 +277,8 @@ class Connection:
             self._retransmit()
         if not in_flight and self._peer_limit > self._next:
             self.retries, self._retransmit_at = 0, inf
-        self._send_more()
+        if in_flight or self.unsent or self.is_shut_down:
+            self._send_more()
 
     def _end_if_finished(self):
         if self.has_received_fin and self._has_sent_fin and not self.in_flight:

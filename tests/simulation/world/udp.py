@@ -8,6 +8,7 @@ import socket
 import struct
 import time
 from collections import deque
+from functools import lru_cache
 from socket import IPPROTO_IP, SO_RCVBUF, SO_SNDBUF, SOL_SOCKET
 
 from .network import ICMP, MTU, UDP, Packet, is_for_many, is_multicast, subnet_of
@@ -37,7 +38,7 @@ def receive(host, packet, interface):
     if packet.protocol is ICMP:
         for sock in sockets:
             sock.refused(packet.source)
-    elif is_for_many(address):
+    elif len(sockets) == 1 or is_for_many(address):
         for sock in sockets:
             sock.enqueue(packet, interface)
     elif sockets:
@@ -47,6 +48,11 @@ def receive(host, packet, interface):
         sockets[packet.source[1] % len(sockets)].enqueue(packet, interface)
     elif host.owns(address):
         host.network.send(host, Packet(ICMP, packet.destination, packet.source, b""))
+
+
+@lru_cache(4096)
+def _packet_info(index, *addresses):
+    return *_PKTINFO, _PKTINFO_FORMAT.pack(index, *map(socket.inet_aton, addresses))
 
 
 class _StripeFilter:
@@ -257,7 +263,8 @@ class DatagramSocket(Socket):
             self.overflows += 1
             self.process.overflowed_at[packet.process, self.local[1]] = self.loop.now
             return
-        self.process.overflowed_at.pop((packet.process, self.local[1]), None)
+        if self.process.overflowed_at:
+            self.process.overflowed_at.pop((packet.process, self.local[1]), None)
         self._received.append((packet, interface, self.loop.now))
         self._received_size += len(packet.data) + _OVERHEAD
         self.wake()
@@ -288,8 +295,7 @@ class DatagramSocket(Socket):
         self._received_size -= len(packet.data) + _OVERHEAD
         ancillary = []
         if self.options.get(_PKTINFO):
-            addresses = socket.inet_aton(interface.address), socket.inet_aton(packet.destination[0])
-            ancillary.append((*_PKTINFO, _PKTINFO_FORMAT.pack(interface.index, *addresses)))
+            ancillary.append(_packet_info(interface.index, interface.address, packet.destination[0]))
         if self.overflows and self.options.get(_RXQ_OVFL):
             ancillary.append((*_RXQ_OVFL, struct.pack("@I", self.overflows)))
         return packet.data[:size], ancillary, 0, self._present(packet.source)
