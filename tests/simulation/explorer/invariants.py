@@ -123,7 +123,7 @@ class Invariants:
         killed, vanished = (
             (2.5, 5.0) if layout.needs_relays else (2.0, 11.0 if layout.kind == "no udp" else 4.0)
         )
-        if self._scenario.has_fixed_ports and peer.member.run is not peer:
+        if "ports" in peer.member.options and 0 <= peer.member.run.started_at - peer.killed_at < killed:
             killed = 3.0  # "It is killed, and a new node takes its port."
         # "The times are upper bounds on a LAN; a longer path adds up to two round trips."
         one_way = self._scenario.tcp_delay + layout.max_latency
