@@ -184,18 +184,17 @@ class Loop(BaseSelectorEventLoop):
                 if process is None or process.is_running:
                     self.now += _CALLBACK_TIME
                     try:
-                        handle.context.run(handle.callback, *handle.arguments)
+                        handle.context.run(callback := handle.callback, *handle.arguments)
                     except (SystemExit, KeyboardInterrupt):
                         raise
                     except BaseException as error:
-                        self.call_exception_handler(
-                            {"message": "Exception in a callback", "exception": error}
-                        )
+                        message = f"Exception in callback {callback!r}"
+                        self.call_exception_handler({"message": message, "exception": error})
                     if process is not None and process.callback_time:
                         computed[process] = computed.get(process, 0.0) + process.callback_time
                 elif type(handle) is not _SocketHandle:  # A socket that is still ready is reported again.
                     process.held.append(handle)
-            handle = None  # It must not keep its callback's objects alive.
+            handle = callback = None  # They must not keep objects alive.
             if computed:
                 for process, seconds in computed.items():
                     process.block(seconds)

@@ -29,6 +29,7 @@ class Router(Host):
         link.router = self
         if not nat:
             uplink.routes[link.subnet] = self.outside
+        self.interfaces_changed()
 
     def forget(self):
         """Lose all flows and port mappings, as in a restart."""
