@@ -30,7 +30,8 @@ def network() -> Iterator[None]:
     """Give nodes a network of their own, on this machine's loopback interface.
 
     This applies to all nodes that are created or entered in the context, also in child processes. They find each other
-    within milliseconds, and ignore interfaces, seeds, hubs and etcd, so they cannot reach a real mesh or another test.
+    within milliseconds, and ignore interfaces, seeds, hubs and etcd, so they cannot reach a real mesh. Tests that run
+    in parallel get different ports.
     """
     with _reserved_port() as port:
         previous = os.environ.get(TEST_PORT)
