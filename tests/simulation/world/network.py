@@ -144,7 +144,7 @@ class Network:
         self._loop = loop
         self._random = random.random
 
-    def send(self, host, packet, interface=None, loops_back=True):
+    def send(self, host, packet, interface=None, *, loops_back=True):
         """Send a packet, through a certain interface if it is for many; return when it will have left the host."""
         now, address = self._loop.now, packet.destination[0]
         packet.sender = host
