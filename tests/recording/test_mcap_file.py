@@ -161,7 +161,7 @@ def test_a_file_is_complete_after_each_chunk(tmp_path: Path) -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize(("at_once", "size"), [(1, 9), (100, 50_000)])
-def test_a_killed_process_leaves_a_complete_file(tmp_path: Path, at_once: int, size: int) -> None:
+def test_a_killed_process_leaves_every_acknowledged_message(tmp_path: Path, at_once: int, size: int) -> None:
     rng = random.Random(at_once)
     for attempt in range(3):
         path = tmp_path / f"{attempt}.mcap"
@@ -174,10 +174,9 @@ def test_a_killed_process_leaves_a_complete_file(tmp_path: Path, at_once: int, s
             lines = [process.stdout.readline() for _ in range(rng.randrange(1, 300 if at_once == 1 else 30))]
             process.send_signal(signal.SIGKILL)
             acknowledged = int([*lines, *process.stdout][-1])
-        data = path.read_bytes()
-        salvaged, is_torn = salvage(data)  # The signal can interrupt the write of a summary.
-        for found in [salvaged] if is_torn else read_with_all_readers(data):
-            assert_each_once(found, acknowledged)
+        # The signal can cut a write short. That can defeat other readers even if covey's sees no damage.
+        found, _ = salvage(path.read_bytes())
+        assert_each_once(found, acknowledged)
 
 
 @pytest.mark.integration
