@@ -29,7 +29,7 @@ from covey.rate_limits import TokenBucket
 from covey.rtt import RttEstimator
 from covey.unexpected import note
 
-from ..peer import Timings
+from ..peer import EVASIVE_AFTER, Timings
 from .actions import Action, Evidence, Probe, SendPing
 from .departures import Departures
 from .mass_failure import MassFailure
@@ -71,7 +71,6 @@ _UNMET_REPORTS = (.7, 3) # seconds      until an unmet client is reported; other
 _BATCH_SIZE = 25         # peers        that are pinged together when all have to be
 _BATCH_DELAY = 0.05      # seconds      between those batches
 _PAUSED = 0.5            # seconds      of timer lateness after which this process counts as having been paused
-_LONG_PAUSE = 5.0        # seconds      of lateness after which distant peers are checked, however long `evasive` is
 # fmt: on
 _LOST = ConnectionState.LOST
 
@@ -274,7 +273,10 @@ class FailureDetector:
         self.ping((record for record in self._peers.records.values() if on_link or record.is_off_link), now)
 
     def ping(self, records: Iterable[PeerRecord], now: float) -> None:
-        """Ping those of these peers that are not connected, in batches, until they answer."""
+        """Ping those of these peers that are not connected, in batches, until they answer.
+
+        A pending connection counts too, because pings during handshakes add much traffic to a busy start.
+        """
         self._ping_in_batches((record for record in records if not record.is_connected), now)
 
     def _ping_in_batches(self, records: Iterable[PeerRecord], now: float) -> None:
@@ -582,7 +584,7 @@ class FailureDetector:
             except Exception as error:  # An error with one peer must not stop the checks of others.
                 note("the timer of a peer", error)
                 self._peers.departures.abandon(record.uuid)
-        if late > min(self._timings.evasive, _LONG_PAUSE) and self._sweep_limit.take(now):
+        if late > min(self._timings.evasive, EVASIVE_AFTER) and self._sweep_limit.take(now):
             self._check_after_pause(now)
         if self._lost_neighbours:
             self._update_neighbours(now)
