@@ -6,6 +6,7 @@ import random
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from io import BytesIO
 from itertools import count, islice, pairwise
 from pathlib import Path
@@ -70,15 +71,13 @@ class Pipe(BytesIO):
         return False
 
 
-def salvage(data: bytes) -> tuple[list[int], bool]:
-    """Return the receive times that covey finds, and whether it then reports damage."""
+def salvage(data: bytes) -> list[int]:
+    """Return the receive times that covey finds before it reports any damage."""
     found = []
-    try:
+    with suppress(CorruptFile):
         for received, *_ in McapReader(BytesIO(data), str).messages():
             found.append(received)
-    except CorruptFile:
-        return found, True
-    return found, False
+    return found
 
 
 def assert_each_once(found: list[int], acknowledged: int) -> None:
@@ -104,7 +103,7 @@ def test_all_readers_find_each_message_once_after_every_system_call(tmp_path: Pa
 def test_covey_finds_each_message_once_after_an_interrupted_write(tmp_path: Path) -> None:
     for before, after in pairwise(take_snapshots(tmp_path / "run.mcap")):
         for cut in range(after.written.start, after.written.stop, max(1, len(after.written) // 9)):
-            found, _ = salvage(after.data[:cut] + before.data[cut:])
+            found = salvage(after.data[:cut] + before.data[cut:])
             assert_each_once(found, after.acknowledged)
 
 
@@ -175,8 +174,7 @@ def test_a_killed_process_leaves_every_acknowledged_message(tmp_path: Path, at_o
             process.send_signal(signal.SIGKILL)
             acknowledged = int([*lines, *process.stdout][-1])
         # The signal can cut a write short. That can defeat other readers even if covey's sees no damage.
-        found, _ = salvage(path.read_bytes())
-        assert_each_once(found, acknowledged)
+        assert_each_once(salvage(path.read_bytes()), acknowledged)
 
 
 @pytest.mark.integration
