@@ -214,7 +214,8 @@ class Connection:
             return
         if (limit := header.acknowledged + header.window) > self._peer_limit:
             self._peer_limit = limit
-        if kind is DATA and self._is_orphan:
+        # Linux resets a closed socket's connection for new data, but not for a duplicate.
+        if kind is DATA and self._is_orphan and header.sequence + len(data) > self._expected:
             self._send(RESET)
             self.discard()
             return
