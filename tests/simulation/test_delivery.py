@@ -2,12 +2,14 @@
 
 import asyncio
 import gc
+from contextlib import suppress
 from copy import copy
 from itertools import pairwise
 
 import pytest
 from msgspec.structs import replace
 
+import covey
 from covey.mesh.topics.subscribing.requests import Requests
 from covey.mesh.topics.subscribing.source import _CHECKPOINT_INTERVAL
 from covey.mesh.topics.wire import Kind
@@ -483,6 +485,57 @@ async def test_last_words_arrive_although_a_burst_before_them_is_discarded(
         assert [(one.value, one.missed) for one in received if one.topic == "status"] == [(words, 1)]
         assert len(received) + subscription.missed == 1002 + 12_000 * is_full
     assert publisher.node.statistics().publish_dropped == sum(one.missed for one in streams)
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+@pytest.mark.parametrize(
+    ("late", "delays", "has_slow_peer"),
+    [(HELLO, range(360, 520, 20), False), (b"XSUB", range(200, 1100, 50), True)],
+    ids=["hello", "handshake"],
+)
+@simulated
+async def test_a_subscription_that_reaches_a_leaving_publisher_is_served_in_full_or_not_at_all(
+    world, caplog, late, delays, has_slow_peer, has_failed
+):
+    """The subscriber reaches each visitor a little later: before its goodbye, while it closes, and too late."""
+    lan, received, served = world.link(latency=0.02), [], []
+    subscriber, host = await world.host("subscriber", lan).start_node(), world.host("publisher", lan)
+    subscription = subscriber.call(subscriber.node.subscribe)
+    await subscriber.enter(subscriber.call(subscription.on_message, received.append))
+
+    if has_slow_peer:  # It prolongs the closing.
+        slow = await world.host("slow", lan).start_node()
+        slow.host.interface.bandwidth = 100_000
+        await slow.enter(slow.call(slow.node.subscribe))
+
+    def is_late(packet, _):
+        return packet.protocol is TCP and packet.process is subscriber and late in packet.data
+
+    async def visit():
+        with suppress(RuntimeError):
+            async with covey.Node() as node:
+                await node.last_words("status", "offline", always=not has_failed)
+                await node.publish("status", "online", keep=True)
+                for _ in range(30):
+                    await node.publish("t", bytes(200_000))
+                if has_failed:
+                    raise RuntimeError
+
+    for delay in delays:
+        caplog.clear()
+        received.clear()
+        missed = subscription.missed
+        with world.delay(delay / 1000, is_late):
+            await host.start(visit()).task
+            await asyncio.sleep(15)
+        if received:
+            assert [one.value for one in received if one.topic == "status"][-1] == "offline", delay
+            assert len(received) + subscription.missed - missed == 32, delay
+        else:
+            assert "did not connect in time" in caplog.text, delay
+        served.append(bool(received))
+    assert served[0]
+    assert not served[-1]
 
 
 @pytest.mark.parametrize("start", [0, *(_CHECKPOINT_INTERVAL + shift for shift in (-1.48, -0.1, 0.02))])

@@ -123,25 +123,25 @@ async def wait_while_progressing(
 
 
 async def finish(
-    socket: Socket, table: TopicTable, seconds: float, last_words: Mapping[bytes, Message]
+    socket: Socket, table: TopicTable, deadline: float, last_words: Mapping[bytes, Message]
 ) -> None:
-    """Send what is queued for `seconds`. Then replace the rest with a loss report, so that both sides count it.
+    """Send what is queued until the deadline (loop time). Then replace the rest with a loss report for both sides.
+
+    Subscribers that already have their report are skipped, so this can be repeated for late subscriptions.
 
     Args:
         last_words: by topic, the final messages that even a slow subscriber gets.
     """
 
+    def unfinished() -> list[tuple[Pipe, TopicSubscriber]]:
+        return [(pipe, one) for pipe, one in table.subscribers.items() if not one.has_final_report]
+
     def behind() -> dict[Pipe, TopicSubscriber]:
-        return {
-            pipe: subscriber
-            for pipe, subscriber in table.subscribers.items()
-            if pipe.unsent or subscriber.backlog.is_behind
-        }
+        return {pipe: one for pipe, one in unfinished() if pipe.unsent or one.backlog.is_behind}
 
     clock = asyncio.get_running_loop().time
-    deadline = clock() + seconds
     table.flush()
-    for pipe, subscriber in list(table.subscribers.items()):
+    for pipe, subscriber in unfinished():
         subscriber.release_held()
         subscriber.report_losses()
         pipe.flush()
@@ -156,7 +156,8 @@ async def finish(
             _log.warning(
                 "leaving: a subscriber at %s is too slow, and will miss %d messages", pipe.address, lost
             )
-    for pipe, subscriber in list(table.subscribers.items()):
+    for pipe, subscriber in unfinished():
+        subscriber.has_final_report = True
         if subscriber.has_acks:
             subscriber.send_control(bytes((Kind.END,)))
         if pipe in slow and isinstance(pipe.link, StreamLink):
