@@ -212,7 +212,12 @@ def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber, last_words: Mappi
         head = frame if isinstance(frame, bytes) else frame[0]
         if head and head[0] == Kind.RECENT:
             topic, count = published_in(head[WITH_NUMBER.size :])
-            replays.setdefault(head[: WITH_NUMBER.size], Counter())[topic] += count
+            # A live copy of the last words would also reach the subscriptions that already have them.
+            if not lost[topic] and _replays(frame, last_words.get(topic)):
+                pending.pop(topic, None)
+                pipe.write(frame)
+            else:
+                replays.setdefault(head[: WITH_NUMBER.size], Counter())[topic] += count
         elif head and head[0] == Kind.REST:
             replacement, count = rest_as_missed(frame, partial(_take_last_words, pending))
             pipe.write(replacement)
@@ -240,6 +245,11 @@ def _take_last_words(pending: dict[bytes, Message], frame: Message) -> bool:
     if is_last := topic in pending and _joined(frame) == _joined(pending[topic]):
         del pending[topic]
     return is_last
+
+
+def _replays(frame: Message, message: Message | None) -> bool:
+    """Return whether a RECENT frame wraps this message."""
+    return message is not None and _joined(frame)[WITH_NUMBER.size :] == _joined(message)
 
 
 def _joined(frame: Message) -> bytes:
