@@ -33,6 +33,19 @@ def watch_hellos(world):
     return times
 
 
+async def start_slow_subscriber(world, lan):
+    """Start a node that makes each publisher of a burst use all its time for closing."""
+    slow = await world.host("slow", lan).start_node()
+    slow.host.interface.bandwidth = 100_000
+    await slow.enter(slow.call(slow.node.subscribe, "t"))
+
+
+async def listen(process, pattern):
+    subscription, received = process.call(process.node.subscribe, pattern), []
+    await process.enter(process.call(subscription.on_message, received.append))
+    return subscription, received
+
+
 class Pair:
     """A publisher of numbers on two topics, and a subscriber."""
 
@@ -498,15 +511,11 @@ async def test_a_subscription_that_reaches_a_leaving_publisher_is_served_in_full
     world, caplog, late, delays, has_slow_peer, has_failed
 ):
     """The subscriber reaches each visitor a little later: before its goodbye, while it closes, and too late."""
-    lan, received, served = world.link(latency=0.02), [], []
+    lan, served = world.link(latency=0.02), []
     subscriber, host = await world.host("subscriber", lan).start_node(), world.host("publisher", lan)
-    subscription = subscriber.call(subscriber.node.subscribe)
-    await subscriber.enter(subscriber.call(subscription.on_message, received.append))
-
-    if has_slow_peer:  # It prolongs the closing.
-        slow = await world.host("slow", lan).start_node()
-        slow.host.interface.bandwidth = 100_000
-        await slow.enter(slow.call(slow.node.subscribe))
+    subscription, received = await listen(subscriber, "")
+    if has_slow_peer:
+        await start_slow_subscriber(world, lan)
 
     def is_late(packet, _):
         return packet.protocol is TCP and packet.process is subscriber and late in packet.data
@@ -536,6 +545,51 @@ async def test_a_subscription_that_reaches_a_leaving_publisher_is_served_in_full
         served.append(bool(received))
     assert served[0]
     assert not served[-1]
+
+
+@pytest.mark.parametrize("delay", [0.8, 0.85, 0.9])
+@simulated
+async def test_a_catch_up_that_is_cut_short_does_not_repeat_last_words_to_other_subscriptions(world, delay):
+    lan = world.link(latency=0.02)
+    await start_slow_subscriber(world, lan)
+    subscriber, publisher = [await world.host(name, lan).start_node() for name in "sp"]
+    _, received = await listen(subscriber, "status")
+    await publisher.run(publisher.node.last_words("status", "offline", always=True))
+    for number in range(20):
+        await publisher.run(publisher.node.publish(f"status/{number}", bytes(100_000), keep=True))
+    await asyncio.sleep(5)
+    world.delay(delay, lambda packet, _: packet.process is subscriber and b"status" in packet.data)
+    await listen(subscriber, "status")
+    for _ in range(30):
+        await publisher.run(publisher.node.publish("t", bytes(200_000)))
+    await publisher.exit()
+    await asyncio.sleep(20)
+    assert [one.value for one in received if one.topic == "status"] == ["offline"]
+
+
+@pytest.mark.parametrize("late", [HELLO, b"XSUB"], ids=["hello", "handshake"])
+@pytest.mark.parametrize("delay", [0.6, 1, 1.2, 1.3, 1.4, 2, 3])
+@simulated
+async def test_a_subscriber_that_reconnects_to_a_leaving_publisher_gets_everything_or_warns(
+    world, caplog, late, delay
+):
+    lan = world.link(latency=0.02)
+    await start_slow_subscriber(world, lan)
+    subscriber, publisher = [await world.host(name, lan).start_node() for name in "sp"]
+    _, received = await listen(subscriber, "status")
+    await asyncio.sleep(2)
+    await publisher.run(publisher.node.publish("status", 0))
+    await asyncio.sleep(2)
+    world.delay(delay, lambda packet, _: packet.process is subscriber and late in packet.data)
+    subscriber.host.reset_connections()
+    await publisher.run(publisher.node.publish("status", 1))
+    await asyncio.sleep(0.6)
+    for _ in range(30):
+        await publisher.run(publisher.node.publish("t", bytes(200_000)))
+    await publisher.exit()
+    await asyncio.sleep(15)
+    warnings = [record for record in caplog.records if "an unknown number" in record.message]
+    assert len(received) + len(warnings) == 2
 
 
 @pytest.mark.parametrize("start", [0, *(_CHECKPOINT_INTERVAL + shift for shift in (-1.48, -0.1, 0.02))])
