@@ -5,6 +5,7 @@ import gc
 from contextlib import suppress
 from copy import copy
 from itertools import pairwise
+from math import inf
 
 import pytest
 from msgspec.structs import replace
@@ -547,24 +548,31 @@ async def test_a_subscription_that_reaches_a_leaving_publisher_is_served_in_full
     assert not served[-1]
 
 
-@pytest.mark.parametrize("delay", [0.8, 0.85, 0.9])
+@pytest.mark.parametrize(("delay", "is_cut_off"), [(0.8, False), (0.85, False), (0.85, True)])
 @simulated
-async def test_a_catch_up_that_is_cut_short_does_not_repeat_last_words_to_other_subscriptions(world, delay):
+async def test_a_late_catch_up_ends_with_last_words_and_their_count_or_with_a_warning(
+    world, caplog, delay, is_cut_off
+):
     lan = world.link(latency=0.02)
     await start_slow_subscriber(world, lan)
     subscriber, publisher = [await world.host(name, lan).start_node() for name in "sp"]
-    _, received = await listen(subscriber, "status")
+    _, early = await listen(subscriber, "status")
     await publisher.run(publisher.node.last_words("status", "offline", always=True))
     for number in range(20):
         await publisher.run(publisher.node.publish(f"status/{number}", bytes(100_000), keep=True))
     await asyncio.sleep(5)
     world.delay(delay, lambda packet, _: packet.process is subscriber and b"status" in packet.data)
-    await listen(subscriber, "status")
+    _, late = await listen(subscriber, "status")
+    cut_at = world.now + 0.92 if is_cut_off else inf
+    world.drop(lambda packet, to: to is subscriber.host and packet.protocol is TCP and world.now > cut_at)
+    await publisher.run(publisher.node.publish("status", "busy"))
     for _ in range(30):
         await publisher.run(publisher.node.publish("t", bytes(200_000)))
     await publisher.exit()
-    await asyncio.sleep(20)
-    assert [one.value for one in received if one.topic == "status"] == ["offline"]
+    await asyncio.sleep(30)
+    assert [one.value for one in early if one.topic == "status"] == ["busy", "offline"]
+    assert ("an unknown number" in caplog.text) == is_cut_off
+    assert sum(1 + one.missed for one in late if one.topic == "status") == (0 if is_cut_off else 2)
 
 
 @pytest.mark.parametrize("late", [HELLO, b"XSUB"], ids=["hello", "handshake"])

@@ -208,6 +208,7 @@ def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber, last_words: Mappi
     pipe.reset()
     lost, lost_from_feed = Counter[bytes](), 0
     replays: dict[bytes, Counter[bytes]] = {}
+    replayed_words: list[Message] = []
     for frame in frames:
         head = frame if isinstance(frame, bytes) else frame[0]
         if head and head[0] == Kind.RECENT:
@@ -215,7 +216,7 @@ def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber, last_words: Mappi
             # A live copy of the last words would also reach the subscriptions that already have them.
             if not lost[topic] and _replays(frame, last_words.get(topic)):
                 pending.pop(topic, None)
-                pipe.write(frame)
+                replayed_words.append(frame)
             else:
                 replays.setdefault(head[: WITH_NUMBER.size], Counter())[topic] += count
         elif head and head[0] == Kind.REST:
@@ -234,8 +235,9 @@ def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber, last_words: Mappi
     lost -= Counter(spared)
     for topic, count in lost.items():
         subscriber.report_loss(topic, count)
-    for topic in spared:
-        subscriber.send_message(last_words[topic])
+    # Last words follow the reports, so that they carry the count of their topic.
+    for frame in (*replayed_words, *(last_words[topic] for topic in spared)):
+        subscriber.send_message(frame)
     return lost.total() + lost_from_feed
 
 
