@@ -1,6 +1,6 @@
 """Busy topics move to multicast between hosts, and back, without breaking a promise.
 
-These tests need a kernel, and must not depend on pace. `tests/simulation/test_multicast.py` has those that do.
+These tests need a kernel, and must not depend on pace. The simulator's `test_multicast.py` has those that do.
 """
 
 from __future__ import annotations

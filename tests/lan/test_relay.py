@@ -1,6 +1,6 @@
 """Members that cannot connect to each other talk through a seed that both reach.
 
-What waits for a protocol's timer is in `tests/simulation/test_relays.py`.
+What waits for a protocol's timer is in `tests/simulation/scenarios/test_relays.py`.
 """
 
 from __future__ import annotations

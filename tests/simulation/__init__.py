@@ -21,6 +21,9 @@ fails if a task raises an exception that nobody retrieves. Sleeping costs no rea
 
 `time.sleep` in a process blocks only that process, from the end of the current callback. Threads run to their end at
 once, so they must not wait for each other. There is no IPv6, mDNS, etcd, TIPC or `covey.blocking`.
+
+All tests are in `scenarios/`. The rest is their machinery: `world/` is the simulator, `explorer/` and `fan_out.py`
+generate scenarios from seeds, `meshes.py` builds common networks, and `mqtt/` has devices and a model of a broker.
 """
 
 from .world.hosts import Host, Interface

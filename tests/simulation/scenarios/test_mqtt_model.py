@@ -1,7 +1,7 @@
 """Generated sequences of client operations and faults give the model's results, with one broker and with three.
 
 Clients connect to one of three *places*. With a single broker, all places are that broker, and it suffers no faults.
-`MQTT_MODEL_SEEDS=1000 pytest tests/simulation/mqtt/test_model.py` tries more sequences.
+`MQTT_MODEL_SEEDS=1000 pytest tests/simulation -k mqtt_model` tries more sequences.
 """
 
 from __future__ import annotations
@@ -15,9 +15,8 @@ from collections import Counter
 import pytest
 
 from tests.simulation import simulated
-
-from .model import Message, Model
-from .site import Device, retained_at, start_broker
+from tests.simulation.mqtt.model import Message, Model
+from tests.simulation.mqtt.site import Device, retained_at, start_broker
 
 SEEDS = range(int(os.environ.get("MQTT_MODEL_SEEDS", "4")))
 STEPS = 60

@@ -121,6 +121,21 @@ def test_an_exception_that_nobody_retrieves_fails_the_test(cancels):
         scenario()
 
 
+def test_a_failure_shows_the_traceback_of_a_program_that_has_crashed():
+    @simulated
+    async def scenario(world):
+        async def crashing_program():
+            raise LookupError("the cause")
+
+        world.host("machine", world.link()).start(crashing_program())
+        await until(lambda: False, timeout=1)
+
+    with pytest.raises(
+        (AssertionError, TimeoutError), match=r"(?s)in crashing_program.*LookupError: the cause"
+    ):
+        scenario()
+
+
 @pytest.mark.parametrize("ending", ["exit", "kill", "stop"])
 @pytest.mark.parametrize("delay", [0.1, 60])
 def test_a_crashed_background_task_is_reported_unless_its_process_was_interrupted_at_once(ending, delay):

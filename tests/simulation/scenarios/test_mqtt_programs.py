@@ -8,8 +8,7 @@ import pytest
 
 from covey.mesh.services.messages import MAX_SERVICES
 from tests.simulation import simulated
-
-from .site import Device, start_broker
+from tests.simulation.mqtt.site import Device, start_broker
 
 
 async def start(world):

@@ -35,7 +35,7 @@ OLD_BUGS = [
     ("71fbd005", "meeting", "45-500"),
 ]
 COMMAND = [sys.executable, "-m", "tests.simulation", "--processes", "1"]
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 def explore(*arguments, status=0):
