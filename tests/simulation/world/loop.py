@@ -258,12 +258,14 @@ class Loop(BaseSelectorEventLoop):
             previous.cancel()
         return previous is not None
 
-    def _add_reader(self, descriptor, callback, *arguments):
-        self._watch(descriptor, "reader", handle := _SocketHandle(callback, arguments, copy_context()))
+    def _add_reader(self, descriptor, callback, *arguments, context=None):
+        handle = _SocketHandle(callback, arguments, copy_context() if context is None else context)
+        self._watch(descriptor, "reader", handle)
         return handle
 
-    def _add_writer(self, descriptor, callback, *arguments):
-        self._watch(descriptor, "writer", handle := _SocketHandle(callback, arguments, copy_context()))
+    def _add_writer(self, descriptor, callback, *arguments, context=None):
+        handle = _SocketHandle(callback, arguments, copy_context() if context is None else context)
+        self._watch(descriptor, "writer", handle)
         return handle
 
     def _remove_reader(self, descriptor):

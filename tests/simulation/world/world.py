@@ -8,6 +8,7 @@ import gc
 import inspect
 import logging
 import random
+import traceback
 from contextlib import contextmanager
 
 from covey import unexpected
@@ -162,18 +163,29 @@ def _repeatable(seed):
             gc.enable()
 
 
+def _describe_crash(context):
+    """Describe what the event loop has caught. It is often the cause of a failure that shows much later."""
+    lines = traceback.format_exception(context["exception"]) if "exception" in context else []
+    return f"\nEarlier in the simulation: {context['message']}\n{''.join(lines)}"
+
+
 def simulated(test=None, *, seed=0, time_limit=86400.0):
     """Turn `async def test(world, ...)` into a plain test that runs in a new world.
 
     The other parameters are fixtures or parameters as usual; one named `seed` also seeds the world. The test fails if
-    a callback or a forgotten task raises an exception.
+    a callback or a forgotten task raises an exception. If it fails anyway, the failure shows those exceptions too.
     """
     if test is None:
         return functools.partial(simulated, seed=seed, time_limit=time_limit)
 
     def run(**arguments):
         world = World(arguments.get("seed", seed))
-        world.run(functools.partial(test, **arguments), time_limit=time_limit)
+        try:
+            world.run(functools.partial(test, **arguments), time_limit=time_limit)
+        except BaseException as failure:  # pytest's own failures are no `Exception`.
+            for context in world.errors:
+                failure.add_note(_describe_crash(context))
+            raise
         for context in world.errors:
             raise AssertionError(context["message"]) from context.get("exception")
 
