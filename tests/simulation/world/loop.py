@@ -165,7 +165,7 @@ class Loop(BaseSelectorEventLoop):
             and (process.is_dead or self.has_due_callbacks(process))
         )
 
-    def _run_once(self):  # noqa: C901 - helper calls would slow down every callback
+    def _run_once(self):
         """Run iterations until the loop stops, which saves two calls for each."""
         ready, events, computed = self._ready, self._events, {}
         while True:
