@@ -191,6 +191,12 @@ class Topics:
 
         await self.publisher.drain(count_reconnecting)
 
+    async def drain_callbacks(self) -> None:
+        """Close the subscriptions that have callbacks, and wait for those that are running."""
+        with_callback = [one for one in self._reader.subscriptions if one._callback_task is not None]
+        if with_callback:
+            await asyncio.gather(*(subscription._finish_callback() for subscription in with_callback))
+
     def forget(self, topic: str) -> None:
         """Delete the kept values and the last words of a topic."""
         self.start_publishing()

@@ -9,6 +9,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from itertools import count
 from types import TracebackType
 from typing import Any, Generic, Self
@@ -16,7 +17,8 @@ from uuid import UUID
 
 import msgspec
 
-from covey.errors import InvalidValue, StateError
+from covey.draining import DEFAULT_DRAIN, drain
+from covey.errors import InvalidValue, OptionError, StateError
 from covey.messaging.waiting import ResumingQueue
 from covey.unexpected import note
 
@@ -46,7 +48,11 @@ _TIME_SLICE = 0.01
 """Seconds for which queued messages are returned before other tasks get to run."""
 _WAKE_RETRY_DELAY = 0.1
 """Seconds after which waiting tasks are woken if an error prevented it."""
+_LAST_CALLBACKS_TIME = 0.1
+"""Seconds for which a callback still gets queued messages when its node leaves, such as the node's own last ones."""
 _numbers = count(1)
+_in_callback_of: ContextVar[int] = ContextVar("in_callback_of", default=0)
+"""The number of the subscription whose callback is running this code."""
 
 
 class Subscription(Generic[T]):
@@ -131,7 +137,9 @@ class Subscription(Generic[T]):
         """The time at which to yield to the event loop."""
         self.ledger = Ledger()
         self.wants_stored = True
-        self._callback_task: asyncio.Task[None] | None = None
+        self._callback_task: asyncio.Future[None] | None = None
+        """Done when the task or thread that runs the callback has ended."""
+        self._drain_time = DEFAULT_DRAIN
         self._lost_before_new, self._lost_before_queued = Losses(), Losses()
         """Losses still to be reported: messages lost in transit, and messages dropped from the queue."""
         self._readers = ResumingQueue()
@@ -312,7 +320,9 @@ class Subscription(Generic[T]):
             found += self._read_batch()
         return found
 
-    def on_message(self, callback: Callable[[TopicMessage[T]], object]) -> Self:
+    def on_message(
+        self, callback: Callable[[TopicMessage[T]], object], *, drain: float = DEFAULT_DRAIN
+    ) -> Self:
         """Call a function with each message, in order, until the subscription is closed. Returns the subscription.
 
         ::
@@ -322,22 +332,39 @@ class Subscription(Generic[T]):
 
         The function runs in the event loop and may be async. If it raises, the error is logged and delivery continues.
 
+        Args:
+            callback: takes a message.
+            drain: seconds for which a running call may finish when the subscription is closed or its node leaves.
+
         Raises:
             TypeError: `callback` is not callable.
             StateError: the subscription already has a callback.
         """
+        name = f"callback for {self.pattern!r}"
+        self._start_callback(
+            callback, drain, lambda: asyncio.create_task(self._dispatch(callback), name=name)
+        )
+        return self
+
+    def _start_callback(
+        self, callback: object, drain: float, start: Callable[[], asyncio.Future[None]]
+    ) -> None:
+        """Check the arguments of `on_message`, and `start` the task or thread that reads messages for the callback."""
         if not callable(callback):
             raise TypeError(
                 f"callback must be a function that takes a message, not {type(callback).__name__}"
             )
+        if not drain >= 0:
+            raise OptionError("drain", f"must be 0 seconds or more; got {drain}")
         if self._callback_task is not None:
             raise StateError("this subscription already has a callback; subscribe again for another one")
-        loop = asyncio.get_running_loop()
         self._open()
-        self._callback_task = loop.create_task(
-            self._dispatch(callback), name=f"callback for {self.pattern!r}"
-        )
-        return self
+        self._drain_time = drain
+        previous = _in_callback_of.set(self.number)  # Tasks and threads start with a copy of the context.
+        try:
+            self._callback_task = start()
+        finally:
+            _in_callback_of.reset(previous)
 
     async def _dispatch(self, callback: Callable[[TopicMessage[T]], object]) -> None:
         task = asyncio.current_task()
@@ -345,6 +372,8 @@ class Subscription(Generic[T]):
             if time.monotonic() >= self._yield_at:  # Thousands of messages may have arrived together.
                 await asyncio.sleep(0)
                 self._yield_at = time.monotonic() + _TIME_SLICE
+                if not self._is_open:
+                    return
             try:
                 if inspect.isawaitable(result := callback(message)):
                     await result
@@ -490,15 +519,28 @@ class Subscription(Generic[T]):
                 return
 
     async def aclose(self) -> None:
-        """Unsubscribe; queued messages are dropped."""
+        """Unsubscribe. Queued messages are dropped, and a running callback gets its `drain` time to finish."""
         if self._is_open:
             self._is_open = False
             self._closed(self)
         self._clear()
         self.end()
         task = self._callback_task
-        if task is not None and task is not asyncio.current_task() and task.cancel():
-            await asyncio.wait([task])
+        is_closed_by_callback = _in_callback_of.get() == self.number
+        if task is not None and not task.done() and not is_closed_by_callback:
+            await drain(f"the subscription to {self.pattern!r}", [task], self._drain_time)
+
+    async def _finish_callback(self) -> None:
+        """Close a subscription that has a callback, because its node is about to leave."""
+        assert self._callback_task is not None
+        self.end()
+        try:
+            await asyncio.wait([self._callback_task], timeout=_LAST_CALLBACKS_TIME)
+        except asyncio.CancelledError:
+            self._drain_time = 0.0
+            raise
+        finally:
+            await self.aclose()
 
     async def __aenter__(self) -> Self:
         self._open()

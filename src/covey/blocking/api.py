@@ -13,6 +13,7 @@ from collections.abc import AsyncIterable, Callable, Coroutine, Iterable
 from types import GenericAlias, TracebackType
 from typing import Any, NoReturn, Self
 
+from covey.draining import DEFAULT_DRAIN
 from covey.errors import ResourceError, StateError, WouldBlock
 from covey.messaging.authenticators import Asking
 from covey.messaging.receiving import Receiver
@@ -527,18 +528,21 @@ def _next_many(self: Blocking, *, timeout: float | None = None) -> list[Any]:
     return reader.read_many(timeout)
 
 
-def _on_message(self: Blocking, callback: Callable[[Any], object]) -> Blocking:
+def _on_message(
+    self: Blocking, callback: Callable[[Any], object], *, drain: float = DEFAULT_DRAIN
+) -> Blocking:
     """Call a function with each message, in order, until the subscription is closed. Returns the subscription.
 
     The function runs in its own thread, so it may block and use the node. If it raises, the error is logged and
-    delivery continues. Closing the subscription does not wait for a call that is running.
+    delivery continues. When the subscription is closed or its node leaves, a running call gets `drain` seconds to
+    finish.
 
     Raises:
         TypeError: `callback` is not callable.
         StateError: the subscription already has a callback.
     """
     reader: Reader = self._reader  # type: ignore[assignment]
-    reader.start_callback(callback, self)
+    reader.start_callback(callback, drain, self)
     return self
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -13,7 +12,7 @@ from functools import partial
 from time import monotonic
 from typing import Any
 
-from covey.errors import StateError
+from covey.system.threads import run_in_thread
 
 from .bursts import MAX_GAP
 from .program import Program
@@ -36,7 +35,6 @@ class Reader:
         self._source = source
         self._filling = asyncio.Lock()
         """Only its holder waits for the source, so that the other threads wake up as soon as there are items."""
-        self._has_callback = False
         self._take_ready: Callable[[], list[Any]] | None = getattr(source, "_take_ready", None)
         """Returns the results of jobs that have arrived. They remain readable after closing."""
         # With `latest`, messages that waited in the buffer would become outdated.
@@ -71,22 +69,15 @@ class Reader:
         if self._take_ready is None:
             self.buffer.clear()
 
-    def start_callback(self, callback: Callable[[Any], object], owner: object) -> None:
+    def start_callback(self, callback: Callable[[Any], object], drain: float, owner: object) -> None:
         """Pass all messages to a function in a new thread, which keeps `owner` alive until the subscription ends."""
-        if not callable(callback):
-            raise TypeError(
-                f"callback must be a function that takes a message, not {type(callback).__name__}"
-            )
-        with self._program.lock:
-            if self._has_callback:
-                raise StateError("this subscription already has a callback; subscribe again for another one")
-            self._has_callback = True
         name = f"covey callback for {self._source.pattern!r}"
-        threading.Thread(target=self._dispatch, args=(callback, owner), name=name, daemon=True).start()
+        start = partial(run_in_thread, partial(self._dispatch, callback, owner), name)
+        self._program.call(partial(self._source._start_callback, callback, drain, start))
 
     def _dispatch(self, callback: Callable[[Any], object], _owner: object) -> None:
-        with suppress(StopIteration):
-            while True:
+        with suppress(StopIteration, SystemExit):
+            while self._source._is_open:  # Closing drops the messages that were read ahead, too.
                 message = self.read(None)
                 try:
                     if inspect.iscoroutine(result := callback(message)):

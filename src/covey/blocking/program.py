@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar, TypeVarTuple
 from covey.errors import ResourceError, StateError
 from covey.system.signals import is_failure
 from covey.system.threads import run_in_thread
-from covey.unexpected import note
+from covey.unexpected import contained, note
 
 from .bursts import MAX_GAP, BurstPredictor
 from .loop import Loop
@@ -80,8 +80,14 @@ class Program(Loop):
         """Close all open objects, and end the waits of all threads. Called when the program ends."""
         # After Ctrl-C, the exit watcher gets here first. Python must not shut down before that daemon has finished.
         with suppress(KeyboardInterrupt, asyncio.CancelledError), self._ending:
-            if self.is_usable:
-                self.is_usable = False  # set first, so that waiting threads end without an error
+            if not self.is_usable:
+                return
+            try:
+                self.run(
+                    self._drain_all
+                )  # Handlers and callbacks need a usable loop until they have finished.
+            finally:
+                self.is_usable = False  # Set before closing, so that waiting threads end without an error.
                 self.run(self._close_all)
 
     def run_in_executor(
@@ -103,11 +109,16 @@ class Program(Loop):
             done.set_exception(error)
         return done
 
+    async def _drain_all(self) -> None:
+        nodes = [opened for opened in self._open.values() if hasattr(opened, "_drain")]
+        with contained("draining at exit"):
+            await asyncio.gather(*(node._drain(_failure_of_program()) for node in nodes))
+
     async def _close_all(self) -> None:
         deadline = self.time() + _EXIT_TIMEOUT
         for opened in reversed(list(self._open.values())):
-            # These have limits of their own, for running calls and for readers of `wait=True` messages.
-            may_drain = type(opened).__name__ in ("Node", "Serving") and not _was_interrupted()
+            # A node has its own limit, for readers of `wait=True` messages.
+            may_drain = type(opened).__name__ == "Node" and not _was_interrupted()
             try:
                 async with asyncio.timeout_at(None if may_drain else deadline):
                     await _close(opened)
@@ -249,11 +260,14 @@ async def _close(opened: Any) -> None:
         linger = opened.socket.linger
         await opened.close_now(_EXIT_LINGER if linger < 0 else min(linger, _EXIT_LINGER))
     else:
-        # An interactive session survives its errors. In a script, the last one has ended the program.
-        error = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
-        is_node = type(opened).__name__ == "Node"
-        reason = (type(error), error, None) if is_node and is_failure(error) else (None, None, None)
-        await opened.__aexit__(*reason)
+        error = _failure_of_program() if type(opened).__name__ == "Node" else None
+        await opened.__aexit__(None if error is None else type(error), error, None)
+
+
+def _failure_of_program() -> BaseException | None:
+    """Return the error that has ended the program, if any. An interactive session survives its errors."""
+    error = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
+    return error if is_failure(error) else None
 
 
 async def _resume(coroutine: Coroutine[Any, Any, Any], awaited: Any) -> Any:
