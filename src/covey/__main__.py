@@ -14,10 +14,6 @@ def main() -> int:
     is_short = next((word for word in sys.argv[1:] if not word.startswith("-")), "") in _SHORT_COMMANDS
     # Imports create many long-lived objects, which every collection would traverse. A short command needs none.
     gc.set_threshold(200_000 if is_short else 50_000)
-    if is_short:
-        from covey.system import bytecode
-
-        bytecode.install()
     from covey.system.limits import raise_file_limit
     from covey.tools.main import run
 
