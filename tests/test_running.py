@@ -30,6 +30,16 @@ def test_it_behaves_like_asyncio_run() -> None:
         covey.run(fail(), debug=True)
 
 
+def test_it_uses_and_closes_the_loop_of_a_factory() -> None:
+    loop = asyncio.new_event_loop()
+
+    async def main() -> object:
+        return asyncio.get_running_loop()
+
+    assert covey.run(main(), loop_factory=lambda: loop) is loop
+    assert loop.is_closed()
+
+
 @pytest.mark.integration
 def test_ctrl_c_closes_what_is_open_and_exits_without_a_traceback() -> None:
     code = """

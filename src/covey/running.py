@@ -6,7 +6,7 @@ import asyncio
 import signal
 import sys
 import threading
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from covey.system.signals import StopSignals
@@ -18,7 +18,12 @@ class _Interrupted(SystemExit, KeyboardInterrupt):
     """Ctrl-C. It can be caught as `KeyboardInterrupt`; if it is not, Python exits without a traceback."""
 
 
-def run(main: Coroutine[Any, Any, T], *, debug: bool | None = None) -> T:
+def run(
+    main: Coroutine[Any, Any, T],
+    *,
+    debug: bool | None = None,
+    loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None,
+) -> T:
     """Run a coroutine and return its result, as `asyncio.run` does.
 
     Ctrl-C cancels the coroutine, so that everything it opened is closed, and raises `KeyboardInterrupt`. If the program
@@ -30,13 +35,19 @@ def run(main: Coroutine[Any, Any, T], *, debug: bool | None = None) -> T:
     Args:
         main: the coroutine.
         debug: asyncio's debug mode, in which Ctrl-C prints a traceback.
+        loop_factory: creates the event loop, such as `uvloop.new_event_loop`.
     """
+    if asyncio._get_running_loop() is not None:
+        raise RuntimeError(
+            "covey.run() cannot be called from a running event loop; await the coroutine instead"
+        )
     is_main_thread = threading.current_thread() is threading.main_thread()
     is_unhandled = is_main_thread and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
     with StopSignals([signal.SIGTERM] if is_unhandled else []) as stop:
         try:
-            # What is not a coroutine gets asyncio's own error.
-            return asyncio.run(stop.run(main) if asyncio.iscoroutine(main) else main, debug=debug)
+            with asyncio.Runner(debug=debug, loop_factory=loop_factory) as runner:
+                # What is not a coroutine gets asyncio's own error.
+                return runner.run(stop.run(main) if asyncio.iscoroutine(main) else main)
         except asyncio.CancelledError:
             if not stop.received:
                 raise
