@@ -10,10 +10,11 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import threading
 from collections import deque
+from functools import partial
 
 from covey.system.interfaces import zone_number
+from covey.system.native import native, start_thread
 
 MAX_THREADS = 64
 """Maximum number of concurrent lookups. Further names are queued, except `localhost`."""
@@ -66,7 +67,7 @@ class _Lookups:
     """This process's lookups, both running and queued."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = native("_thread", "allocate_lock")()
         self._waiters: dict[_Query, list[_Waiter]] = {}
         self._queue: deque[_Query] = deque()
         self._threads = 0
@@ -82,7 +83,7 @@ class _Lookups:
                 self._queue.append(query)
                 return
             self._threads += 1
-        threading.Thread(target=self._work, args=(query,), name="covey lookup", daemon=True).start()
+        start_thread(partial(self._work, query), "covey lookup")
 
     def _work(self, query: _Query | None) -> None:
         """Resolve a query, then any others that are queued."""
@@ -110,7 +111,7 @@ class _Lookups:
 
 def _resolve(host: str, port: int, family: int, kind: int) -> list[SocketAddress] | OSError:
     try:
-        found = socket.getaddrinfo(host, port, family=family, type=kind)
+        found = native("socket", "getaddrinfo")(host, port, family=family, type=kind)
     except OSError as error:
         return error
     except UnicodeError:  # a label that is empty or has more than 63 characters

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Self
 from msgspec.structs import replace
 
 from covey.errors import InterfaceError, OptionError, ResourceError
+from covey.forked import import_between_forks
 from covey.system.interface import Interface
 from covey.system.interface_watch import InterfaceWatch
 from covey.system.interfaces import list_interfaces
@@ -76,7 +77,7 @@ class Zone:
     async def __aenter__(self) -> Self:
         current = current_interfaces(self._pins, ipv6=self._ipv6)
         self.interfaces = tuple(current or usable_interfaces(self._pins))
-        await asyncio.to_thread(_import_zeroconf)
+        await asyncio.to_thread(import_between_forks, "zeroconf.asyncio")  # It takes tens of milliseconds.
         from zeroconf.asyncio import AsyncZeroconf
 
         try:
@@ -370,8 +371,3 @@ def _info(service: Service, *, weight: int = 0) -> AsyncServiceInfo:
         server=service.host,
         parsed_addresses=[address.partition("%")[0] for address in service.addresses],
     )
-
-
-def _import_zeroconf() -> None:
-    """Import the package outside of the event loop's thread, as it takes tens of milliseconds."""
-    import zeroconf.asyncio  # noqa: F401

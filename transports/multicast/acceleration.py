@@ -7,11 +7,11 @@ that the loop is not blocked; until then, checksums are computed without numpy.
 
 from __future__ import annotations
 
-import os
 import threading
 from functools import cache
 from typing import Final
 
+from covey.forked import import_between_forks
 from covey.transports.pgm.checksum import use_numpy
 
 _FAST: Final = 100_000
@@ -29,15 +29,12 @@ def load_numpy() -> threading.Thread:
     """Return the thread that loads numpy; only the first call starts one."""
     loader = threading.Thread(target=_load, name="load numpy")
     loader.start()
-    # A process forked during the import could never import numpy, because the import lock would stay held.
-    if hasattr(os, "register_at_fork"):
-        os.register_at_fork(before=loader.join)
     return loader
 
 
 def _load() -> None:
     try:
-        import numpy
+        numpy = import_between_forks("numpy")
     except ImportError:
         return
     use_numpy(numpy)

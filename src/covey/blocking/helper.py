@@ -14,9 +14,8 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Final, Protocol
 
+from covey.system.native import native, socket_pair
 from covey.unexpected import note
-
-from .native import native, socket_pair
 
 TICK: Final = 0.01
 """Seconds between checks of recently used loops, unless a loop has a shorter `tick`."""

@@ -26,9 +26,10 @@ from types import TracebackType
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 from covey.errors import StateError
+from covey.system.native import in_thread, is_patched, native
 
+from . import greenlets, logs
 from .helper import TICK, helper
-from .native import in_thread, is_patched, native
 from .selector import Ready, Selector
 from .signals import Interrupted, Lock, signals
 
@@ -62,8 +63,11 @@ class Loop(asyncio.SelectorEventLoop):
     """
 
     _is_initialized = _is_abandoned = False
+    _yields_to_greenlets = False
+    """Whether waits let other greenlets run. Those of the pyzmq backend must not, because libzmq's do not."""
 
     def __init__(self) -> None:
+        logs.install()
         self.lock = Lock()
         self._followers: dict[Any, Callable[[], object]] = {}
         """The condition that each follower waits for, by the lock that wakes it."""
@@ -194,7 +198,7 @@ class Loop(asyncio.SelectorEventLoop):
             Whether it is ready; False after a timeout, or if the loop must run first.
         """
         due = self.due
-        if self._leader or self.pollers or not due:
+        if self._leader or self.pollers or not due or self._is_in_greenlet():
             return False
         if due != _NEVER:
             left = due - monotonic()
@@ -245,12 +249,35 @@ class Loop(asyncio.SelectorEventLoop):
         """
         self._check_thread()
         until = _NEVER if timeout is None else monotonic() + timeout
+        if self._is_in_greenlet():
+            return self._wait_in_greenlet(is_done, until)
         while True:
             with self.lock:
                 if self._wait(is_done, until):
                     return True
             if until < _NEVER and monotonic() >= until:
                 return False
+
+    def _is_in_greenlet(self) -> bool:
+        return self._yields_to_greenlets and greenlets.can_switch()
+
+    def _wait_in_greenlet(self, is_done: Callable[[], object], until: float) -> bool:
+        """Follow the thread that runs the loop, without blocking other greenlets; return `is_done()`."""
+        while True:
+            with greenlets.Gate() as gate:
+                try:
+                    with self.lock:
+                        self.run_pending()
+                        self._hand_over()
+                        if is_done():
+                            return True
+                        if monotonic() >= until:
+                            return False
+                        self._followers[gate] = is_done
+                    gate.wait(None if until == _NEVER else max(0.0, until - monotonic()))
+                finally:
+                    with self.lock:
+                        self._followers.pop(gate, None)
 
     def _check_thread(self) -> None:
         if self._leader == _get_ident():
@@ -310,7 +337,8 @@ class Loop(asyncio.SelectorEventLoop):
                 task = self.create_task(function())
                 if self._leader:
                     self.wake()
-                self._wait(task.done, until)
+                if not self._is_in_greenlet():
+                    self._wait(task.done, until)
             if not task.done() and not self.wait(task.done, until - monotonic()):
                 is_late = True
                 self._cancel(task, None)
@@ -318,6 +346,8 @@ class Loop(asyncio.SelectorEventLoop):
             if task is not None:
                 self._abandon(task, unclaimed)
             raise
+        if logs.log_thread.has_warnings:
+            logs.log_thread.catch_up()
         if is_late and task.cancelled():
             raise TimeoutError(f"the call took longer than {timeout:g} seconds")
         return task.result()
@@ -367,7 +397,7 @@ class Loop(asyncio.SelectorEventLoop):
         self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
     ) -> asyncio.Future[T]:
         """Call a function in a native thread, because a gevent thread cannot run while this one waits."""
-        if is_patched:
+        if is_patched():
             return in_thread(self, func, *args)
         return super().run_in_executor(executor, func, *args)
 
@@ -389,6 +419,7 @@ class Loop(asyncio.SelectorEventLoop):
 
     def _lead(self, is_done: Callable[[], object] | None, until: float) -> None:
         """Run the loop until `is_done()`; if that is None, until the loop is idle. The lock is held."""
+        logs.install()
         self.uses += 1
         self.is_batching = False
         self._is_done, self._until, self._iterations = is_done, until, 0
@@ -411,8 +442,11 @@ class Loop(asyncio.SelectorEventLoop):
     def _hand_over(self) -> None:
         """Hand the loop to the next follower, or to the helper. The lock is held."""
         if self._followers and not self._leader:
-            self._wake(next(iter(self._followers)))
-        elif not self.is_check_pending:
+            for gate in self._followers:
+                if not isinstance(gate, greenlets.Gate):  # A greenlet cannot lead.
+                    self._wake(gate)
+                    return
+        if not self.is_check_pending:
             self.hand_to_helper()
 
     def _follow(self, is_done: Callable[[], object], until: float) -> None:

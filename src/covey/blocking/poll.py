@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from time import monotonic
 from typing import Any, Final
 
-from .native import POLLERR, POLLHUP, POLLIN, POLLOUT, POLLPRI, native
+from covey.system.native import POLLERR, POLLHUP, POLLIN, POLLOUT, POLLPRI, native
+
 from .socket import CAN_RECEIVE, CAN_SEND, BlockingSocket
 
 HAS_ERROR, HAS_URGENT = 4, 8

@@ -14,9 +14,10 @@ from _thread import interrupt_main
 from collections.abc import Callable
 from time import monotonic
 from types import FrameType
-from typing import Any, Final, TypeVar
+from typing import Any, ClassVar, Final, TypeVar
+from weakref import ref
 
-from .native import is_patched, native
+from covey.system.native import is_patched, native
 
 T = TypeVar("T")
 Handler = Callable[[int, FrameType | None], object]
@@ -68,7 +69,7 @@ class Signals:
     """
 
     def __init__(self) -> None:
-        self.main = _get_ident() if is_patched else threading.main_thread().ident
+        self.main = _get_ident() if is_patched() else threading.main_thread().ident
         self.has_deferred = False
         self._deferred: dict[int, tuple[Handler, FrameType | None]] = {}
         """Deferred handlers by signal; as in Python itself, each is called only once."""
@@ -216,8 +217,6 @@ class Signals:
 
 
 signals: Final = Signals()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=signals.reset_after_fork)
 
 
 class Lock:
@@ -227,10 +226,43 @@ class Lock:
         is_contended: whether a thread is waiting for it.
     """
 
+    _instances: ClassVar[set[ref[Lock]]] = set()
+    """Unlike a `WeakSet`, this can be copied while other threads add to it."""
+
     def __init__(self) -> None:
         self.is_contended = False
         lock = native("_thread", "RLock")()
-        self._acquire, self._release = lock.acquire, lock.release
+        self._acquire = lock.acquire
+        self._release = lock.release
+        self._is_held = lock._is_owned
+        self._instances.add(ref(self, self._instances.discard))
+
+    @classmethod
+    def instances(cls) -> list[Lock]:
+        """Return the locks of all loops of this process."""
+        return [lock for reference in cls._instances.copy() if (lock := reference()) is not None]
+
+    @classmethod
+    def is_any_held(cls) -> bool:
+        """Return whether this thread holds the lock of any loop."""
+        return any(lock._is_held() for lock in cls.instances())
+
+    @classmethod
+    def forget_instances(cls) -> None:
+        """Forget the parent's locks in a forked child, where they stay held."""
+        cls._instances.clear()
+
+    def acquire(self, timeout: float) -> bool:
+        """Acquire the lock without deferring signals; return False after `timeout` seconds."""
+        self.is_contended = True
+        try:
+            return bool(self._acquire(timeout=timeout))
+        finally:
+            self.is_contended = False
+
+    def release(self) -> None:
+        """Undo `acquire`."""
+        self._release()
 
     def __enter__(self) -> None:
         if _get_ident() == signals.main:
@@ -264,3 +296,8 @@ class Lock:
             if is_main:
                 signals.may_interrupt = False
             self._acquire()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=signals.reset_after_fork)
+    os.register_at_fork(after_in_child=Lock.forget_instances)

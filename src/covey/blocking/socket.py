@@ -17,12 +17,12 @@ from covey.messaging.pipe import ReceivedMessage
 from covey.messaging.reqrep import Rep, Req
 from covey.messaging.sending import BalancedSender
 from covey.messaging.socket import Socket
+from covey.system.native import POLLIN, native, socket_pair
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
 
 from .helper import TICK
 from .loop import Loop
-from .native import POLLIN, native, socket_pair
 
 S = TypeVar("S", bound=Socket)
 T = TypeVar("T")

@@ -11,7 +11,6 @@ import os
 import sys
 from collections import deque
 from functools import partial
-from socket import gethostbyname
 from threading import Event, get_ident
 from time import monotonic, sleep
 from typing import Any, ClassVar
@@ -21,9 +20,7 @@ from zmq.error import ContextTerminated, ZMQError
 
 import covey
 from covey.blocking.loop import Loop
-from covey.blocking.native import is_patched
 from covey.blocking.socket import CAN_SEND, BlockingSocket
-from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import WouldBlock
 from covey.security.null import Null
 from covey.system.unix_sockets import private_endpoint
@@ -182,7 +179,7 @@ class Core(BlockingSocket[Any]):
         `inproc://` becomes a private endpoint in the kernel, as the sockets may belong to different event loops.
         """
         if not endpoint.startswith(_INPROC):
-            return _resolve_host(endpoint) if is_patched and endpoint.startswith("tcp://") else endpoint
+            return endpoint
         self._is_local = True
         name = hashlib.sha256(endpoint.encode()).hexdigest()[:32]
         return private_endpoint(f"covey-{os.getpid()}-{self.context_state.number}-{name}")
@@ -270,20 +267,6 @@ def _properties(peer: PeerProperties) -> dict[str, str]:
         "Peer-Address": peer.address.rpartition(":")[0].strip("[]"),
         "User-Id": peer.user_id,
     }
-
-
-def _resolve_host(endpoint: str) -> str:
-    """Resolve a host name in the calling thread.
-
-    The event loop cannot do it, because gevent's threads would wait for this one.
-    """
-    address = parse_tcp(endpoint, for_bind=True)
-    if address.is_numeric or address.host == "*":
-        return endpoint
-    try:
-        return f"tcp://{TcpAddress(gethostbyname(address.host), address.port)}"
-    except OSError:
-        return endpoint
 
 
 def _seconds(milliseconds: int) -> float | None:

@@ -9,12 +9,15 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import sys
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from queue import SimpleQueue
-from typing import Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+
+from .native import native, start_thread
+
+if TYPE_CHECKING:
+    from queue import SimpleQueue
 
 T = TypeVar("T")
 _END: Any = object()
@@ -37,7 +40,7 @@ class ThreadCache:
         self._idle: list[SimpleQueue[Callable[[], None] | None]] = []
         """The queue of each idle thread. Only the event loop uses this list."""
         self._finished: list[Callable[[], None]] = []
-        self._lock = threading.Lock()
+        self._lock = native("_thread", "allocate_lock")()
 
     def run(
         self, function: Callable[[], object], name: str, on_done: Callable[[object, Exception | None], None]
@@ -73,7 +76,7 @@ class ThreadCache:
             queue.put(None)
 
     def _new_thread(self, name: str) -> SimpleQueue[Callable[[], None] | None]:
-        queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        queue: SimpleQueue[Callable[[], None] | None] = native("queue", "SimpleQueue")()
         _start(partial(_work, queue), name)
         return queue
 
@@ -103,7 +106,7 @@ class ThreadedIterator(Generic[T]):
 
     async def __anext__(self) -> T:
         if self._requests is None:
-            self._requests = SimpleQueue()
+            self._requests = native("queue", "SimpleQueue")()
             _start(partial(_serve, self._requests, self._items), self._name)
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         self._requests.put(future)
@@ -126,7 +129,7 @@ def _serve(requests: SimpleQueue[asyncio.Future[T] | None], items: Iterator[T]) 
 
 
 def _start(target: Callable[[], None], name: str) -> None:
-    threading.Thread(target=contextvars.copy_context().run, args=(target,), name=name, daemon=True).start()
+    start_thread(partial(contextvars.copy_context().run, target), name)
 
 
 def _complete(future: asyncio.Future[T], function: Callable[[], T]) -> None:

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from covey.blocking import native
+from covey.system import native
 
 
 async def test_a_thread_returns_its_result_or_raises_its_error():
@@ -15,6 +15,6 @@ async def test_a_thread_returns_its_result_or_raises_its_error():
 
 
 def test_a_result_for_a_closed_loop_is_dropped(monkeypatch):
-    monkeypatch.setattr(native, "_start_thread", lambda work, _: work())
+    monkeypatch.setattr(native, "start_thread", lambda work, _: work())
     loop = asyncio.new_event_loop()
     assert not native.in_thread(loop, loop.close).done()

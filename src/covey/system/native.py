@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
@@ -19,23 +20,31 @@ POLLERR: Final = 8
 POLLHUP: Final = 16
 """Constants of `select` that are missing on Windows; they have the same values everywhere else."""
 
-is_patched = "gevent.monkey" in sys.modules and sys.modules["gevent.monkey"].is_module_patched("threading")
-"""Whether gevent has replaced Python's threads."""
+
+def is_patched() -> bool:
+    """Return whether gevent has replaced Python's threads or sockets. gunicorn does so after importing the program."""
+    patched = getattr(sys.modules.get("gevent.monkey"), "saved", ())
+    return "threading" in patched or "socket" in patched
 
 
 def native(module: str, name: str) -> Any:
     """Return Python's original object for a name in one of its modules."""
-    if is_patched:
+    if is_patched():
         return sys.modules["gevent.monkey"].get_original(module, name)
     return getattr(import_module(module), name)
 
 
-_start_thread = native("_thread", "start_new_thread")
+def start_thread(target: Callable[[], object], name: str) -> None:
+    """Start a daemon thread. One of gevent's would run only while the thread that started it waits in gevent."""
+    if is_patched():
+        native("_thread", "start_new_thread")(target, ())
+    else:
+        threading.Thread(target=target, name=name, daemon=True).start()
 
 
 def socket_pair() -> tuple[Any, Any]:
     """Return two connected sockets."""
-    return native("_socket" if is_patched else "socket", "socketpair")()  # type: ignore[no-any-return]
+    return native("_socket" if is_patched() else "socket", "socketpair")()  # type: ignore[no-any-return]
 
 
 def in_thread(
@@ -61,5 +70,5 @@ def in_thread(
         with suppress(RuntimeError):  # The loop may have closed in the meantime.
             loop.call_soon_threadsafe(finish, result, failure)
 
-    _start_thread(work, ())
+    start_thread(work, "covey worker")
     return future
