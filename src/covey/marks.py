@@ -1,0 +1,49 @@
+"""Marks that tell `covey.blocking` what to wrap, and which methods need more than a plain wrapper.
+
+They change nothing for asyncio programs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Literal, TypeVar
+
+T = TypeVar("T")
+Role = Literal["sends", "receives", "closes", "takes handler", "takes jobs", "takes values"]
+FastPath = Literal["next", "publish", "recv", "recv_multipart", "send"]
+
+
+def asynchronous(target: T) -> T:
+    """Mark a public function or class that needs the event loop. Subclasses inherit the mark."""
+    return _mark(target, "_needs_loop", value=True)
+
+
+def role(value: Role) -> Callable[[T], T]:
+    """Mark what a method does. Methods that override it inherit the mark."""
+    return lambda method: _mark(method, "_role", value)
+
+
+def fast_path(value: FastPath) -> Callable[[T], T]:
+    """Mark a method for which `covey.blocking` has a faster equivalent. Methods that override it have none."""
+    return lambda method: _mark(method, "_fast_path", value)
+
+
+def is_asynchronous(target: object) -> bool:
+    """Return whether a function or class is marked `asynchronous`."""
+    return getattr(target, "_needs_loop", False)
+
+
+def role_of(kind: type, name: str) -> Role | None:
+    """Return the role of a class's method."""
+    roles = (getattr(vars(base).get(name), "_role", None) for base in kind.__mro__)
+    return next(filter(None, roles), None)
+
+
+def fast_path_of(method: object) -> FastPath | None:
+    """Return the fast path that can replace a method."""
+    return getattr(method, "_fast_path", None)
+
+
+def _mark(target: T, name: str, value: Any) -> T:
+    setattr(target, name, value)
+    return target
