@@ -8,11 +8,13 @@ import logging
 import socket
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Any
 
 from covey.discovery.interfaces import InterfaceUnavailable, usable_interfaces
 from covey.errors import InterfaceError, ResourceError
 from covey.forked import close_in_children
-from covey.system.descriptors import ACCEPT_PAUSE, OUT_OF_RESOURCES, accept_socket, closing_on_error
+from covey.system.acceptor import Acceptor
+from covey.system.descriptors import closing_on_error
 from covey.system.readers import socket_watcher
 from covey.system.sockets import bind_listener, bind_port, open_socket
 
@@ -53,7 +55,7 @@ class Ports:
         self.topics: list[socket.socket] = []
         self._pending: dict[socket.socket, asyncio.TimerHandle] = {}
         """Accepted connections that have sent nothing yet, each with its timer."""
-        self._resume: asyncio.TimerHandle | None = None
+        self._acceptors: list[Acceptor] = []
         try:
             self.mailbox = self.range.bind(partial(_listen_for_mailbox, addresses), parity=0)
             is_full = self.mailbox[0].getsockname()[1] not in self.range
@@ -90,21 +92,19 @@ class Ports:
         The callback also receives whether the connection is for topics, and the peer's address.
         Connections that are closed immediately are skipped; they are other nodes' reachability checks.
         """
-        watcher = socket_watcher(asyncio.get_running_loop())
-        for sock in self.sockets:
-            watcher.add_reader(sock.fileno(), self._accept, sock, adopt)
+        self.stop_accepting()
+        self._acceptors = [Acceptor(sock, partial(self._accept, adopt, sock)) for sock in self.sockets]
 
-    def _accept(self, listening: socket.socket, adopt: Callable[[socket.socket, bool, str], None]) -> None:
-        """Accept a connection, and hand it over once it sends something or has been silent for a moment."""
-        loop, is_for_topics = asyncio.get_running_loop(), listening in self.topics
-        try:
-            sock, where = accept_socket(listening)
-        except OSError as error:
-            if error.errno in OUT_OF_RESOURCES:
-                self.stop_accepting()
-                self._resume = loop.call_later(ACCEPT_PAUSE, self.start_accepting, adopt)
-            return
-        sock.setblocking(False)
+    def _accept(
+        self,
+        adopt: Callable[[socket.socket, bool, str], None],
+        listening: socket.socket,
+        sock: socket.socket,
+        where: tuple[Any, ...],
+    ) -> bool:
+        """Hand a new connection over once it sends something or has been silent for a moment."""
+        loop = asyncio.get_running_loop()
+        is_for_topics = listening in self.topics
 
         def hand_over() -> None:
             self._pending.pop(sock).cancel()
@@ -119,14 +119,12 @@ class Ports:
         delay = _HANDOVER_DELAY if len(self._pending) < _MAX_PENDING else 0.0
         self._pending[sock] = loop.call_later(delay, hand_over)
         socket_watcher(loop).add_reader(sock.fileno(), hand_over)
+        return True
 
     def stop_accepting(self) -> None:
         """Stop accepting connections."""
-        if self._resume is not None:
-            self._resume.cancel()
-        watcher = socket_watcher(asyncio.get_running_loop())
-        for sock in self.sockets:
-            watcher.remove_reader(sock.fileno())
+        while self._acceptors:
+            self._acceptors.pop().stop()
 
     def close_pending(self) -> None:
         """Close the connections that were accepted but not handed over."""
@@ -160,6 +158,7 @@ class Ports:
 
     def close(self) -> None:
         """Close the remaining sockets."""
+        self.stop_accepting()
         for sock in self.sockets:
             sock.close()
         self.mailbox, self.topics = [], []

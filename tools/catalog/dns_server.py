@@ -20,6 +20,9 @@ from covey.mesh.catalog.catalog import Catalog
 from covey.mesh.catalog.wire import is_loopback
 from covey.messaging.admission import GLOBAL_BURST, Admission, HalfOpen
 from covey.system.descriptors import closing_on_error
+from covey.system.readers import socket_watcher
+from covey.system.servers import Server, start_server, streams
+from covey.system.sockets import open_socket
 from covey.tools.listening import listening
 from covey.unexpected import contained
 
@@ -30,6 +33,7 @@ QUERY_TIMEOUT = 10.0
 """Timeout in seconds for a TCP client to send its next query and read the response."""
 RATE = 100.0
 """Uncached queries per second, per source. This is above the handshake rate, as a resolver serves many clients."""
+_MAX_DATAGRAM_SIZE = 65_535
 
 
 class DnsServer:
@@ -51,7 +55,7 @@ class DnsServer:
         self._timeout = timeout
         self._contained = contained("a DNS query")
         self._admission = Admission(burst=GLOBAL_BURST, rate=RATE)
-        self._listeners: list[asyncio.Server | asyncio.DatagramTransport] = []
+        self._listeners: list[Server | _Datagrams] = []
         self._connections: HalfOpen[asyncio.StreamWriter, asyncio.StreamWriter] = HalfOpen()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -72,17 +76,15 @@ class DnsServer:
             yield TcpAddress(host, port)
 
     async def _listen(self, host: str | None, port: int) -> int:
-        loop = asyncio.get_running_loop()
         try:
-            server = await asyncio.start_server(self._accept, host, port, limit=MAX_QUERY)
+            server = await start_server(streams(self._accept, MAX_QUERY), host, port)
             self._listeners.append(server)
             for stream in server.sockets:
                 sock = _udp_socket(stream.family, stream.getsockname())
-                transport, _ = await loop.create_datagram_endpoint(lambda: _Datagrams(self), sock=sock)
-                self._listeners.append(transport)
+                self._listeners.append(_Datagrams(self, sock))
         except OSError as error:
             raise ResourceError.of(f"DNS port {port}", error) from error
-        return int(server.sockets[0].getsockname()[1])
+        return server.port
 
     async def _close(self) -> None:
         for listener in self._listeners:
@@ -158,7 +160,7 @@ class DnsServer:
 
 
 def _udp_socket(family: int, address: tuple[Any, ...]) -> socket.socket:
-    sock = socket.socket(family, socket.SOCK_DGRAM)
+    sock = open_socket(family, socket.SOCK_DGRAM)
     with closing_on_error(sock):
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
@@ -166,23 +168,24 @@ def _udp_socket(family: int, address: tuple[Any, ...]) -> socket.socket:
     return sock
 
 
-class _Datagrams(asyncio.DatagramProtocol):
-    """Answers datagrams. While the socket is full, queries are ignored and their clients retry."""
+class _Datagrams:
+    """Answers the queries at a UDP socket, which it closes.
 
-    def __init__(self, server: DnsServer) -> None:
+    asyncio's transport for Windows would stop reading after a response to a client that has closed its port.
+    """
+
+    def __init__(self, server: DnsServer, sock: socket.socket) -> None:
         self._server = server
-        self._transport: Any = None
-        self._is_full = False
+        self._sock = sock
+        self._watcher = socket_watcher(asyncio.get_running_loop())
+        self._watcher.add_reader(sock.fileno(), self._answer)
 
-    def connection_made(self, transport: Any) -> None:
-        self._transport = transport
+    def close(self) -> None:
+        self._watcher.remove_reader(self._sock.fileno())
+        self._sock.close()
 
-    def datagram_received(self, data: bytes, addr: tuple[str | Any, int]) -> None:
-        if not self._is_full and (response := self._server.respond(data, addr[0], is_datagram=True)):
-            self._transport.sendto(response, addr)
-
-    def pause_writing(self) -> None:
-        self._is_full = True
-
-    def resume_writing(self) -> None:
-        self._is_full = False
+    def _answer(self) -> None:
+        with suppress(OSError):  # If the socket is full, the client retries.
+            query, source = self._sock.recvfrom(_MAX_DATAGRAM_SIZE)
+            if response := self._server.respond(query, source[0], is_datagram=True):
+                self._sock.sendto(response, source)

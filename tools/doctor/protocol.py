@@ -30,7 +30,7 @@ import socket
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from typing import Any, Final
 from uuid import UUID
 
@@ -39,6 +39,7 @@ from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.system import datagrams
 from covey.system.datagrams import forbid_fragments
 from covey.system.descriptors import closing_on_error
+from covey.system.servers import Server, streams
 from covey.system.sockets import bind_listener, open_socket
 from covey.transports.udp.sockets import socket_address
 
@@ -162,9 +163,9 @@ async def listen_on_node_port(
         sock = ports.bind(lambda port, may_reuse: bind_any(socket.SOCK_STREAM, port, may_reuse=may_reuse))
     except OSError as error:
         raise ResourceError("a TCP port", error.strerror or "", error.errno) from error
-    server = await asyncio.start_server(on_client or _connect_back, sock=sock)
-    async with server:
-        yield server.sockets[0].getsockname()[1]
+    sock.listen()
+    with closing(Server([sock], streams(on_client or _connect_back))) as server:
+        yield server.port
 
 
 async def connect_both_ways(host: str, port: int, ports: PortRange = DEFAULT_PORTS) -> tuple[str, str]:

@@ -15,6 +15,7 @@ from covey.discovery.mdns.zone import advertise
 from covey.errors import CoveyError, ProtocolError, ResourceError
 from covey.mesh.port_range import PortRange, read_ports
 from covey.system.interface import Interface
+from covey.system.servers import Server, streams
 from covey.unexpected import stop_task
 
 from .channel import MAX_FIRST_BYTES, PairingChannel, WrongCode
@@ -87,8 +88,7 @@ class Invitation:
         async with AsyncExitStack() as stack:
             sockets = await asyncio.to_thread(_listen, self._interfaces, self._ports)
             self.port = sockets[0].getsockname()[1]
-            for sock in sockets:
-                await stack.enter_async_context(await asyncio.start_server(self._serve, sock=sock))
+            stack.callback(Server(sockets, streams(self._serve)).close)
             while not await self._announce(stack):
                 self.code = Code.new()
             self._stack = stack.pop_all()

@@ -17,6 +17,7 @@ from aiohttp.http import HttpProcessingError
 
 from covey.errors import ResourceError
 from covey.messaging.admission import HalfOpen
+from covey.system.servers import Server, start_server
 
 from .tls_layer import HANDSHAKE_RECORD, TlsLayer
 
@@ -53,7 +54,7 @@ class HttpListener:
         self.tls = tls
         self.admission = admission
         self.half_open: HalfOpen[HttpConnection, HttpConnection] = HalfOpen()
-        self._servers: list[asyncio.Server] = []
+        self._servers: list[Server] = []
         application.on_response_prepare.append(_keep_alive_if_admitted)
         self._runner = web.AppRunner(
             application,
@@ -76,12 +77,11 @@ class HttpListener:
         make_handler = self._runner.server
         assert make_handler is not None
         try:
-            loop = asyncio.get_running_loop()
-            server = await loop.create_server(lambda: HttpConnection(self, make_handler), host, port)
+            server = await start_server(lambda: HttpConnection(self, make_handler), host, port)
         except OSError as error:
             raise ResourceError.of(f"TCP port {port}", error) from error
         self._servers.append(server)
-        return int(server.sockets[0].getsockname()[1])
+        return server.port
 
     async def close(self) -> None:
         """Stop listening, and end all connections."""

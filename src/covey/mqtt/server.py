@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from covey.errors import ResourceError
 from covey.mesh.internal import refusal_reporter
+from covey.system.servers import start_server
 from covey.transports.memory import keep_freed_memory
 from covey.unexpected import keep_running, stop_task
 
@@ -30,8 +31,6 @@ _LINGER = 0.1
 """Seconds that clients are given to read the reason for the disconnect."""
 _FLUSH_TIMEOUT = 1.0
 """Timeout in seconds for sending the last changes to other brokers."""
-_BACKLOG = 1024
-"""The listen backlog. It is large because many devices reconnect together after a restart."""
 
 
 class MqttServer:
@@ -133,11 +132,9 @@ class MqttServer:
                 return connection
             return TlsLayer(encryption, connection, connection.fail_handshake, connection.charge)
 
-        loop = asyncio.get_running_loop()
         try:
-            server = await loop.create_server(accept, host, port, backlog=_BACKLOG)
+            server = await start_server(accept, host, port)
         except OSError as error:
             raise ResourceError.of(f"TCP port {port}", error) from error
         self._stack.callback(server.close)
-        number: int = server.sockets[0].getsockname()[1]
-        return number
+        return server.port

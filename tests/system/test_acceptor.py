@@ -8,14 +8,13 @@ from contextlib import ExitStack
 
 import pytest
 
-from covey.transports import listener
-from covey.transports.listener import Listener
-from covey.transports.transport import ListeningSocket
+from covey.system import acceptor
+from covey.system.acceptor import Acceptor
 
 CALLERS = 200
 
 
-@pytest.mark.parametrize(("belongs", "expected"), [(True, CALLERS), (False, listener._ACCEPTS_PER_WAKE)])
+@pytest.mark.parametrize(("belongs", "expected"), [(True, CALLERS), (False, acceptor._ACCEPTS_PER_WAKE)])
 async def test_accepting_pauses_after_many_refusals(belongs: bool, expected: int) -> None:
     came: list[socket.socket] = []
     failures: list[OSError] = []
@@ -28,14 +27,12 @@ async def test_accepting_pauses_after_many_refusals(belongs: bool, expected: int
             caller = stack.enter_context(socket.socket())
             caller.connect(listening.getsockname())
 
-        def accepted(sock: socket.socket) -> bool:
+        def accepted(sock: socket.socket, _address) -> bool:
             came.append(stack.enter_context(sock))
             return belongs
 
-        door = Listener(
-            ListeningSocket(listening, "tcp://127.0.0.1:*"), accepted, failures.append, refusal_pause=3600.0
-        )
-        for _ in range(2 * CALLERS // listener._ACCEPTS_PER_WAKE):
+        door = Acceptor(listening, accepted, failures.append, refusal_pause=3600.0)
+        for _ in range(2 * CALLERS // acceptor._ACCEPTS_PER_WAKE):
             await asyncio.sleep(0)
         assert (len(came), failures) == (expected, [])
-        await door.close()
+        door.stop()

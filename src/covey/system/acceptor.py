@@ -1,0 +1,85 @@
+"""The one place where covey accepts connections.
+
+asyncio's own servers are not used. On Windows, they close their port for good if a client resets its connection before
+it is accepted, and nowhere do they raise the limit of open files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from typing import Any, Final
+
+from covey.forked import close_in_children
+from covey.unexpected import note
+
+from .descriptors import ACCEPT_PAUSE, OUT_OF_RESOURCES, accept_socket
+from .readers import socket_watcher
+
+_ACCEPTS_PER_WAKE: Final = 16
+_MAX_REFUSALS: Final = 8
+"""Accepting pauses once this many connections are refused in one event loop iteration."""
+
+
+class Acceptor:
+    """Accepts on one listening, non-blocking socket until it is stopped. The caller closes the socket afterwards.
+
+    Args:
+        accepted: called with each new, non-blocking socket and its peer; returns False if it refuses the connection.
+        failed: called with the error when accepting fails.
+        refusal_pause: seconds to stop accepting after many refusals, so that other work gets done.
+    """
+
+    def __init__(
+        self,
+        listening: socket.socket,
+        accepted: Callable[[socket.socket, Any], bool],
+        failed: Callable[[OSError], None] | None = None,
+        refusal_pause: float = 0.005,
+    ) -> None:
+        self._listening = listening
+        self._accepted = accepted
+        self._failed = failed
+        self._refusal_pause = refusal_pause
+        self._loop = asyncio.get_running_loop()
+        self._watcher = socket_watcher(self._loop)
+        self._resume: asyncio.TimerHandle | None = None
+        close_in_children(listening)
+        self._watch()
+
+    def stop(self) -> None:
+        """Stop accepting."""
+        if self._resume is not None:
+            self._resume.cancel()
+        self._watcher.remove_reader(self._listening.fileno())
+
+    def _watch(self) -> None:
+        self._watcher.add_reader(self._listening.fileno(), self._on_readable)
+
+    def _on_readable(self) -> None:
+        refused = 0
+        for _ in range(_ACCEPTS_PER_WAKE):
+            try:
+                sock, address = accept_socket(self._listening)
+            except (BlockingIOError, InterruptedError, ConnectionError):
+                break
+            except OSError as error:
+                if self._failed is not None:
+                    self._failed(error)
+                if error.errno in OUT_OF_RESOURCES:
+                    self._pause(ACCEPT_PAUSE)
+                return
+            try:
+                sock.setblocking(False)
+                refused += not self._accepted(sock, address)
+            except Exception as error:
+                note("an incoming connection, which is closed", error)
+                sock.close()
+        if refused >= _MAX_REFUSALS:
+            self._pause(self._refusal_pause)
+
+    def _pause(self, seconds: float) -> None:
+        """Stop accepting for a while; the socket stays readable, so the loop would otherwise spin."""
+        self.stop()
+        self._resume = self._loop.call_later(seconds, self._watch)
