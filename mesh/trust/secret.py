@@ -16,11 +16,13 @@ from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.beacon.codec import BeaconCodec
 from covey.discovery.beacon.sealed import SealedBeacons
 from covey.errors import KeyFileError
+from covey.security.member_files import SECRET_FILE, is_folder_name, system_store
 from covey.security.mesh_seals import AnnouncementSealer, BeaconSealer
 from covey.security.mesh_trust import MeshTrust
-from covey.security.secret import Secret
+from covey.security.secret import Secret, Successor
 from covey.security.trust.node_ids import make_id
 from covey.security.trust.signing import Signer
+from covey.system.accounts import own_uid
 
 from ..peer import Timings
 from ..trust_mode import Trust, claimed_ids
@@ -55,6 +57,8 @@ class SecretTrust(MeshTrust, Trust):
         self._modified = 0
         """Modification time of the secret's file when it was last read."""
         self._saved = secret.successor
+        self._shared: Successor | None = None
+        """The successor that was last offered to the machine's membership."""
         self._has_news = asyncio.Event()
         self._last_received = b""
         """The latest successor from a peer, which may become acceptable once this machine's clock is set."""
@@ -166,7 +170,8 @@ class SecretTrust(MeshTrust, Trust):
                 self._has_news.clear()
                 must_announce |= await self._sync_file()
         finally:
-            if self._secret.successor != self._saved:  # A short command may leave at once.
+            is_saved = self._secret.successor == self._saved == self._shared
+            if not is_saved:  # A short command may leave at once.
                 await self._sync_file()
 
     async def _sync_file(self) -> bool:
@@ -176,7 +181,22 @@ class SecretTrust(MeshTrust, Trust):
         if (successor := self._secret.successor) != self._saved:
             await asyncio.to_thread(self._save)
             self._saved = successor
+        if successor != self._shared:
+            await asyncio.to_thread(self._save_for_machine)
+            self._shared = successor
         return is_news
+
+    def _save_for_machine(self) -> None:
+        """As root, also update the machine's copy of this secret, which a personal membership may hide."""
+        if own_uid() != 0 or not is_folder_name(self._mesh):
+            return
+        path = os.path.join(system_store().folder(self._mesh), SECRET_FILE)
+        if os.path.abspath(path) == self._secret.path:
+            return
+        with contextlib.suppress(KeyFileError):
+            shared = Secret.load(path)
+            if shared.take_from(self._secret, time.time()):
+                shared.save_rotation()
 
     def _read(self) -> tuple[int, Secret | None]:
         """Return the modification time of the secret's file, and its content if that has changed."""

@@ -16,6 +16,7 @@ from covey.mesh.topics.wire import NODE_PROPERTY
 from covey.mesh.trust.secret import SecretTrust
 from covey.security.commands import HELLO, make_command
 from covey.security.mechanism import AuthenticationRequest
+from covey.security.member_files import make_folder, system_store
 from covey.security.secret import Secret, Successor
 from covey.transports.zmtp.frames import encode_command
 from covey.transports.zmtp.greeting import Greeting
@@ -174,3 +175,18 @@ async def test_a_next_secret_is_saved_when_it_arrives_unless_the_file_was_replac
     assert (stored, stored.successor) == (
         (Secret(b"R" * 32), None) if is_replaced else (sender, sender.successor)
     )
+
+
+@pytest.mark.parametrize("is_same_secret", [True, False])
+async def test_root_also_saves_the_next_secret_for_the_machine(
+    tmp_path, loopback, monkeypatch, is_same_secret
+):
+    monkeypatch.setattr("covey.mesh.trust.secret.own_uid", lambda: 0)
+    own, now = Secret(KEY), int(time.time())
+    shared = Path(make_folder("covey", system_store()), "secret")
+    Secret(KEY if is_same_secret else OTHER).save(shared)
+    own.succeed(Successor(b"N" * 32, now + 5000, now + 6000), now)
+    own.save(tmp_path / "own")
+    async with Node(secret=Secret.load(tmp_path / "own"), interface=loopback, discover="beacon"):
+        await asyncio.sleep(0)
+    assert Secret.load(shared).successor == (own.successor if is_same_secret else None)
