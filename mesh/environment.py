@@ -16,12 +16,15 @@ from msgspec.structs import replace
 
 from covey.errors import InterfaceError, OptionError
 from covey.security.member_files import (
+    SYSTEM_VARIABLE,
     member_folder,
     membership_advice,
+    memberships,
     searched_folders,
     secret_path,
     stored_modes,
 )
+from covey.system.variables import GARBLED, check_path_variable, ungarbled
 from covey.values import Value
 
 from .config import (
@@ -171,9 +174,9 @@ def read_trust(
     # An argument that implies a mode overrides all variables that select one.
     has_argument = mode is None and any(path is not None for path in paths.values())
     if not has_argument:
-        paths = {key: _setting(given, key) for key in paths}
+        paths = {key: _path_setting(given, key) for key in paths}
         mode = _setting(given, "mode")
-    keys = _setting(given, "keys")
+    keys = _path_setting(given, "keys")
     if mesh == PLAYBACK_MESH and mode != "open" and not any(paths.values()) and not stored_modes(mesh):
         paths["secret_file"] = _playback_secret()
     if mode is None:
@@ -209,7 +212,26 @@ def _stored_mode(mesh: str) -> str:
             f"{member_folder(mesh)} has both a secret and an authority's membership of {mesh!r}; "
             "select one with --trust secret or --trust authority (in Python, trust=)",
         )
-    return modes[0] if modes else "open"
+    if modes:
+        return modes[0]
+    _refuse_garbled_search(mesh)
+    return "open"
+
+
+def _refuse_garbled_search(mesh: str) -> None:
+    """Raise OptionError if a membership may have been missed because a name or a folder is garbled."""
+    for variable in ("XDG_CONFIG_HOME", SYSTEM_VARIABLE):
+        check_path_variable(variable)
+    meant = ungarbled(mesh)
+    if meant == mesh:
+        return
+    is_variable = mesh == _setting({}, "mesh")
+    if is_variable or meant in memberships():
+        source = f"{VARIABLES['mesh']}={mesh!r}" if is_variable else repr(mesh)
+        raise OptionError(
+            "mesh",
+            f"{source} {GARBLED}; write only the name, or give --trust open for an open mesh of this name",
+        )
 
 
 def _playback_secret() -> str | None:
@@ -230,6 +252,12 @@ def _playback_secret() -> str | None:
 def _setting(given: Mapping[str, Any], key: str) -> Any:
     value = given.get(key)
     return (os.environ.get(VARIABLES[key]) or None) if value is None else value
+
+
+def _path_setting(given: Mapping[str, Any], key: str) -> Any:
+    if given.get(key) is None:
+        check_path_variable(VARIABLES[key])
+    return _setting(given, key)
 
 
 def _list_setting(given: Mapping[str, Any], key: str) -> tuple[Any, ...]:
@@ -266,7 +294,7 @@ def _read_etcd(given: Mapping[str, Any]) -> EtcdStore | None:
 
 
 def _read_passphrase() -> Callable[[str], bytes] | None:
-    if (path := _setting({}, "passphrase_file")) is None:
+    if (path := _path_setting({}, "passphrase_file")) is None:
         return None
     from covey.security.passphrase import read_passphrase
 

@@ -16,6 +16,7 @@ from typing import Final, Literal
 from covey.errors import KeyFileError, OptionError
 from covey.system.accounts import (
     account,
+    direct_invoking_uid,
     group_id,
     group_name,
     home_folder,
@@ -78,6 +79,10 @@ class StoreHidden(KeyFileError):
     """A folder above a membership cannot be entered, so it is unknown whether there is one."""
 
 
+class MembershipDenied(KeyFileError):
+    """The folder of a membership exists, but this user may not enter it."""
+
+
 def config_folder() -> str:
     """Return the folder that contains the memberships of this user."""
     return os.path.join(os.environ.get("XDG_CONFIG_HOME") or os.path.join(home_folder(), ".config"), "covey")
@@ -103,11 +108,19 @@ def stores() -> list[Store]:
     found = [user_store()]
     if account(own_uid()) is None and is_foreign(home_folder()) and is_foreign(found[0].path):
         found = []  # This user has no home folder at all, as after `docker run --user`.
-    if (user := invoking_account()) is not None:
-        path = os.path.join(user.home, ".config", "covey")
-        if all(path != store.path for store in found):
-            found.append(Store("sudo", path, f"the account {user.name}"))
-    return [*found, system_store()] if has_system_store() else found
+    machine = [system_store()] if has_system_store() else []
+    user = invoking_account()
+    if user is None:
+        return found + machine
+    behind_sudo = Store("sudo", os.path.join(user.home, ".config", "covey"), f"the account {user.name}")
+    if any(store.path == behind_sudo.path for store in found):
+        return found + machine
+    if direct_invoking_uid() is not None:
+        return [*found, behind_sudo, *machine]
+    # A user who is further away only prevents an open mesh, unless root has chosen a folder since.
+    if found and found[0].path != os.path.join(home_folder(), ".config", "covey"):
+        return found + machine
+    return [*found, *machine, behind_sudo]
 
 
 def is_folder_name(mesh: str) -> bool:
@@ -125,12 +138,17 @@ def find_store(mesh: str) -> Store | None:
     Raises:
         KeyFileError: a membership cannot be read, or none was found and a store could not be searched.
     """
-    hidden = None
+    hidden: KeyFileError | None = None
     for store in stores() if is_folder_name(mesh) else ():
         try:
             if modes_in(store.folder(mesh)):
                 return store
         except StoreHidden as error:
+            hidden = hidden or error
+        except MembershipDenied as error:
+            # After `sudo -u`, the invoking user's membership is not meant for this account.
+            if store.scope != "sudo":
+                raise
             hidden = hidden or error
     if hidden is not None:
         raise hidden
@@ -173,8 +191,10 @@ def modes_in(folder: str) -> tuple[str, ...]:
             for mode, names in MEMBER_FILES.items()
             if any(_exists(os.path.join(folder, name)) for name in names)
         )
+    except PermissionError as error:
+        raise MembershipDenied(folder, _reason(error), _access_advice(folder)) from None
     except OSError as error:
-        raise KeyFileError(folder, _reason(error), _access_advice(folder)) from None
+        raise KeyFileError(folder, _reason(error)) from None
 
 
 def _exists(path: str) -> bool:

@@ -391,3 +391,24 @@ def test_a_plain_node_warns_of_variables_that_would_have_made_a_difference(
     assert caplog.messages == []
     covey.Node(**arguments)
     assert [message.split()[2].rstrip(";") for message in caplog.messages] == ignored
+
+
+@pytest.mark.parametrize("name", ['"lab"', "'lab'", "lab\r", "lab ", " lab", "lab # the robots", "\ufefflab"])
+def test_a_garbled_name_gives_no_open_mesh(monkeypatch, name):
+    with pytest.raises(OptionError, match="quotes, blanks"):
+        covey.Node(mesh=name)
+    assert covey.Node(mesh=name, trust="open").mesh == name
+    assert covey.Node(mesh=name.replace("lab", "other")).mesh == name.replace("lab", "other")
+    for value in (name, name.replace("lab", "other")):
+        monkeypatch.setenv("COVEY_MESH", value)
+        for make in (covey.Node, covey.Node.from_environment):
+            with pytest.raises(OptionError, match=r"COVEY_MESH=.*quotes, blanks"):
+                make()
+
+
+@pytest.mark.parametrize("variable", ["XDG_CONFIG_HOME", "COVEY_SYSTEM_DIR", "COVEY_SECRET_FILE"])
+@pytest.mark.parametrize("garbled", ['"{}"', "{}\r"])
+def test_a_garbled_path_is_named(monkeypatch, tmp_path, variable, garbled):
+    monkeypatch.setenv(variable, garbled.format(tmp_path))
+    with pytest.raises(OptionError, match=f"{variable}.*quotes, blanks"):
+        covey.Node(mesh="other")

@@ -20,6 +20,7 @@ from covey.security.member_files import (
     system_store,
 )
 from covey.security.secret import Secret
+from covey.system import accounts
 from tests.accounts import ADA, BOB, GROUP, SERVICE, access, machine, root  # noqa: F401
 
 # ruff: noqa: F811
@@ -133,3 +134,36 @@ def test_a_users_link_does_not_make_root_read_its_private_files(machine):
         os.symlink(private, f"{member_folder('lab')}/seeds")
     with machine.sudo(), pytest.raises(KeyFileError, match="a link of user ada"):
         seeds_of("lab")
+
+
+@pytest.mark.parametrize("home_mode", [0o700, 0o755])
+def test_sudo_to_a_service_uses_the_machines_membership_beside_the_administrators(machine, home_mode):
+    join(machine, "ada")
+    join(machine, "machine")
+    (machine.folder / "ada").chmod(home_mode)
+    with machine.sudo(SERVICE):
+        assert used() == SECRETS["machine"]
+
+
+@pytest.mark.parametrize(
+    "variables", [{"SUDO_UID": "0", "SUDO_USER": "root"}, {}], ids=["sudo sudo", "sudo su -"]
+)
+@pytest.mark.parametrize("source", ["ancestor", "login"])
+def test_a_user_further_behind_root_prevents_an_open_mesh(machine, monkeypatch, variables, source):
+    files = {
+        (os.getppid(), "environ"): b"SUDO_UID=0\0",
+        (os.getppid(), "stat"): b"7 (a) b) S 2 0",
+        (2, "environ"): b"SUDO_UID=%d\0" % ADA if source == "ancestor" else b"",
+        (2, "stat"): b"2 (sh) S 1 0",
+        ("self", "loginuid"): b"%d" % (ADA if source == "login" else 2**32 - 1),
+    }
+    monkeypatch.setattr(accounts, "_read_proc", lambda *key: files[key])
+    monkeypatch.setattr(accounts, "_original_uid", accounts._original_uid.__wrapped__)
+    join(machine, "ada")
+    with machine.user(0, **variables):
+        assert used() == SECRETS["ada"]
+    with machine.user(0, XDG_CONFIG_HOME=str(machine.folder / "chosen"), **variables):
+        assert used() is None
+    join(machine, "machine")
+    with machine.user(0, **variables):
+        assert used() == SECRETS["machine"]

@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Mapping
 from contextlib import suppress
+from functools import cache
+from typing import Final
 
 from covey.values import Value
+
+_NO_LOGIN: Final = 2**32 - 1
 
 
 class Account(Value):
@@ -63,12 +68,53 @@ def is_foreign(path: str) -> bool:
 
 
 def invoking_uid() -> int | None:
-    """Return the id of the user who started this process as another user, with sudo, run0, pkexec or doas."""
-    numbers = (os.environ.get(name, "") for name in ("SUDO_UID", "PKEXEC_UID"))
-    uid = next((int(text) for text in numbers if text.isdecimal()), None)
-    if uid is None and (name := os.environ.get("DOAS_USER") or os.environ.get("SUDO_USER")):
-        uid = None if (user := account(name)) is None else user.uid
+    """Return the id of the user who started this process as another user, with sudo, run0, pkexec or doas.
+
+    For root, that includes a user who is further away, as with sudo inside sudo or after `sudo su -`.
+    """
+    if (uid := direct_invoking_uid()) is not None:
+        return uid
+    return _original_uid() if own_uid() == 0 else None
+
+
+def direct_invoking_uid() -> int | None:
+    """Like `invoking_uid`, but only a user whom the environment of this process names."""
+    uid = _named_uid(os.environ)
     return None if sys.platform == "win32" or uid == own_uid() else uid
+
+
+def _named_uid(variables: Mapping[str, str]) -> int | None:
+    for name in ("SUDO_UID", "PKEXEC_UID"):
+        if variables.get(name, "").isdecimal():
+            return int(variables[name])
+    invoker = variables.get("DOAS_USER") or variables.get("SUDO_USER")
+    user = account(invoker) if invoker else None
+    return None if user is None else user.uid
+
+
+@cache
+def _original_uid() -> int | None:
+    """Return the user who became root, according to Linux; None if there is no such user.
+
+    Neither source suffices alone: a daemon has lost its ancestors, and WSL and containers have no login uid.
+    """
+    with suppress(OSError, ValueError):
+        pid = os.getppid()
+        while pid > 1:
+            entries = os.fsdecode(_read_proc(pid, "environ")).split("\0")
+            if uid := _named_uid(dict(entry.split("=", 1) for entry in entries if "=" in entry)):
+                return uid
+            _state, parent, *_ = _read_proc(pid, "stat").rpartition(b")")[2].split()
+            pid = int(parent)
+    with suppress(OSError, ValueError):
+        if (uid := int(_read_proc("self", "loginuid"))) not in (0, _NO_LOGIN):
+            return uid
+    return None
+
+
+def _read_proc(process: int | str, name: str) -> bytes:
+    with open(f"/proc/{process}/{name}", "rb") as file:
+        return file.read()
 
 
 def invoking_account() -> Account | None:
