@@ -85,6 +85,11 @@ class Configured:
         if self._task is not None:
             await stop_task(self._task)
 
+    async def drain(self) -> None:
+        """Withdraw the services ahead of the node, and let their running calls finish."""
+        await self.__aexit__()  # A reload would offer them again.
+        await asyncio.gather(*(serving.__aexit__() for serving in self._servings.values()))
+
     def request_reload(self) -> None:
         """Apply the file again at its next read, even if it has not changed."""
         self._is_reload_requested = True

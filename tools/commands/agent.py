@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import logging
 import os
 import re
 import shlex
@@ -42,9 +44,12 @@ from covey.values import Value
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
+    from covey.mqtt.server import MqttServer
     from covey.tools.catalog.dns_server import DnsServer
     from covey.tools.mqtt_serving import Tls
     from covey.tools.web.server import StatusPage
+
+_log = logging.getLogger(__name__)
 
 
 @click.command(cls=MeshCommand, short_help="Run a node and report what happens in its mesh.")
@@ -138,7 +143,7 @@ def command(
 ) -> int:
     """Run a node until Ctrl-C or SIGTERM, and report which nodes join, leave and send messages.
 
-    The report begins with this node's name and endpoint, the network interfaces it uses, and the state of TIPC.
+    The report begins with this node's name and endpoint, and the network interfaces that it uses.
 
     On a terminal it is a live table: type to filter it, and scroll with the arrow keys. Elsewhere each event is one
     line, or with --json one object.
@@ -155,6 +160,9 @@ def command(
     dns = None if servers.dns is None else _dns_server(node.mesh, servers)
     report = choose_report(as_json=as_json)
     tipc = tipc_status()
+    service_manager = os.environ.pop(
+        "NOTIFY_SOCKET", ""
+    )  # Programs that the agent starts must not report to it.
     tls = servers.load_tls(options)
     page = None if servers.http is None else _status_page(node, options, servers, tls, dns)
 
@@ -171,14 +179,18 @@ def command(
                 place = await stack.enter_async_context(dns.serving(catalog_of(node), options.interfaces))
                 doctor = f"covey doctor --dns {shlex.quote(str(place))} --dns-domain {dns.domain}"
                 write_notice(f"answering DNS for {dns.domain} at {place}; `{doctor}` checks the resolver")
+            broker = None
             if servers.mqtt or servers.api:
-                await _start_broker(stack, node, options, servers, tls, page)
+                broker = await _start_broker(stack, node, options, servers, tls, page, drain=drain)
             if page is not None:
                 url = await stack.enter_async_context(page)
                 if tls is not None:
                     write_notice(f"the page's port also accepts HTTPS; {tls.description}")
                 write_notice(f"this node is shown at {url}")
-            notify_systemd("READY=1")
+            if broker is not None:
+                # This runs while the HTTP port is still open, and gives all calls the same deadline.
+                stack.push_async_callback(lambda: asyncio.gather(broker.drain(), configured.drain()))
+            notify_systemd(service_manager, "READY=1")
             await report(node, Machine(*tipc, classified_interfaces(options.interfaces)))
         return 0
 
@@ -265,7 +277,9 @@ async def _start_broker(
     servers: _ServerOptions,
     tls: Tls | None,
     page: StatusPage | None,
-) -> None:
+    *,
+    drain: float,
+) -> MqttServer:
     from covey.mqtt.broker import ClientLimits
     from covey.mqtt.server import MqttServer
     from covey.tools.mqtt_serving import PLAIN_HAS_NO_EFFECT, access_of, is_protected, mqtt_ports
@@ -273,7 +287,7 @@ async def _start_broker(
     if servers.plain and not is_protected(options):
         write_notice(PLAIN_HAS_NO_EFFECT)
     access = access_of(node, options, servers.former_passwords)
-    server = await stack.enter_async_context(MqttServer(node, access, ClientLimits()))
+    server = await stack.enter_async_context(MqttServer(node, access, ClientLimits(drain=drain)))
     if servers.mqtt:
         ports = mqtt_ports(server, options, port=PORT, tls_port=TLS_PORT, tls=tls, plain=servers.plain)
         write_notice(await stack.enter_async_context(ports))
@@ -287,14 +301,20 @@ async def _start_broker(
             write_notice(
                 "other machines must use https:// for the API, since they send passwords; see --plain"
             )
+    return server
 
 
-def notify_systemd(state: str) -> None:
+def notify_systemd(address: str, state: str) -> None:
     """Report a state to the service manager, if there is one (sd_notify(3))."""
-    address = os.environ.get("NOTIFY_SOCKET", "")
-    if address and sys.platform == "linux":
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+    if not address or sys.platform != "linux":
+        return
+    try:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as manager:
             manager.sendto(state.encode(), address.replace("@", "\0", 1) if address[0] == "@" else address)
+    except OSError as error:  # A container may have inherited the variable without the socket.
+        _log.warning(
+            "cannot notify the service manager at NOTIFY_SOCKET=%r: %s", address, error.strerror or error
+        )
 
 
 Report = Callable[["Node", Machine], Awaitable[None]]
@@ -335,14 +355,19 @@ async def report_lines(node: Node, machine: Machine) -> None:
 def tipc_status() -> tuple[dict[str, object], str]:
     """Return the state of TIPC on this machine, for JSON and as text, without loading the kernel's module.
 
+    The text is empty unless TIPC has a bearer, because few users need TIPC, and `covey doctor` tells how to set it up.
     This blocks briefly: call it before the event loop runs.
     """
     from covey.system.sockets import knows_tipc
-    from covey.transports.tipc.sockets import ABSENT_MESSAGE, module_installed
+    from covey.transports.tipc.sockets import module_installed
 
     if not knows_tipc():
-        absent = {"available": False, "module_installed": module_installed(), "reason": ABSENT_MESSAGE}
-        return absent, ABSENT_MESSAGE
+        absent = {
+            "available": False,
+            "module_installed": module_installed(),
+            "reason": "this system has no TIPC",
+        }
+        return absent, ""
     from covey.transports.tipc.address import format_node
     from covey.transports.tipc.availability import probe
 
@@ -355,7 +380,7 @@ def tipc_status() -> tuple[dict[str, object], str]:
         "node": format_node(found.node),
         "bearers": list(found.bearers),
         "links": links,
-    }, found.describe()
+    }, found.describe() if found.bearers else ""
 
 
 def _dns_server(mesh: str, servers: _ServerOptions) -> DnsServer:

@@ -13,6 +13,7 @@ from click.core import ParameterSource
 
 from covey.errors import OptionError
 from covey.mesh.headers import HEADER_MQTT
+from covey.tools.calls import drain_option
 from covey.tools.durations import Duration
 from covey.tools.nodes import open_node
 from covey.tools.options import Command, MeshCommand, MeshOptions, mesh_options
@@ -111,6 +112,7 @@ class _MqttCommand(click.Group, MeshCommand):
     default=16 << 20,
     help="Maximum packet size. Default: 16 MiB.",
 )
+@drain_option
 @click.option(
     "--broker",
     metavar="URL",
@@ -194,6 +196,7 @@ def _run_broker(options: MeshOptions, given: dict[str, Any]) -> None:
         keep_alive=given["keep_alive"],
         expiry=float(given["session_expiry"]),
         retain_for=float(given["retain_for"] or math.inf),
+        drain=given["drain"],
     )
     ports = {name: given[name] for name in ("port", "tls_port", "plain", "announce")}
 

@@ -7,14 +7,15 @@ import os
 import shutil
 import sys
 from asyncio.subprocess import PIPE, Process
-from contextlib import suppress
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
 
 import click
 
 from covey.errors import ServiceError
 from covey.mesh.services.server import Call, Handler
 from covey.mesh.topics.json_values import to_payload
-from covey.system.processes import kill_group, start_detached
+from covey.system.processes import kill_group, read_output, release_pipes, start_detached
 from covey.system.terminal import unbuffered
 from covey.system.threads import run_in_thread
 from covey.tools import nodes
@@ -28,6 +29,8 @@ _STDERR_TAIL = 4096
 """Number of trailing bytes of a failed program's standard error that are returned to the caller."""
 _STDERR_TIMEOUT = 1.0
 """Seconds to wait for the rest of it: processes that the program left running may keep it open."""
+_MAX_SHOWN = 1000
+"""Number of bytes of a request or an answer that a line of the log shows. Escaping megabytes would stall the node."""
 
 
 @click.command(cls=MeshCommand, short_help="Offer a service that is backed by a program.")
@@ -64,6 +67,7 @@ def command(
     output is the answer, without the final newline. An exit status other than 0 fails the call, and the caller gets
     the last 4 KiB of standard error. The variables COVEY_CALLER and COVEY_CALLER_UUID identify the caller; a node can
     choose its name freely. If the caller stops waiting, COMMAND is killed along with the processes that it started.
+    Once it has exited, they keep running.
 
     When this command is stopped, waiting calls go to other providers, and running ones get --drain seconds to finish.
 
@@ -110,7 +114,7 @@ def program_handler(program: tuple[str, ...], *, as_json: bool, newline: bool = 
             summary = error.reason.partition("\n")[0]  # Its standard error has already been shown.
             _print_call(call, {"error": summary}, f"failed: {summary}", as_json=as_json)
             raise
-        _print_call(call, data_fields(answer, "answer"), data_text(answer), as_json=as_json)
+        _print_call(call, data_fields(answer, "answer"), _shown(answer), as_json=as_json)
         return answer
 
     return handle
@@ -124,6 +128,17 @@ async def run(program: tuple[str, ...], call: Call, *, newline: bool = False) ->
     Raises:
         ServiceError: the program failed, or could not be started.
     """
+    async with aclosing(_output_of(program, call, newline=newline)) as chunks:
+        return _without_line_end(b"".join([chunk async for chunk in chunks]))
+
+
+def _without_line_end(output: bytes) -> bytes:
+    line_end = os.linesep.encode()
+    return output.removesuffix(line_end if output.endswith(line_end) else b"\n")
+
+
+async def _output_of(program: tuple[str, ...], call: Call, *, newline: bool) -> AsyncGenerator[bytes]:
+    """Run a program, and yield its output as it arrives. Closing the generator early kills the process group."""
     data = to_payload(call.encoding, call.data)
     if newline and not data.endswith(b"\n"):
         data += b"\n"
@@ -138,16 +153,20 @@ async def run(program: tuple[str, ...], call: Call, *, newline: bool = False) ->
     except OSError as error:
         raise ServiceError(f"cannot start its program: {error.strerror}") from error
     try:
-        output, _ = await process.communicate(data)
+        assert process.stdin is not None
+        process.stdin.write(data)
+        process.stdin.close()
+        async with aclosing(read_output(process)) as chunks:
+            async for chunk in chunks:
+                yield chunk
     except BaseException:
         await kill_group(process)
         raise
+    await release_pipes(process)
     if process.returncode:
         await asyncio.wait([copying], timeout=_STDERR_TIMEOUT)
         details = bytes(errors).decode(errors="replace").rstrip()
         raise ServiceError(f"its program ended with status {process.returncode}\n{details}".rstrip())
-    line_end = os.linesep.encode()
-    return output.removesuffix(line_end if output.endswith(line_end) else b"\n")
 
 
 async def _start(program: tuple[str, ...], call: Call, stderr: int) -> Process:
@@ -171,4 +190,8 @@ def _print_call(call: Call, fields: dict[str, str], text: str, *, as_json: bool)
         who = {"caller": call.peer.name, "uuid": str(call.peer.uuid)}
         write_json({"event": "call", "service": call.service, **who, **data_fields(request), **fields})
     else:
-        write_line(f"{printable(call.peer.name)} {data_text(request)} -> {text}")
+        write_line(f"{printable(call.peer.name)} {_shown(request)} -> {text}")
+
+
+def _shown(data: bytes) -> str:
+    return data_text(data[:_MAX_SHOWN]) + (f"... ({len(data)} bytes)" if len(data) > _MAX_SHOWN else "")

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Protocol
 
+from covey.draining import DEFAULT_DRAIN
 from covey.mesh.topics.values import EncodingName
 from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import Permissions
@@ -55,6 +56,8 @@ class ClientLimits(Value):
     """Seconds for which persistent sessions of MQTT 3.1.1 outlive their connection."""
     retain_for: float = math.inf
     """Seconds after which retained messages are deleted."""
+    drain: float = DEFAULT_DRAIN
+    """Seconds for which running calls may finish when the broker stops."""
 
 
 class Connection(Buffered, Protocol):
@@ -100,7 +103,7 @@ class Broker:
         self.accounts = Accounts()
         self.admission = ClientAdmission(access, report)
         self.gate = Gate(limits.largest, self.admission.denied)
-        self.exchange = Exchange(node, self.gate, self.accounts, limits.retain_for, self.write)
+        self.exchange = Exchange(node, self.gate, self.accounts, limits.retain_for, limits.drain, self.write)
         self.sessions = Sessions(self.exchange, access, self.gate, self.admission)
         self.cluster = Cluster(node, self.exchange, self.sessions)
         self.handover = Handover(node, self.cluster, self.exchange, self.sessions)

@@ -29,7 +29,12 @@ def decode_content(content_type: str, body: bytes) -> tuple[EncodingName, bytes]
             return "text", body.decode(_charset_in(parameters)).encode()
         except (ValueError, LookupError):
             raise InvalidValue("The body is not text in its charset, by default UTF-8.") from None
-    return detect_encoding(body) if media_type == _FORM or "json" in media_type else "bytes", body
+    if media_type == _FORM or "json" in media_type:
+        return (
+            "any",
+            body,
+        )  # The reader decides, as for `covey pub` and for MQTT messages without a content type.
+    return "bytes", body
 
 
 def detect_encoding(data: bytes) -> EncodingName:

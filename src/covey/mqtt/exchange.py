@@ -38,6 +38,7 @@ class Exchange:
         gate: checks subscriptions.
         accounts: the broker's counters.
         retain_for: seconds after which retained messages are deleted.
+        drain: seconds for which running calls may finish when the broker stops.
         write: flushes the pending packets.
 
     Attributes:
@@ -47,7 +48,13 @@ class Exchange:
     """
 
     def __init__(
-        self, node: Node, gate: Gate, accounts: Accounts, retain_for: float, write: Callable[[], None]
+        self,
+        node: Node,
+        gate: Gate,
+        accounts: Accounts,
+        retain_for: float,
+        drain: float,
+        write: Callable[[], None],
     ) -> None:
         self.accounts = accounts
         self.write = write
@@ -55,7 +62,7 @@ class Exchange:
         self.retained = RetainedMessages(retain_for)
         self.mesh = MeshLink(node, accounts)
         self.feed = BrokerFeed(node, self.router, self.retained, accounts, write)
-        self.services = Services(node, self.router, write)
+        self.services = Services(node, self.router, drain, write)
         self.on_retained: Callable[[Retained], None] = lambda _change: None
         self.on_will: Callable[[str, Batch | None], None] = lambda _topic, _will: None
         self.on_groups_changed: Callable[[], None] = lambda: None
@@ -115,13 +122,14 @@ class Exchange:
 
     def presence_changed(self, session: ClientSession) -> None:
         """Handle the start or end of a connection: only connected clients get calls, and groups prefer them."""
-        if session.outlet is None:
-            self.services.client_left(session)
         for subscription in session.subscriptions.values():
             if subscription.filter.startswith(RESERVED):
                 self.services.subscribers_changed(subscription.filter)
             if subscription.options.group:
                 self.on_groups_changed()
+        # This comes second, so that a service is withdrawn before failed calls make room for its queued ones.
+        if session.outlet is None:
+            self.services.client_left(session)
 
     # -- messages that have passed the gate
 

@@ -85,14 +85,19 @@ class MqttServer:
                     "all topics and the services $covey/mqtt/*"
                 )
             stack.push_async_callback(self._disconnect_all)
+            stack.push_async_callback(self.drain)
             self._stack = stack.pop_all()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """End all connections."""
+        """Drain the calls of clients, and end all connections."""
         await self._stack.aclose()
+
+    async def drain(self) -> None:
+        """Take no more calls from clients or for them, and let the running ones finish. Cancel: they are cancelled."""
+        await self.broker.exchange.services.drain()
 
     async def _disconnect_all(self) -> None:
         broker = self.broker

@@ -14,7 +14,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from covey.errors import CoveyError, InvalidValue, ServiceError
+from covey.draining import drain
+from covey.errors import CoveyError, InvalidValue, ProviderGone, ServiceError
 from covey.mesh.services.messages import MAX_SERVICES
 from covey.mesh.topics.json_values import to_payload, value_payload
 from covey.mesh.topics.values import EncodingName, decode_value, encode_value
@@ -30,6 +31,7 @@ from .packets import (
     NOT_AUTHORIZED,
     QUOTA,
     RESPONSE_TOPIC,
+    SHUTTING_DOWN,
     USER,
     PacketRefused,
     encode_property,
@@ -48,6 +50,8 @@ MAX_CALL_BYTES = 64 << 20
 """Maximum number of pending calls across all clients, and the memory limit for their requests."""
 _ANSWER_TIMEOUT = 30.0
 """Seconds that a client has to answer a call."""
+_SENT_POLL_INTERVAL = 0.02
+_STOPPING = "the broker is stopping, and has not started the call"
 _ERROR_MARK = encode_property(USER, ("error", "true"))
 
 
@@ -57,16 +61,22 @@ class Services:
     Args:
         node: a running member of the mesh.
         router: holds the subscriptions of callers and providers.
+        drain_time: seconds for which running calls may finish when the broker stops.
         write: flushes the pending packets.
     """
 
-    def __init__(self, node: Node, router: Router, write: Callable[[], None]) -> None:
+    def __init__(self, node: Node, router: Router, drain_time: float, write: Callable[[], None]) -> None:
         self._node = node
         self._router = router
+        self._drain_time = drain_time
         self._write = write
+        self._is_draining = False
         self._calls: dict[asyncio.Task[None], tuple[ClientSession, int]] = {}
         """Pending calls, with the caller and the size of the request."""
         self._call_bytes = 0
+        self._http_calls: set[asyncio.Task[Any]] = set()
+        self._answered: set[ClientSession] = set()
+        """Connected clients that have got answers, which may still be on their way."""
         self._offers: dict[str, tuple[asyncio.Task[None], asyncio.Event]] = {}
         """For each offered service, its task and an event that is set when its providers change."""
         self._asked: dict[ClientSession, dict[str, asyncio.Future[Batch]]] = {}
@@ -86,8 +96,12 @@ class Services:
             is_full = self._calls and self._call_bytes + memory > MAX_CALL_BYTES
             if is_full or len(self._calls) + len(requests) > MAX_CALLS:
                 raise PacketRefused(QUOTA, "too many calls are pending")
-            self._call_bytes += memory
             for request in requests:
+                # A provider may need other services to finish a call that is being drained.
+                if self._is_draining and not self._asked.get(session):
+                    self._reply(session, request, _STOPPING, is_error=True)
+                    continue
+                self._call_bytes += request.memory
                 task = asyncio.create_task(
                     self._call_and_answer(session, request), name="call of an MQTT client"
                 )
@@ -105,27 +119,55 @@ class Services:
     def _call_ended(self, task: asyncio.Task[None]) -> None:
         self._call_bytes -= self._calls.pop(task)[1]
 
+    def admit_http_call(self) -> None:
+        """Count the current task as a call that must be drained. Raises PacketRefused if it is too late for that."""
+        if self._is_draining:
+            raise PacketRefused(SHUTTING_DOWN, _STOPPING)
+        task = asyncio.current_task()
+        assert task is not None
+        self._http_calls.add(task)
+        task.add_done_callback(self._http_calls.discard)
+
     async def call(self, service: str, data: bytes, encoding: EncodingName) -> Any:
         """Call a client of this broker if one offers the service, or else a member of the mesh."""
-        if self._providers(service):
-            return await self._ask(service, data)
-        return await self._node.call(service, data, encoding=encoding)
+        try:
+            if self._providers(service):
+                return await self._ask(service, data)
+            return await self._node.call(service, data, encoding=encoding)
+        except asyncio.CancelledError:
+            if not self._is_draining:
+                raise
+            raise ProviderGone("the broker stopped before the answer arrived", service) from None
 
     async def _call_and_answer(self, session: ClientSession, request: Batch) -> None:
         with contained("a call from an MQTT client"):
-            label, asked = request.topic.rpartition("/")[2], decode_properties(request.properties)
-            properties = encode_property(CORRELATION, asked[CORRELATION]) if CORRELATION in asked else b""
             try:
                 encoding, data = _content_of(request, "any")
-                answer = value_payload(await self.call(called_service(request.topic), data, encoding))
-                topics = [asked.get(RESPONSE_TOPIC) or ANSWER + label]
+                answer = await self.call(called_service(request.topic), data, encoding)
             except CoveyError as error:
-                answer, properties = value_payload(str(error)), properties + _ERROR_MARK
-                topics = [ERROR + label, *([asked[RESPONSE_TOPIC]] if RESPONSE_TOPIC in asked else [])]
-            for topic in topics:
-                batch = Batch(topic, [answer], request.qos, properties=properties, sender=SERVICE)
-                self._router.route_to(session, batch)
-            self._write()
+                self._reply(session, request, str(error), is_error=True)
+                return
+            self._reply(session, request, answer)
+            if self._is_draining:
+                await _wait_received(session)
+
+    def _reply(
+        self, session: ClientSession, request: Batch, answer: object, *, is_error: bool = False
+    ) -> None:
+        label = request.topic.rpartition("/")[2]
+        asked = decode_properties(request.properties)
+        properties = encode_property(CORRELATION, asked[CORRELATION]) if CORRELATION in asked else b""
+        topics = [asked[RESPONSE_TOPIC]] if RESPONSE_TOPIC in asked else []
+        if is_error:
+            properties += _ERROR_MARK
+            topics.insert(0, ERROR + label)
+        payload = value_payload(answer)
+        for topic in topics or [ANSWER + label]:
+            batch = Batch(topic, [payload], request.qos, properties=properties, sender=SERVICE)
+            self._router.route_to(session, batch)
+        if session.outlet is not None:
+            self._answered.add(session)
+        self._write()
 
     def cancel_calls(self, session: ClientSession) -> None:
         """Cancel a client's pending calls."""
@@ -163,12 +205,14 @@ class Services:
 
         try:
             # An offline provider keeps its place among the node's services, so that it can return.
-            while self._router.subscribers(f"{SERVE}{service}/+"):
+            while self._router.subscribers(f"{SERVE}{service}/+") and not self._is_draining:
                 if not self._providers(service):
                     await next_change()
                     continue
-                async with self._node.serve(service, partial(self._handle_call, service)):
-                    while self._providers(service):
+                async with self._node.serve(
+                    service, partial(self._handle_call, service), drain=self._drain_time
+                ):
+                    while self._providers(service) and not self._is_draining:
                         await next_change()
         except CoveyError as error:
             _log.warning("the service %r of an MQTT client cannot be offered: %s", service[:80], error)
@@ -212,16 +256,37 @@ class Services:
 
     def client_left(self, session: ClientSession) -> None:
         """Fail the calls that a client had not answered when its connection ended."""
+        self._answered.discard(session)
         for answer in self._asked.pop(session, {}).values():
             if not answer.done():
                 answer.set_exception(ServiceError("the MQTT client that offers this service was lost"))
 
+    # -- stopping
+
+    async def drain(self) -> None:
+        """Withdraw the services of clients, refuse new calls, and let the running ones finish in both directions.
+
+        Cancel: they are cancelled at once.
+        """
+        if self._is_draining:
+            return
+        self._is_draining = True
+        for _, changed in self._offers.values():
+            changed.set()
+        offers = [task for task, _ in self._offers.values()]
+        answers = [asyncio.create_task(_wait_received(session)) for session in self._answered]
+        calls = [*self._calls, *self._http_calls, *answers]
+        await asyncio.gather(drain("the broker", calls, self._drain_time), *offers)
+
     async def close(self) -> None:
         """Withdraw all services, and cancel all calls."""
-        tasks = [*self._calls, *(task for task, _ in self._offers.values())]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await drain("the broker", [*self._calls, *(task for task, _ in self._offers.values())], 0)
+
+
+async def _wait_received(session: ClientSession) -> None:
+    """Wait until the answers to a client have left this process. Transports have no event for an empty buffer."""
+    while session.is_sending:  # noqa: ASYNC110
+        await asyncio.sleep(_SENT_POLL_INTERVAL)
 
 
 def _content_of(message: Batch, default: EncodingName) -> tuple[EncodingName, bytes]:

@@ -56,6 +56,9 @@ class Outlet(Protocol):
     def send(self, data: bytes) -> None:
         """Send packets."""
 
+    def unwritten(self) -> int:
+        """Return the number of bytes that are waiting for the client to read them."""
+
     def close(self, reason: int = 0) -> None:
         """End the connection."""
 
@@ -216,6 +219,11 @@ class ClientSession:
     def waiting(self) -> int:
         """Number of messages that the client has not received or not acknowledged yet."""
         return self._replay.count + self._live.count + len(self._sent)
+
+    @property
+    def is_sending(self) -> bool:
+        """Whether messages are on their way to a connected client."""
+        return self.outlet is not None and bool(self.waiting or self.outlet.unwritten())
 
     @property
     def waiting_memory(self) -> int:

@@ -29,7 +29,7 @@ from .content_types import decode_content, detect_encoding
 from .feed import NO_TOPIC
 from .filters import explicit_prefix
 from .http_listener import admit
-from .packets import BAD_PASSWORD, NOT_AUTHORIZED, QUOTA, TOO_LARGE, PacketRefused
+from .packets import BAD_PASSWORD, NOT_AUTHORIZED, QUOTA, SHUTTING_DOWN, TOO_LARGE, PacketRefused
 from .websocket import serve_websocket
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ _CONTENT_TYPES = {
     "text": "text/plain; charset=utf-8",
     "bytes": "application/octet-stream",
 }
-_STATUS_BY_REASON = {NOT_AUTHORIZED: 403, TOO_LARGE: 413, QUOTA: 507}
+_STATUS_BY_REASON = {NOT_AUTHORIZED: 403, TOO_LARGE: 413, QUOTA: 507, SHUTTING_DOWN: 503}
 _STATUS_BY_ERROR = ((NoService, 404), (PermissionDenied, 403), (CallFailed, 502), (MessageTooLarge, 413))
 
 
@@ -211,6 +211,7 @@ class WebApi:
         return web.Response(status=204)
 
     async def _call(self, request: web.Request, guest: Guest) -> web.StreamResponse:
+        self._broker.exchange.services.admit_http_call()
         async with self._body(request) as body:
             encoding, data = _decode_body(request, body)
             answer = await self._broker.call(guest, request.match_info["name"], data, encoding)
@@ -374,6 +375,9 @@ class _Output:
         self._buffer = bytearray()
 
     async def __aenter__(self) -> _Output:
+        if self._request.transport is not None:
+            # `flush` then lasts until the data has left this process, so that a drain does not end too early.
+            self._request.transport.set_write_buffer_limits(high=0)
         await self.response.prepare(self._request)
         return self
 
@@ -398,6 +402,7 @@ class _Output:
         try:
             async with asyncio.timeout(_IO_TIMEOUT):
                 await self.response.write(data)
+                await self._request.writer.drain()
         except TimeoutError:
             if self._request.transport is not None:
                 self._request.transport.abort()

@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 from asyncio.subprocess import DEVNULL, Process
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
@@ -18,6 +18,12 @@ DETACHED: dict[str, Any] = {"creationflags": _NEW_GROUP} if _NEW_GROUP else {"st
 """Starts a child in its own process group, so that Ctrl-C does not reach it."""
 _PIPE_TIMEOUT = 2.0
 """Seconds to wait for the pipes of a killed child: a daemon that left the group may keep them open."""
+_EXIT_POLL_INTERVAL = 0.1
+_POLLS_AFTER_EXIT = 5
+"""How long output is still read after a program has exited, for helpers such as `tee`. It is counted in polls, so that
+a stalled event loop cannot use up the time without reading."""
+_READ_SIZE = 64 << 10
+_discarding: set[asyncio.Task[None]] = set()
 
 
 async def start_detached(program: Sequence[str], **options: Any) -> Process:
@@ -51,6 +57,59 @@ async def running(program: Sequence[str], **options: Any) -> AsyncIterator[Proce
     finally:
         if not has_finished:
             await kill_group(process)
+
+
+async def read_output(process: Process) -> AsyncGenerator[bytes]:
+    """Yield the standard output of a child until it has exited.
+
+    The end of the pipe does not tell when that is, because a background process may keep the pipe open.
+    """
+    assert process.stdout is not None
+    while process.returncode is None:
+        chunk = b""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_EXIT_POLL_INTERVAL):
+                chunk = await process.stdout.read(_READ_SIZE)
+                if not chunk:
+                    await process.wait()
+        if chunk:
+            yield chunk
+    rest = bytearray()
+    for _ in range(_POLLS_AFTER_EXIT):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_EXIT_POLL_INTERVAL):
+                while chunk := await process.stdout.read(_READ_SIZE):
+                    rest += chunk
+                break
+    if rest:
+        yield bytes(rest)
+
+
+async def release_pipes(process: Process) -> None:
+    """Close the pipes of a child that has exited, without harming the background processes that it has left."""
+    assert process.stdout is not None
+    _drop_input(process)
+    if process.stdout.at_eof():
+        return
+    task = asyncio.create_task(_discard_output(process), name="output of a background process")
+    _discarding.add(task)
+    task.add_done_callback(_discarding.discard)
+    await asyncio.sleep(0)  # A task that is cancelled before its first step would not close the pipes.
+
+
+async def _discard_output(process: Process) -> None:
+    """Read a pipe to its end. A full pipe would block its writer, and a closed one would kill it with SIGPIPE."""
+    assert process.stdout is not None
+    try:
+        while await process.stdout.read(_READ_SIZE):
+            pass
+    finally:
+        await _close_pipes(process)
+
+
+def _drop_input(process: Process) -> None:
+    if process.stdin is not None and process.stdin.transport.get_write_buffer_size():
+        process.stdin.transport.abort()  # Closing would wait until the input has been read.
 
 
 def exit_text(status: int) -> str:
@@ -101,8 +160,7 @@ async def kill_group(process: Process) -> None:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, _KILL)
     _signal(process, _KILL)
-    if process.stdin is not None and process.stdin.transport.get_write_buffer_size():
-        process.stdin.transport.abort()  # Closing would wait until the input has been read.
+    _drop_input(process)
     try:
         # For a child that had already exited, this does not wait for the pipes.
         await _wait(process, _PIPE_TIMEOUT)

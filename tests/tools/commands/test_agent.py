@@ -63,9 +63,10 @@ def test_the_report_suits_the_output(
     assert choose_report(as_json=as_json).__name__ == name
 
 
-def test_systemd_is_notified_when_the_agent_is_ready(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_systemd_is_notified_if_it_can_be_reached(tmp_path: Path, caplog) -> None:
+    notify_systemd(str(tmp_path / "notify"), "READY=1")
+    assert "cannot notify the service manager" in caplog.text
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
-        monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
-        notify_systemd("READY=1")
+        notify_systemd(str(tmp_path / "notify"), "READY=1")
         assert manager.recv(100) == b"READY=1"

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
 from pathlib import Path
 
 import pytest
@@ -39,10 +41,23 @@ async def test_the_caller_gets_the_end_of_standard_error(capfd):
     assert capfd.readouterr().err.startswith("1\n2\n")
 
 
-@pytest.mark.parametrize("ending", ["wait", "exit"])
-async def test_cancelling_kills_the_whole_process_group(tmp_path, ending):
+@pytest.mark.parametrize("background", ["exec sleep 300", "while echo; do sleep 0.01; done"])
+async def test_a_program_may_leave_a_process_that_has_its_pipes(tmp_path, background):
     file = tmp_path / "pid"
-    running = asyncio.create_task(run(("sh", "-c", f"sleep 300 & echo $! > {file}; {ending}"), call()))
+    script = f"exec 3<&0; ({background}) <&3 & echo $! > {file}; yes . | head -n 500000"
+    answer = await run(("sh", "-c", script), call(bytes(1 << 20)))
+    pid = int(await asyncio.to_thread(file.read_text))
+    try:
+        assert answer.count(b".") == 500_000
+        await asyncio.sleep(0.1)
+        assert is_running(pid)
+    finally:
+        os.killpg(os.getpgid(pid), signal.SIGKILL)
+
+
+async def test_cancelling_kills_the_whole_process_group(tmp_path):
+    file = tmp_path / "pid"
+    running = asyncio.create_task(run(("sh", "-c", f"sleep 300 & echo $! > {file}; wait"), call()))
     pid = await until(lambda: file.exists() and file.read_text().strip())
     running.cancel()
     with pytest.raises(asyncio.CancelledError):
