@@ -1,36 +1,35 @@
 """Encodes and decodes published values (`docs/wire/topics.md`).
 
-Bytes and text are sent unchanged, other values as MessagePack. An array is a MessagePack extension of type 1 with
-dtype, shape and elements; it is read without a copy. Arrays of structures have the extension type 2.
+Bytes and text are sent unchanged, other values as MessagePack. `arrays.py` and `models.py` convert the values that
+msgspec does not know.
 """
 
 from __future__ import annotations
 
 import enum
-import re
 import struct
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from functools import lru_cache
-from math import prod
-from typing import Any, Final, Literal, TypeAlias, cast, get_args, get_origin
+from functools import lru_cache, partial
+from typing import Any, Final, Literal, NamedTuple, TypeAlias, cast
 
 import msgspec
 
 from covey.errors import InvalidValue, OptionError
 
-EncodingName: TypeAlias = Literal["bytes", "text", "json", "msgpack", "any"]
-_ARRAY, _STRUCTURES = 1, 2
-"""The extension types of arrays."""
-_LARGE = 1 << 16
-"""Arrays larger than this many bytes bypass the encoder, which would copy them."""
-_MAX_EMPTY_ITEMS = 1 << 20
-"""Maximum number of empty rows and fields in an array. They cost the sender nothing, but a reader iterates them."""
-_MAX_DIMENSIONS = 64
-_ELEMENTS = r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,2}\])?"
-"""Accepted array element types: numbers, strings, times and bytes of a fixed size, no Python objects.
+from .arrays import encode_array, encode_ndarray, from_extension, is_instance, is_ndarray, to_extension
+from .models import (
+    dump_protobuf,
+    dump_pydantic,
+    dump_pydantic_field,
+    is_protobuf,
+    is_pydantic,
+    parse_protobuf,
+    validate_dataclasses,
+    validate_pydantic,
+)
 
-A time unit of length zero would crash the process, because numpy divides by it."""
+EncodingName: TypeAlias = Literal["bytes", "text", "json", "msgpack", "any"]
 ENCODING_ERRORS: Final = (ValueError, OverflowError, RecursionError)
 DECODING_ERRORS: Final = (
     msgspec.MsgspecError,
@@ -104,49 +103,20 @@ class _Codecs(dict[type, _Codec]):
         codec: _Codec = MSGPACK, _encoder.encode
         if issubclass(kind, (bytes, bytearray, memoryview)):
             codec = Encoding.BYTES.value, bytes
-        elif kind is str:
+        elif issubclass(kind, str):
             codec = Encoding.TEXT.value, str.encode
         elif hasattr(kind, "__array__"):
-            codec = MSGPACK, _encode_ndarray if _is_ndarray(kind) else _encode_array
+            codec = MSGPACK, encode_ndarray if is_ndarray(kind) else encode_array
+        elif is_pydantic(kind):
+            codec = MSGPACK, _encode_model
+        elif is_protobuf(kind):
+            codec = Encoding.BYTES.value, dump_protobuf
         if len(self) < _CACHE_SIZE:
             self[kind] = codec
         return codec
 
 
 CODECS: Final = _Codecs()
-
-
-def _is_ndarray(kind: type) -> bool:
-    """Whether a type is numpy's plain array, and not a subclass that may have a mask."""
-    return kind.__name__ == "ndarray" and kind.__module__ == "numpy"
-
-
-def _encode_ndarray(value: Any) -> bytes:
-    headers = _cached_headers(value.dtype, value.shape)
-    return _encode_array(value) if headers is None else headers[0] + value.tobytes()
-
-
-@lru_cache(maxsize=_CACHE_SIZE)
-def _cached_headers(dtype: Any, shape: tuple[int, ...]) -> tuple[bytes, bytes] | None:
-    """Return what precedes the elements of a small array without fields, in a message and in its extension."""
-    size = prod(shape) * dtype.itemsize
-    if size > _LARGE or dtype.names or dtype.hasobject:
-        return None
-    header = _plain_header(dtype, shape)
-    message = _encoder.encode(msgspec.msgpack.Ext(_ARRAY, header + bytes(size)))
-    return message[: len(message) - size], header
-
-
-def _plain_header(dtype: Any, shape: tuple[int, ...]) -> bytes:
-    name = dtype.str.encode()
-    return struct.pack(f"!B{len(name)}sB{len(shape)}Q", len(name), name, len(shape), *shape)
-
-
-def _encode_array(value: Any) -> bytes:
-    if getattr(value, "nbytes", 0) > _LARGE:
-        code, header, elements = _array_content(value)
-        return b"".join((struct.pack("!BIb", 0xC9, len(header) + len(elements), code), header, elements))
-    return _encoder.encode(value)
 
 
 def text_encoding(text: bytes) -> EncodingName:
@@ -166,7 +136,7 @@ def decode_value(encoding: int, data: bytes, kind: Any = Any) -> Any:
     Args:
         encoding: an `Encoding`.
         data: the encoded value.
-        kind: the expected type: a dataclass, `msgspec.Struct`, `dict[str, float]`, `numpy.ndarray` ...
+        kind: the expected type: a dataclass, a pydantic model, `dict[str, float]`, `numpy.ndarray` ...
 
     Raises:
         InvalidValue: the data is invalid, or the value has another type.
@@ -175,11 +145,11 @@ def decode_value(encoding: int, data: bytes, kind: Any = Any) -> Any:
         if encoding == MSGPACK:
             return unpack(data) if kind is Any else decoder(kind).decode(data)
         if encoding == Encoding.JSON:
-            return msgspec.json.decode(data, type=kind)
+            return msgspec.json.decode(data) if kind is Any else decoder(kind).decode_json(data)
         if encoding == Encoding.ANY:
             return _decode_any(data, kind)
         value: Any = data.decode() if encoding == Encoding.TEXT else data
-        return value if kind is Any else msgspec.convert(value, kind, builtin_types=(bytes,))
+        return value if kind is Any else decoder(kind).convert(value)
     except DECODING_ERRORS as error:
         raise InvalidValue(str(error)) from error
 
@@ -200,16 +170,11 @@ def _decode_any(data: bytes, kind: Any) -> Any:
 def _encode_other(value: Any) -> object:
     """Convert a value that msgspec does not support to one that it does."""
     if hasattr(value, "__array__"):
-        if _is_ndarray(type(value)) and (headers := _cached_headers(value.dtype, value.shape)):
-            return msgspec.msgpack.Ext(_ARRAY, headers[1] + value.tobytes())
-        import numpy
-
-        if isinstance(value, numpy.generic) and value.dtype.kind not in "mM":
-            plain = value.item()
-            if isinstance(plain, _PLAIN):
-                return plain
-        code, header, elements = _array_content(value)
-        return msgspec.msgpack.Ext(code, b"".join((header, elements)))
+        return to_extension(value)
+    if is_pydantic(type(value)):
+        return msgspec.Raw(_encode_model(value))
+    if is_protobuf(type(value)):
+        return dump_protobuf(value)
     for kind, convert in _CONVERSIONS:
         if isinstance(value, kind):
             return convert(value)
@@ -218,100 +183,90 @@ def _encode_other(value: Any) -> object:
     )
 
 
-def _array_content(value: Any) -> tuple[int, bytes, memoryview]:
-    """Return the type and content of the extension for an array; the elements are not copied."""
-    import numpy
-
-    array = numpy.asarray(value)
-    dtype, shape = array.dtype, array.shape
-    if dtype.hasobject:
-        raise TypeError("arrays of Python objects cannot be published; convert them to lists")
-    if numpy.ma.is_masked(value):
-        raise TypeError("arrays with masked elements cannot be published; fill them, or send the mask, too")
-    elements = numpy.ascontiguousarray(array).reshape(-1).view("u1").data
-    if dtype.names:
-        header = msgspec.msgpack.encode((numpy.lib.format.dtype_to_descr(dtype), shape))
-        return _STRUCTURES, struct.pack("!I", len(header)) + header, elements
-    return _ARRAY, _plain_header(dtype, shape), elements
+def _encode_model(model: Any) -> bytes:
+    return msgspec.msgpack.encode(dump_pydantic(model), enc_hook=_encode_field)
 
 
-def _decode_extension(code: int, data: memoryview) -> Any:
-    if code == _ARRAY:
-        end = 2 + data[0] + 8 * data[1 + data[0]]
-        make, shape, dtype = _plain_layout(data[:end].tobytes(), len(data) - end)
-    elif code == _STRUCTURES:
-        end = 4 + int.from_bytes(data[:4])
-        descr, shape = msgspec.msgpack.decode(data[4:end], type=tuple[Any, tuple[int, ...]])
-        make, shape, dtype = _checked_layout(descr, shape, max(0, len(data) - end))
-    else:
-        raise ValueError(f"a MessagePack extension of unknown type {code}")
-    array = make(data, dtype, -1, end)
-    return array if len(shape) == 1 else array.reshape(shape)
-
-
-@lru_cache(maxsize=_CACHE_SIZE)
-def _plain_layout(header: bytes, size: int) -> tuple[Any, tuple[int, ...], Any]:
-    """Read the header of an array without fields. A topic usually repeats it in every message."""
-    length = header[0]
-    shape = struct.unpack_from(f"!{header[1 + length]}Q", header, 2 + length)
-    return _checked_layout(header[1 : 1 + length].decode("ascii"), shape, size)
-
-
-def _checked_layout(descr: Any, shape: tuple[int, ...], size: int) -> tuple[Any, tuple[int, ...], Any]:
-    """Return `numpy.frombuffer`, the shape and the dtype of an array whose elements have `size` bytes."""
-    descr = _validate_dtype(descr)
-    try:
-        import numpy
-    except ImportError:
-        raise ValueError("the value is an array; install numpy to read it") from None
-    dtype = numpy.lib.format.descr_to_dtype(descr)
-    if prod(shape) * dtype.itemsize != size:
-        raise ValueError(f"an array of shape {shape} cannot have {size} bytes")
-    if array_items(shape, dtype) > _MAX_EMPTY_ITEMS + _MAX_DIMENSIONS * size:
-        raise ValueError(f"an array of shape {shape} has too many empty parts")
-    return numpy.frombuffer, shape, dtype
-
-
-def array_items(shape: tuple[int, ...], dtype: Any) -> int:
-    """Return the number of Python objects that an array expands to: its elements, their fields, and all rows."""
-    rows, count = 0, 1
-    for size in shape:
-        rows += count
-        count *= size
-    if dtype.names is None:
-        return rows + count
-    fields = (dtype[name] for name in dtype.names)
-    return rows + count * (1 + sum(array_items(field.shape, field.base) for field in fields))
-
-
-def _validate_dtype(descr: Any) -> Any:
-    """Validate and return a dtype description: a string, or the name and description of each field."""
-    if not isinstance(descr, str):
-        return [(str(name), _validate_dtype(field), *map(tuple, shape)) for name, field, *shape in descr]
-    if not re.fullmatch(_ELEMENTS, descr):
-        raise ValueError(f"an array with unsupported elements: {descr!r}")
-    return descr
+def _encode_field(value: Any) -> object:
+    """Convert a field of a pydantic model, which may have a type that only pydantic knows, such as a URL."""
+    if hasattr(value, "__array__") or is_protobuf(type(value)):
+        return _encode_other(value)
+    return dump_pydantic_field(value)
 
 
 def _convert_other(kind: Any, value: Any) -> Any:
-    """Support the types `numpy.ndarray` and `NDArray[numpy.float32]`, also inside other types."""
-    if isinstance(value, get_origin(kind) or kind):
-        elements = [arg for part in get_args(kind)[1:] for arg in get_args(part) if hasattr(arg, "dtype")]
-        if not elements or issubclass(value.dtype.type, elements[0]):
-            return value
+    """Convert a decoded value to a type that msgspec does not support, also inside other types."""
+    if is_pydantic(kind):
+        return validate_pydantic(kind.__pydantic_validator__, value)
+    if is_protobuf(kind):
+        return parse_protobuf(kind, value)
+    if is_instance(value, kind):
+        return value
     raise ValueError(f"expected {kind}, got {getattr(value, 'dtype', type(value).__name__)}")
 
 
-@lru_cache(maxsize=256)
-def decoder(kind: Any) -> msgspec.msgpack.Decoder[Any]:
-    """Return a decoder for values of a type.
+class Decoder(NamedTuple):
+    """The functions that produce values of one type."""
+
+    decode: Callable[[bytes], Any]
+    """Reads MessagePack."""
+    decode_json: Callable[[bytes], Any]
+    convert: Callable[[str | bytes], Any]
+    """Takes the value of a message that is text or bytes."""
+
+    def then(self, validate: Callable[[Any], Any]) -> Decoder:
+        """Return a decoder that passes the values of this one through a function."""
+        return Decoder(
+            lambda data: validate(self.decode(data)),
+            lambda data: validate(self.decode_json(data)),
+            lambda value: validate(self.convert(value)),
+        )
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def decoder(kind: Any) -> Decoder:
+    """Return the decoder for values of a type.
 
     Raises:
-        TypeError: values of this type cannot be decoded.
+        TypeError: no message can have a value of this type.
     """
-    return msgspec.msgpack.Decoder(kind, ext_hook=_decode_extension, dec_hook=_convert_other)
+    from . import kinds  # Most programs name no type, and inspecting one takes further imports.
+
+    validator = kinds.pydantic_validator(kind)
+    if validator is not None:
+        untyped = Decoder(unpack, msgspec.json.decode, lambda value: value)
+        return untyped.then(partial(validate_pydantic, validator))
+    kinds.check_decodable(kind)
+    typed = Decoder(
+        msgspec.msgpack.Decoder(kind, ext_hook=from_extension, dec_hook=_convert_other).decode,
+        partial(msgspec.json.decode, type=kind, dec_hook=_convert_other),
+        partial(msgspec.convert, type=kind, builtin_types=(bytes,), dec_hook=_convert_other),
+    )
+    return typed.then(validate_dataclasses) if kinds.has_pydantic_dataclass(kind) else typed
+
+
+def check_type(kind: Any) -> None:
+    """Raise a TypeError if no message can have a value of this type."""
+    if kind is not Any:
+        decoder(kind)
+
+
+def read_value(encoding: int, data: bytes, kind: Any) -> Any:
+    """Return the value in `data` as an object of a type, for `value_as` and the answers of calls.
+
+    Commands, programs and MQTT clients send plain bytes. If another type is expected, they are read as JSON or text.
+
+    Raises:
+        InvalidValue: the data is invalid, or the value has another type.
+    """
+    try:
+        return decode_value(encoding, data, kind)
+    except InvalidValue:
+        if encoding != Encoding.BYTES:
+            raise
+    return decode_value(Encoding.ANY, data, kind)
 
 
 _encoder = msgspec.msgpack.Encoder(enc_hook=_encode_other)
-unpack = decoder(Any).decode
+unpack = msgspec.msgpack.Decoder(ext_hook=from_extension).decode
 """Decodes MessagePack without an expected type."""

@@ -11,7 +11,7 @@ import numpy
 import pytest
 
 from covey.errors import InvalidValue
-from covey.mesh.topics import json_values
+from covey.mesh.topics import arrays, json_values
 from covey.mesh.topics.json_values import to_builtins, to_json, to_payload, value_payload
 from covey.mesh.topics.values import Encoding, decode_value, encode_value
 
@@ -78,6 +78,7 @@ def test_an_invalid_value_becomes_an_error_object(data):
 
 def test_an_array_without_numpy_says_what_to_install(monkeypatch):
     encoded = encode_value(numpy.zeros(2))
+    arrays._plain_layout.cache_clear()  # Another test may have read an array of this shape.
     monkeypatch.setitem(sys.modules, "numpy", None)
     assert b"install numpy" in to_payload(*encoded)
 

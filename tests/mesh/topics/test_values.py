@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import datetime
+import enum
 from collections import deque
 from types import MappingProxyType
 from typing import Any
@@ -117,8 +118,8 @@ def test_a_value_that_behaves_like_a_known_type_is_sent_as_one() -> None:
     assert decode_value(*encode_value(value)) == {"a": [1], "b": {"c": "d"}, "e": [0, 1]}
 
 
-def test_an_array_is_read_in_place() -> None:
-    encoding, data = encode_value(numpy.arange(1000))
+def test_an_aligned_array_is_read_in_place() -> None:
+    encoding, data = encode_value(numpy.zeros(1000, "u1"))
     found = decode_value(encoding, data)
     begin = numpy.frombuffer(data, "u1").__array_interface__["data"][0]
     assert begin < found.__array_interface__["data"][0] < begin + len(data)
@@ -176,3 +177,24 @@ def test_an_unexpected_type_is_an_error() -> None:
     for value in ("text", b"bytes", {"x": "a"}, 5):
         with pytest.raises(InvalidValue):
             decode_value(*encode_value(value), Pose)
+
+
+@pytest.mark.parametrize("dtype", ["u2", "f4", "f8", "c16", "M8[ns]"])
+@pytest.mark.parametrize("shape", [(5,), (300, 300)])
+def test_received_arrays_are_aligned_and_read_only(dtype, shape):
+    array = numpy.arange(numpy.prod(shape)).astype(dtype).reshape(shape)
+    for padding in range(8):
+        _, received = decode_value(*encode_value([bytes(padding), array]))
+        assert received.flags.aligned
+        assert not received.flags.writeable
+        assert numpy.array_equal(received, array)
+
+
+class Mode(enum.StrEnum):
+    FAST = "fast"
+
+
+@pytest.mark.parametrize("text", [Mode.FAST, numpy.str_("fast")])
+def test_subclasses_of_str_are_sent_as_text(text):
+    assert encode_value(text) == (Encoding.TEXT, b"fast")
+    assert decode_value(Encoding.TEXT, b"fast", Mode) is Mode.FAST

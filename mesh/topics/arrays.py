@@ -1,0 +1,168 @@
+"""Encodes and decodes arrays as MessagePack extensions (`docs/wire/topics.md`).
+
+The extension of type 1 has the dtype, the shape and the elements. Arrays of structures have the type 2.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from functools import lru_cache
+from math import prod
+from typing import Any, get_args, get_origin
+
+import msgspec
+
+from .tables import check_table
+
+_ARRAY = 1
+_STRUCTURES = 2
+"""The extension types of arrays."""
+_LARGE = 1 << 16
+"""Arrays larger than this many bytes bypass the encoder, which would copy them."""
+_MAX_EMPTY_ITEMS = 1 << 20
+"""Maximum number of empty rows and fields in an array. They cost the sender nothing, but a reader iterates them."""
+_MAX_DIMENSIONS = 64
+_ELEMENTS = r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,2}\])?"
+"""Accepted array element types: numbers, strings, times and bytes of a fixed size, no Python objects.
+
+A time unit of length zero would crash the process, because numpy divides by it."""
+_CACHE_SIZE = 256
+
+
+def is_ndarray(kind: type) -> bool:
+    """Whether a type is numpy's plain array, and not a subclass that may have a mask."""
+    return kind.__name__ == "ndarray" and kind.__module__ == "numpy"
+
+
+def encode_ndarray(value: Any) -> bytes:
+    """Return the MessagePack of a `numpy.ndarray`."""
+    headers = _cached_headers(value.dtype, value.shape)
+    return encode_array(value) if headers is None else headers[0] + value.tobytes()
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _cached_headers(dtype: Any, shape: tuple[int, ...]) -> tuple[bytes, bytes] | None:
+    """Return what precedes the elements of a small array without fields, in a message and in its extension."""
+    size = prod(shape) * dtype.itemsize
+    if size > _LARGE or dtype.names or dtype.hasobject:
+        return None
+    header = _plain_header(dtype, shape)
+    message = msgspec.msgpack.encode(msgspec.msgpack.Ext(_ARRAY, header + bytes(size)))
+    return message[: len(message) - size], header
+
+
+def _plain_header(dtype: Any, shape: tuple[int, ...]) -> bytes:
+    name = dtype.str.encode()
+    return struct.pack(f"!B{len(name)}sB{len(shape)}Q", len(name), name, len(shape), *shape)
+
+
+def encode_array(value: Any) -> bytes:
+    """Return the MessagePack of any object with an `__array__` method."""
+    if getattr(value, "nbytes", 0) > _LARGE:
+        code, header, elements = _array_content(value)
+        return b"".join((struct.pack("!BIb", 0xC9, len(header) + len(elements), code), header, elements))
+    return msgspec.msgpack.encode(to_extension(value))
+
+
+def to_extension(value: Any) -> object:
+    """Return the extension for an object with an `__array__` method, or the plain value of a numpy scalar."""
+    if is_ndarray(type(value)) and (headers := _cached_headers(value.dtype, value.shape)):
+        return msgspec.msgpack.Ext(_ARRAY, headers[1] + value.tobytes())
+    import numpy
+
+    if isinstance(value, numpy.generic) and value.dtype.kind not in "mM":
+        plain = value.item()
+        if isinstance(plain, (bool, int, float, str, bytes)):
+            return plain
+    code, header, elements = _array_content(value)
+    return msgspec.msgpack.Ext(code, b"".join((header, elements)))
+
+
+def _array_content(value: Any) -> tuple[int, bytes, memoryview]:
+    """Return the type and content of the extension for an array; the elements are not copied."""
+    import numpy
+
+    array = numpy.asarray(value)
+    dtype = array.dtype
+    shape = array.shape
+    if dtype.hasobject:
+        raise TypeError("arrays of Python objects cannot be published; convert them to lists")
+    if numpy.ma.is_masked(value):
+        raise TypeError("arrays with masked elements cannot be published; fill them, or send the mask, too")
+    check_table(value, array)
+    elements = numpy.ascontiguousarray(array).reshape(-1).view("u1").data
+    if dtype.names:
+        header = msgspec.msgpack.encode((numpy.lib.format.dtype_to_descr(dtype), shape))
+        return _STRUCTURES, struct.pack("!I", len(header)) + header, elements
+    return _ARRAY, _plain_header(dtype, shape), elements
+
+
+def from_extension(code: int, data: memoryview) -> Any:
+    """Return the read-only array in an extension. Its elements are copied only if they are not aligned."""
+    if code == _ARRAY:
+        end = 2 + data[0] + 8 * data[1 + data[0]]
+        make, shape, dtype = _plain_layout(data[:end].tobytes(), len(data) - end)
+    elif code == _STRUCTURES:
+        end = 4 + int.from_bytes(data[:4])
+        descr, shape = msgspec.msgpack.decode(data[4:end], type=tuple[Any, tuple[int, ...]])
+        make, shape, dtype = _checked_layout(descr, shape, max(0, len(data) - end))
+    else:
+        raise ValueError(f"a MessagePack extension of unknown type {code}")
+    array = make(data, dtype, -1, end)
+    if not array.flags.aligned:  # Computing with it would be several times slower, and C code may crash.
+        array = make(data[end:].tobytes(), dtype)
+    return array if len(shape) == 1 else array.reshape(shape)
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _plain_layout(header: bytes, size: int) -> tuple[Any, tuple[int, ...], Any]:
+    """Read the header of an array without fields. A topic usually repeats it in every message."""
+    length = header[0]
+    shape = struct.unpack_from(f"!{header[1 + length]}Q", header, 2 + length)
+    return _checked_layout(header[1 : 1 + length].decode("ascii"), shape, size)
+
+
+def _checked_layout(descr: Any, shape: tuple[int, ...], size: int) -> tuple[Any, tuple[int, ...], Any]:
+    """Return `numpy.frombuffer`, the shape and the dtype of an array whose elements have `size` bytes."""
+    descr = _validate_dtype(descr)
+    try:
+        import numpy
+    except ImportError:
+        raise ValueError("the value is an array; install numpy to read it") from None
+    dtype = numpy.lib.format.descr_to_dtype(descr)
+    if prod(shape) * dtype.itemsize != size:
+        raise ValueError(f"an array of shape {shape} cannot have {size} bytes")
+    if array_items(shape, dtype) > _MAX_EMPTY_ITEMS + _MAX_DIMENSIONS * size:
+        raise ValueError(f"an array of shape {shape} has too many empty parts")
+    return numpy.frombuffer, shape, dtype
+
+
+def array_items(shape: tuple[int, ...], dtype: Any) -> int:
+    """Return the number of Python objects that an array expands to: its elements, their fields, and all rows."""
+    rows = 0
+    count = 1
+    for size in shape:
+        rows += count
+        count *= size
+    if dtype.names is None:
+        return rows + count
+    fields = (dtype[name] for name in dtype.names)
+    return rows + count * (1 + sum(array_items(field.shape, field.base) for field in fields))
+
+
+def _validate_dtype(descr: Any) -> Any:
+    """Validate and return a dtype description: a string, or the name and description of each field."""
+    if not isinstance(descr, str):
+        return [(str(name), _validate_dtype(field), *map(tuple, shape)) for name, field, *shape in descr]
+    if not re.fullmatch(_ELEMENTS, descr):
+        raise ValueError(f"an array with unsupported elements: {descr!r}")
+    return descr
+
+
+def is_instance(value: Any, kind: Any) -> bool:
+    """Like `isinstance`, but a type such as `NDArray[numpy.float32]` also checks the elements."""
+    if not isinstance(value, get_origin(kind) or kind):
+        return False
+    elements = [arg for part in get_args(kind)[1:] for arg in get_args(part) if hasattr(arg, "dtype")]
+    return not elements or issubclass(value.dtype.type, elements[0])

@@ -1,0 +1,141 @@
+"""Converts pydantic 2 models and protobuf messages.
+
+Neither package is a dependency. Their classes are recognized by attributes, so a function here imports one of their
+modules only after the application has imported the package.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable
+from functools import cache
+from importlib import import_module
+from typing import Any
+
+
+def is_pydantic(kind: Any) -> bool:
+    """Return whether a type is a pydantic model or a pydantic dataclass."""
+    return isinstance(kind, type) and hasattr(kind, "__pydantic_validator__")
+
+
+def is_protobuf(kind: Any) -> bool:
+    """Return whether a type is a generated protobuf message."""
+    return isinstance(kind, type) and hasattr(kind, "DESCRIPTOR") and hasattr(kind, "SerializeToString")
+
+
+# -- pydantic
+
+
+@cache
+def _validates_by_name() -> bool:
+    """Return whether pydantic can be told to accept the names of fields that have aliases."""
+    major, minor = sys.modules["pydantic"].VERSION.split(".")[:2]
+    return (int(major), int(minor)) >= (2, 11)
+
+
+def dump_pydantic(model: Any) -> Any:
+    """Return the fields of a model in the form that `validate_pydantic` reads."""
+    options = {} if _validates_by_name() else {"by_alias": True}
+    return model.__pydantic_serializer__.to_python(model, round_trip=True, **options)
+
+
+def dump_pydantic_field(value: Any) -> Any:
+    """Return the JSON form of a field that msgspec cannot encode.
+
+    Raises:
+        TypeError: it has none, or one that hides the value.
+    """
+    name = type(value).__name__
+    if hasattr(value, "get_secret_value"):
+        raise TypeError(f"a {name} would arrive as asterisks; to send it, give its field a serializer")
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    try:
+        return import_module("pydantic_core").to_jsonable_python(value)
+    except ValueError:
+        raise TypeError(f"{name} objects cannot be published; give their field a serializer") from None
+
+
+def validate_pydantic(validator: Any, value: Any, **options: Any) -> Any:
+    """Return a decoded value as the type of one of pydantic's validators.
+
+    Raises:
+        ValueError: the value is invalid, or the application's validator has failed on it.
+    """
+    if _validates_by_name():
+        options["by_name"] = True
+    try:
+        try:
+            return validator.validate_python(value, **options)
+        except import_module("pydantic_core").ValidationError as error:
+            if not all(map(_is_due_to_encoding, error.errors())):
+                raise
+        return validator.validate_python(value, strict=False, **options)
+    except ValueError:
+        raise
+    except Exception as error:
+        raise ValueError(f"its validator raised {error!r}") from error
+
+
+def _is_due_to_encoding(problem: dict[str, Any]) -> bool:
+    """Return whether a strict model refuses a field only because, say, a tuple travels as a list."""
+    expects_other_type = problem["type"] == "is_instance_of" or problem["type"].endswith("_type")
+    expects_scalar = problem["type"].removesuffix("_type") in ("bool", "int", "float", "string", "bytes")
+    is_enum = problem["type"] == "is_instance_of" and isinstance(problem["input"], int)
+    return is_enum or (
+        expects_other_type and not expects_scalar and isinstance(problem["input"], (str, list, dict))
+    )
+
+
+def validate_dataclasses(value: Any) -> Any:
+    """Validate the pydantic dataclasses that msgspec has built inside a value, in place, and return the value.
+
+    Raises:
+        ValueError: one of them is invalid.
+    """
+    kind = type(value)
+    names = getattr(kind, "__struct_fields__", None) or getattr(kind, "__dataclass_fields__", ())
+    fields = {name: getattr(value, name) for name in names if hasattr(value, name)}
+    parts: Iterable[Any] = fields.values()
+    if isinstance(value, dict):
+        parts = value.values()
+    elif isinstance(value, (list, tuple, set, frozenset)):
+        parts = value
+    for part in parts:
+        validate_dataclasses(part)
+    if names and is_pydantic(kind):
+        validate_pydantic(kind.__pydantic_validator__, fields, self_instance=value)
+    return value
+
+
+# -- protobuf
+
+
+def dump_protobuf(message: Any) -> bytes:
+    """Return a message in protobuf's binary format, which keeps unknown fields and is what other languages read.
+
+    Raises:
+        TypeError: a required field is missing.
+    """
+    try:
+        data: bytes = message.SerializeToString()
+    except import_module("google.protobuf.message").Error as error:
+        raise TypeError(f"this {type(message).__name__} cannot be published: {error}") from error
+    return data
+
+
+def parse_protobuf(kind: Any, value: Any) -> Any:
+    """Return a message from its binary format, or from the JSON form that commands and HTTP clients send.
+
+    Raises:
+        ValueError: the value is neither.
+    """
+    try:
+        if isinstance(value, bytes):
+            return kind.FromString(value)
+        if isinstance(value, dict):
+            return import_module("google.protobuf.json_format").ParseDict(value, kind())
+    except Exception as error:  # Besides its own errors, protobuf raises built-in ones for unexpected values.
+        raise ValueError(f"not a valid {kind.__name__}: {error}") from error
+    raise ValueError(f"expected {kind.__name__}, got {type(value).__name__}")

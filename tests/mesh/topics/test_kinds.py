@@ -1,0 +1,48 @@
+"""A type that no message can have is refused at once."""
+
+import dataclasses
+import numbers
+import pathlib
+from typing import Any
+
+import numpy
+import pytest
+from numpy.typing import NDArray
+
+from covey.mesh.topics.values import check_type
+
+
+class Plain:
+    pass
+
+
+@dataclasses.dataclass
+class Needs:
+    plain: Plain
+
+
+@dataclasses.dataclass
+class Unresolved:
+    inner: "Missing"  # noqa: F821
+
+
+@dataclasses.dataclass
+class Tree:
+    children: "list[Tree]"
+    cache: Plain = dataclasses.field(default_factory=Plain)
+    parent: Plain | None = None
+
+
+@pytest.mark.parametrize(
+    "kind", [Plain, pathlib.Path, numpy.float32, list[Plain], dict[str, Needs], Unresolved, 5, "Plain", len]
+)
+def test_a_type_that_can_never_work_is_refused(kind):
+    with pytest.raises(TypeError):
+        check_type(kind)
+
+
+@pytest.mark.parametrize(
+    "kind", [Any, object, None, numbers.Real, Tree, numpy.ndarray, list[NDArray[numpy.uint8]]]
+)
+def test_a_type_that_some_value_has_is_accepted(kind):
+    assert check_type(kind) is None

@@ -1,0 +1,204 @@
+"""pydantic models and protobuf messages work wherever a dataclass does."""
+
+import dataclasses
+import datetime
+import decimal
+import json
+import pathlib
+import subprocess
+import sys
+import uuid
+from typing import Annotated, Literal
+
+import msgspec
+import numpy
+import pytest
+
+from covey.errors import InvalidValue
+from covey.mesh.topics.values import Encoding, decode_value, decoder, encode_value, read_value
+from tests.lan.host import environment
+
+pytestmark = pytest.mark.needs("pydantic", "google.protobuf")
+
+
+def round_trip(value, kind):
+    return decode_value(*encode_value(value), kind)
+
+
+def pydantic_model():
+    import pydantic
+
+    class Gain(pydantic.BaseModel):
+        gain: int = pydantic.Field(gt=0)
+
+    return Gain(gain=2), {"gain": 2}, {"gain": -5}
+
+
+def pydantic_dataclass():
+    import pydantic
+
+    @pydantic.dataclasses.dataclass
+    class Gain:
+        gain: int = pydantic.Field(gt=0)
+
+    return Gain(gain=2), {"gain": 2}, {"gain": -5}
+
+
+def protobuf_message():
+    from google.protobuf.source_context_pb2 import SourceContext
+
+    return SourceContext(file_name="a"), {"fileName": "a"}, {"fileName": 5}
+
+
+every_kind = pytest.mark.parametrize("make", [pydantic_model, pydantic_dataclass, protobuf_message])
+
+
+def containers(kind):
+    """Return types that contain a type, each with a function that wraps a value."""
+    holder = dataclasses.make_dataclass("Holder", [("inner", kind)])
+    struct = msgspec.defstruct("Struct", [("inner", kind)])
+    return [
+        (kind, lambda value: value),
+        (kind | None, lambda value: value),
+        (list[kind], lambda value: [value]),
+        (dict[str, tuple[kind, int]], lambda value: {"a": (value, 1)}),
+        (holder, holder),
+        (struct, struct),
+    ]
+
+
+@every_kind
+def test_a_model_is_restored_and_validated_inside_other_types(make):
+    value, _, invalid = make()
+    for kind, wrap in containers(type(value)):
+        assert round_trip(wrap(value), kind) == wrap(value)
+        with pytest.raises(InvalidValue):
+            round_trip(wrap(invalid), kind)
+
+
+@every_kind
+@pytest.mark.parametrize("encoding", [Encoding.JSON, Encoding.ANY, Encoding.BYTES])
+def test_a_model_is_read_from_json(make, encoding):
+    value, valid, invalid = make()
+    assert read_value(encoding, json.dumps(valid).encode(), type(value)) == value
+    with pytest.raises(InvalidValue):
+        read_value(encoding, json.dumps(invalid).encode(), type(value))
+
+
+@pytest.mark.parametrize("make", [pydantic_model, pydantic_dataclass])
+def test_a_model_arrives_as_a_dict_without_a_type(make):
+    value, fields, _ = make()
+    assert decode_value(*encode_value(value)) == fields
+
+
+def test_a_protobuf_message_travels_in_its_own_format_with_unknown_fields():
+    kind = type(protobuf_message()[0])
+    data = b"\x0a\x01a\x10\x07"
+    assert encode_value(kind.FromString(data)) == (Encoding.BYTES, data)
+    assert decode_value(Encoding.ANY, data, kind).file_name == "a"
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_fields_of_every_kind_survive(strict):
+    import pydantic
+
+    class Reading(pydantic.BaseModel, strict=strict, extra="forbid"):
+        id: uuid.UUID = pydantic.Field(alias="ID")
+        at: datetime.datetime
+        took: datetime.timedelta
+        price: decimal.Decimal
+        where: pathlib.PurePosixPath
+        source: pydantic.AnyUrl
+        pair: tuple[int, int]
+        tags: set[str]
+        raw: bytes
+
+        @pydantic.computed_field
+        def total(self) -> int:
+            return sum(self.pair)
+
+    reading = Reading(
+        ID=uuid.UUID(int=7),
+        at=datetime.datetime(2020, 1, 2, tzinfo=datetime.UTC),
+        took=datetime.timedelta(seconds=1.5),
+        price=decimal.Decimal("0.10"),
+        where=pathlib.PurePosixPath("/a"),
+        source=pydantic.AnyUrl("tcp://lab.example"),
+        pair=(1, 2),
+        tags={"a"},
+        raw=b"\xff\x00",
+    )
+    assert round_trip(reading, Reading) == reading
+
+
+def test_a_strict_model_stays_strict():
+    import pydantic
+
+    class Count(pydantic.BaseModel, strict=True):
+        count: int
+
+    with pytest.raises(InvalidValue, match="valid integer"):
+        round_trip({"count": "1"}, Count)
+
+
+def test_a_model_can_hold_an_array():
+    import pydantic
+
+    class Frame(pydantic.BaseModel, arbitrary_types_allowed=True):
+        pixels: numpy.ndarray
+
+    assert round_trip(Frame(pixels=numpy.arange(3)), Frame).pixels.tolist() == [0, 1, 2]
+
+
+def test_the_models_of_a_union_are_told_apart():
+    import pydantic
+
+    class Go(pydantic.BaseModel):
+        kind: Literal["go"] = "go"
+
+    class Stop(pydantic.BaseModel):
+        kind: Literal["stop"] = "stop"
+
+    for kind in Go | Stop, Annotated[Go | Stop, pydantic.Field(discriminator="kind")]:
+        assert round_trip(Stop(), kind) == Stop()
+
+
+def test_a_secret_is_not_replaced_by_asterisks():
+    import pydantic
+
+    class Login(pydantic.BaseModel):
+        password: pydantic.SecretStr
+
+    with pytest.raises(TypeError, match="asterisks"):
+        encode_value(Login(password="x"))
+
+
+def test_a_validator_that_crashes_rejects_only_its_value():
+    import pydantic
+
+    class Inverse(pydantic.BaseModel):
+        number: Annotated[float, pydantic.AfterValidator(lambda number: 1 / number)]
+
+    with pytest.raises(InvalidValue, match="ZeroDivisionError"):
+        round_trip({"number": 0}, Inverse)
+
+
+def test_a_model_that_is_not_fully_defined_is_refused():
+    import pydantic
+
+    class Broken(pydantic.BaseModel):
+        inner: "Missing"  # noqa: F821
+
+    with pytest.raises(TypeError, match="Broken"):
+        decoder(Broken)
+
+
+def test_covey_imports_neither_package():
+    program = """
+import dataclasses, sys
+from covey.mesh.topics.values import decode_value, encode_value
+Pose = dataclasses.make_dataclass("Pose", [("x", int)])
+assert decode_value(*encode_value(Pose(1)), Pose) == Pose(1)
+assert not [name for name in sys.modules if name.startswith(("pydantic", "google.protobuf"))]
+"""
+    subprocess.run([sys.executable, "-c", program], env=environment(), check=True)
