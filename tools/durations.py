@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -11,8 +12,10 @@ _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": 31_557_600
 
 if TYPE_CHECKING:
     IntType = click.ParamType[int]
+    FloatType = click.ParamType[float]
 else:  # older click releases are not generic at run time
     IntType = click.ParamType
+    FloatType = click.ParamType
 
 
 class Duration(IntType):
@@ -30,3 +33,21 @@ class Duration(IntType):
         if len(number) > 9:
             self.fail(f"{value!r} is too long", param, ctx)
         return int(number) * _UNITS[unit]
+
+
+class Seconds(FloatType):
+    """A positive number of seconds, or a `Duration`."""
+
+    name = "seconds"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        """Return the seconds."""
+        text = str(value)
+        unit = _UNITS.get(text[-1:])
+        try:
+            seconds = float(text) if unit is None else float(text[:-1]) * unit
+        except ValueError:
+            seconds = 0.0
+        if not 0 < seconds < inf:
+            self.fail(f"{value!r} is not a positive time such as 0.5, 30s or 10m", param, ctx)
+        return seconds

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from .durations import Seconds
 from .options import Command
 
 PATTERN_HELP = (
@@ -17,6 +18,12 @@ def pattern_options(command: Command) -> Command:
     command.__doc__ = (command.__doc__ or "").replace("{patterns}", PATTERN_HELP)
     text = "A pattern without * selects only that topic, instead of all that begin with it."
     return click.option("--exact", is_flag=True, help=text)(command)
+
+
+def max_age_option(command: Command) -> Command:
+    """Add --max-age."""
+    text = "Leave out messages that were published longer ago than this, such as 0.5 or 10m."
+    return click.option("--max-age", type=Seconds(), help=text)(command)
 
 
 def timestamps_option(command: Command) -> Command:

@@ -67,9 +67,16 @@ class LatestSubscription(Subscription[T]):
 
     def _replace(self, messages: Messages) -> None:
         self._arrived += len(messages)
-        newest, last = self._newest, {}
+        newest = self._newest
+        current = self.ledger.current
+        last = {}
         for message in messages:
             last[message.topic] = message
+            if (message.keep or message.stored) and current is not None and current.is_outdated(message):
+                self.skipped += 1
+                if message.missed:
+                    self._lost_before_new.add(message.missed, message.topic, message.sender.uuid)
+                continue
             previous = newest.get(message.topic)
             if previous is not None:
                 self.skipped += 1
@@ -119,7 +126,7 @@ class LatestSubscription(Subscription[T]):
         """Remove and return the waiting messages."""
         taken = [*self._taken, *self._newest.values()]
         self._clear()
-        return taken
+        return self.without_expired(taken)
 
     def _clear(self) -> None:
         self._newest.clear()

@@ -14,6 +14,7 @@ import msgspec
 
 from covey.bounded import BoundedTable
 
+from .current import CurrentValues
 from .message import TopicMessage
 
 SAME_TIME = 0.1
@@ -57,11 +58,16 @@ class Replay(NamedTuple):
 
 
 class Ledger:
-    """Records what one subscription has received, beyond what its positions in publishers' streams imply."""
+    """Records what one subscription has received, beyond what its positions in publishers' streams imply.
 
-    __slots__ = ("_out_of_order", "_present", "_states")
+    Attributes:
+        current: the newest value of each topic; None if the reader compares the values of publishers itself.
+    """
 
-    def __init__(self) -> None:
+    __slots__ = ("_out_of_order", "_present", "_states", "current")
+
+    def __init__(self, current: CurrentValues | None = None) -> None:
+        self.current = current
         self._states: BoundedTable[int, _State] = BoundedTable(_MAX_TOPICS)
         """The current value of each topic that has a kept or stored one."""
         self._out_of_order: BoundedTable[int, int] = BoundedTable(_MAX_TOPICS)
@@ -118,7 +124,16 @@ class Ledger:
             ):
                 return False
         self._note_substitute(message, state)
+        if self.current is not None:
+            self._note_stored(self.current, message)
         return True
+
+    @staticmethod
+    def _note_stored(current: CurrentValues, message: TopicMessage[Any]) -> None:
+        # Last words follow their author's values, although their timestamp is earlier.
+        if not message.keep and current.publisher_of(message.topic) == message.publisher.uuid:
+            current.remove(message.topic)
+        current.add([message])
 
     def admit_history(self, message: TopicMessage[Any]) -> bool:
         """Return whether to deliver a message from a keeper's history, which another keeper may have sent already."""
@@ -131,6 +146,7 @@ class Ledger:
         if self.supersedes_will(message):
             return False
         self._note_substitute(message, self._states.get(hash(message.topic)))
+        self.note_will(message)
         return True
 
     def supersedes_will(self, message: TopicMessage[Any]) -> bool:
@@ -166,6 +182,8 @@ class Ledger:
         """Record one or more messages that one publisher keeps."""
         publisher, states = messages[0].sender.uuid, self._states
         self._present.add(publisher)
+        if self.current is not None:
+            self.current.add(messages)
         for message in messages:
             state = states.get(key := hash(message.topic))
             if state is not None and state.publisher is publisher and state.is_kept:
@@ -174,6 +192,14 @@ class Ledger:
                 state.predecessors = _with(state.predecessors, publisher)
             else:
                 states[key] = _replacing(state, message, is_kept=True)
+
+    def note_will(self, message: TopicMessage[Any]) -> None:
+        """Record last words, so that the value which they replace is not repeated."""
+        if self.current is None:
+            return
+        holder = self.current.publisher_of(message.topic)
+        if holder == message.publisher.uuid or holder not in self._present:
+            self.current.remove(message.topic)
 
     def note_gap_known(self, topic: str, publisher: UUID) -> None:
         """Record that a publisher has counted the losses that follow the message delivered by a keeper."""
@@ -194,10 +220,17 @@ class Ledger:
         state = self._states.get(hash(topic))
         if state is not None and state.publisher == publisher:
             state.is_kept = False
+        if self.current is not None and self.current.publisher_of(topic) == publisher:
+            self.current.remove(topic)
 
     def publisher_exited(self, publisher: UUID) -> None:
         """Record that a publisher's kept values are gone."""
         self._present.discard(publisher)
+
+    def publisher_expelled(self, publisher: UUID) -> None:
+        """Record that a publisher is no longer trusted, so that none of its values is repeated."""
+        if self.current is not None:
+            self.current.remove_sender(publisher)
 
 
 def _key(message: TopicMessage[Any]) -> int:

@@ -264,6 +264,7 @@ class Topics:
         exact: bool = False,
         latest: bool = False,
         kind: Any = Any,
+        max_age: float | None = None,
         requested_at: float,
     ) -> Subscription[Any]:
         """Implement `Node.subscribe`, which was called at the monotonic time `requested_at`."""
@@ -276,16 +277,17 @@ class Topics:
             for keeper in self.publisher.stored.keepers if own else ():
                 self._tasks.create_task(serve_locally(keeper, subscription), name="stored values")
 
+        options: dict[str, Any] = {"exact": exact, "own": own, "kind": kind, "max_age": max_age}
         subscription: Subscription[Any]
         if latest:
             from .latest import LatestSubscription
 
             is_due = self._reader.is_replacement_due
             subscription = LatestSubscription(
-                pattern, start, self._close, exact=exact, own=own, kind=kind, is_replacement_due=is_due
+                pattern, start, self._close, is_replacement_due=is_due, **options
             )
         else:
-            subscription = Subscription(pattern, start, self._close, exact=exact, own=own, kind=kind)
+            subscription = Subscription(pattern, start, self._close, **options)
         self._reader.check_limits(subscription)
         return subscription
 
@@ -299,9 +301,9 @@ class Topics:
         self._reader.remove(subscription)
 
     async def get(
-        self, pattern: str, since: float | None, timeout: float | None, *, exact: bool = False
+        self, pattern: str, since: float | None, timeout: float | None, **options: Any
     ) -> list[TopicMessage[Any]]:
-        """Implement `Node.get`."""
+        """Implement `Node.get`; the options are those of `collect`."""
         from .subscribing.snapshot import collect
 
         async def fill(snapshot: Subscription[Any]) -> None:
@@ -310,9 +312,7 @@ class Topics:
             await self._host.wait_for_discovery()
             await self._reader.wait_complete(snapshot)
 
-        return await collect(
-            pattern, self._open, self._close, fill, exact=exact, since=since, timeout=timeout
-        )
+        return await collect(pattern, self._open, self._close, fill, since=since, timeout=timeout, **options)
 
     async def ping_publishers(self, topic: str, timeout: float) -> frozenset[UUID]:
         """Make a round trip to every publisher by subscribing to an unused topic; return those that do not answer."""
@@ -347,15 +347,23 @@ class Topics:
         path: str | os.PathLike[str],
         max_size: int,
         max_age: float | None,
+        commit_interval: float,
     ) -> Keeper:
         """Implement `Node.keeper`."""
         from .storage.keeper import Keeper
         from .storage.store import MessageStore
 
+        if not 0 <= commit_interval < inf:
+            raise OptionError("commit_interval", f"must be a number of seconds; got {commit_interval}")
         self.start_publishing()
         open_store = partial(MessageStore, path, max_size, max_age)
         return Keeper(
-            subscriptions, self._host.uuid, self._reader.is_present, self.publisher.stored, open_store
+            subscriptions,
+            self._host.uuid,
+            self._reader.is_present,
+            self.publisher.stored,
+            open_store,
+            commit_interval=commit_interval,
         )
 
     # -- changes in the mesh

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from itertools import count
+from math import inf
 from types import TracebackType
 from typing import Any, Generic, Self
 from uuid import UUID
@@ -19,14 +20,16 @@ import msgspec
 
 from covey.draining import DEFAULT_DRAIN, drain
 from covey.errors import InvalidValue, OptionError, StateError
+from covey.marks import asynchronous
 from covey.messaging.waiting import ResumingQueue
 from covey.unexpected import note
 
+from .current import CurrentValues
 from .ledger import Ledger
 from .losses import Losses
 from .message import Messages, T, TopicMessage, overhead_of, size_of
 from .pattern import PrefixWarnings, TopicPattern
-from .values import MSGPACK, decode_value, decoder
+from .values import MSGPACK, check_type, decode_value, decoder
 from .wire import WANTS_HISTORY, WANTS_KEPT
 
 _log = logging.getLogger(__name__)
@@ -55,6 +58,7 @@ _in_callback_of: ContextVar[int] = ContextVar("in_callback_of", default=0)
 """The number of the subscription whose callback is running this code."""
 
 
+@asynchronous
 class Subscription(Generic[T]):
     """The messages of topics that match a pattern. Enter it with `async with`, then iterate with `async for`.
 
@@ -64,20 +68,25 @@ class Subscription(Generic[T]):
         pattern: the pattern given to `Node.subscribe`.
         own: whether this node's messages are included.
         latest: whether only the newest message of each topic is returned.
+        max_age: seconds after their publication beyond which messages are not returned; None for no limit.
         missed: number of messages that were lost because the publisher's queue was full or the connection broke.
         dropped: number of messages that were dropped because the application read too slowly.
         rejected: number of messages whose value did not have the expected type.
         skipped: number of messages that `latest` left out.
+        expired: number of messages that were older than `max_age`.
     """
 
     latest: bool = False
+    max_age: float | None = None
     missed: int = 0
     dropped: int = 0
     rejected: int = 0
     skipped: int = 0
+    expired: int = 0
 
     def __dir__(self) -> list[str]:  # Tab completion offers only what applications use.
-        offered = {"aclose", "dropped", "missed", "next_many", "on_message", "pattern", "rejected", "skipped"}
+        counters = {"dropped", "expired", "missed", "rejected", "skipped"}
+        offered = {"aclose", "next_many", "on_message", "pattern", *counters}
         return [name for name in super().__dir__() if name.startswith("_") or name in offered]
 
     def __init__(
@@ -89,8 +98,12 @@ class Subscription(Generic[T]):
         exact: bool = False,
         own: bool = False,
         kind: Any = Any,
+        max_age: float | None = None,
         since: int = 0,
     ) -> None:
+        if max_age is not None and not (isinstance(max_age, (int, float)) and max_age > 0):
+            raise OptionError("max_age", f"must be a positive number of seconds or None, not {max_age!r}")
+        self.max_age = None if max_age is None or max_age == inf else float(max_age)
         self.pattern = pattern
         self.matcher = TopicPattern(pattern, exact=exact)
         self.prefix_warnings = PrefixWarnings()
@@ -113,7 +126,7 @@ class Subscription(Generic[T]):
         self.publisher_lost: Callable[[UUID], None] = lambda _uuid: None
         """Called with the UUID of a peer that was lost without a goodbye."""
         self._kind = kind
-        decoder(kind)  # This raises a TypeError for an unsupported type.
+        check_type(kind)
         self._opened = opened
         self._closed = closed
         self._is_open = self._ended = False
@@ -135,13 +148,15 @@ class Subscription(Generic[T]):
         """Whether a task is waiting on an empty queue, so that the next messages can bypass it."""
         self._yield_at = 0.0
         """The time at which to yield to the event loop."""
-        self.ledger = Ledger()
+        self.ledger = Ledger(CurrentValues(None if self.latest else self._repeat))
         self.wants_stored = True
         self._callback_task: asyncio.Future[None] | None = None
         """Done when the task or thread that runs the callback has ended."""
         self._drain_time = DEFAULT_DRAIN
         self._lost_before_new, self._lost_before_queued = Losses(), Losses()
         """Losses still to be reported: messages lost in transit, and messages dropped from the queue."""
+        self._lost_before_expired = Losses()
+        """Losses that expired messages were going to report."""
         self._readers = ResumingQueue()
 
     # -- received messages
@@ -153,6 +168,10 @@ class Subscription(Generic[T]):
     def put(self, message: TopicMessage[Any]) -> None:
         """Queue a message."""
         self.put_many([message])
+
+    def _repeat(self, message: TopicMessage[Any]) -> None:
+        if not self._ended and not self.has_expired(message):
+            self.put(message)
 
     def put_many(
         self, messages: Messages, octets: int | None = None, *, at_once: bool = False, waits: bool = False
@@ -282,6 +301,8 @@ class Subscription(Generic[T]):
 
     def end(self) -> None:
         """End the iteration after the queued messages."""
+        if (current := self.ledger.current) is not None:
+            current.close()
         self._ended = True
         self._readers.fail(StopAsyncIteration())
 
@@ -307,18 +328,45 @@ class Subscription(Generic[T]):
 
         Cancel: no message is lost.
         """
-        return (self._taken or await self._take()).pop()
+        if self.max_age is None:
+            return (self._taken or await self._take()).pop()
+        while True:
+            message = (self._taken or await self._take()).pop()
+            if fresh := self.without_expired([message]):
+                return fresh[0]
 
     async def next_many(self) -> list[TopicMessage[T]]:
         """Wait for a message, and return it with all others that have arrived (up to about 200,000), in order.
 
         Cancel: no message is lost.
         """
-        taken, self._taken = self._taken or await self._take(), []
-        found = taken[::-1]
-        while self._waiting and len(found) < 2 * MESSAGES_LIMIT:
-            found += self._read_batch()
-        return found
+        while True:
+            found = (self._taken or await self._take())[::-1]
+            self._taken = []
+            while self._waiting and len(found) < 2 * MESSAGES_LIMIT:
+                found += self._read_batch()
+            if fresh := self.without_expired(found):
+                return fresh
+
+    def has_expired(self, message: TopicMessage[Any]) -> bool:
+        """Return whether a message is older than `max_age`."""
+        return self.max_age is not None and message.sent < time.time() - self.max_age
+
+    def without_expired(self, messages: list[TopicMessage[T]]) -> list[TopicMessage[T]]:
+        """Return the messages that are not older than `max_age`, and count the others."""
+        if self.max_age is None:
+            return messages
+        fresh = []
+        for message in messages:
+            if self._lost_before_expired:
+                (message,) = self._lost_before_expired.report([message])
+            if not self.has_expired(message):
+                fresh.append(message)
+                continue
+            self.expired += 1
+            if message.missed:
+                self._lost_before_expired.add(message.missed, message.topic, message.sender.uuid)
+        return fresh
 
     def on_message(
         self, callback: Callable[[TopicMessage[T]], object], *, drain: float = DEFAULT_DRAIN
@@ -369,11 +417,6 @@ class Subscription(Generic[T]):
     async def _dispatch(self, callback: Callable[[TopicMessage[T]], object]) -> None:
         task = asyncio.current_task()
         async for message in self:
-            if time.monotonic() >= self._yield_at:  # Thousands of messages may have arrived together.
-                await asyncio.sleep(0)
-                self._yield_at = time.monotonic() + _TIME_SLICE
-                if not self._is_open:
-                    return
             try:
                 if inspect.isawaitable(result := callback(message)):
                     await result
@@ -384,6 +427,9 @@ class Subscription(Generic[T]):
                 _log.exception(
                     "the callback for %r failed on a message of topic %r", self.pattern, message.topic
                 )
+            if time.monotonic() >= self._yield_at:  # Thousands of messages may have arrived together.
+                await asyncio.sleep(0)
+                self._yield_at = time.monotonic() + _TIME_SLICE
 
     async def _take(self) -> list[TopicMessage[T]]:
         """Return the next messages that arrived together, in reverse order."""
@@ -469,7 +515,7 @@ class Subscription(Generic[T]):
         for messages, _, _ in self._batches:
             taken += self._report_dropped(messages)
         self._clear()
-        return taken
+        return self.without_expired(taken)
 
     def _clear(self) -> None:
         self._taken = []
@@ -523,8 +569,8 @@ class Subscription(Generic[T]):
         if self._is_open:
             self._is_open = False
             self._closed(self)
-        self._clear()
         self.end()
+        self._clear()
         task = self._callback_task
         is_closed_by_callback = _in_callback_of.get() == self.number
         if task is not None and not task.done() and not is_closed_by_callback:

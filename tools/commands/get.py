@@ -12,7 +12,7 @@ from covey.tools.message_reports import age_text, message_fields, message_line
 from covey.tools.nodes import incomplete_text, no_peers_text, open_node, wait_until_found
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import json_line, write_line, write_notice
-from covey.tools.patterns import pattern_options, timestamps_option
+from covey.tools.patterns import max_age_option, pattern_options, timestamps_option
 from covey.tools.signals import run_interruptible
 
 if TYPE_CHECKING:
@@ -28,6 +28,7 @@ _MAX_NOTICES = 10
     "--since", type=Duration(), help="Print everything that keepers stored in this period, such as 2h or 7d."
 )
 @pattern_options
+@max_age_option
 @timestamps_option
 @mesh_options
 @wait_option("How long to look for nodes and their values.")
@@ -36,6 +37,7 @@ def command(
     topic: str,
     options: MeshOptions,
     since: int | None,
+    max_age: float | None,
     wait: float,
     *,
     exact: bool,
@@ -57,7 +59,7 @@ def command(
             start = None if since is None else time.time() - since
             # History may be large, so there is no timeout: it streams for as long as its keeper is alive.
             timeout = max(wait, 0.1) if start is None else None
-            messages = await node.get(topic, exact=exact, since=start, timeout=timeout)
+            messages = await node.get(topic, exact=exact, since=start, max_age=max_age, timeout=timeout)
             why, incomplete = no_peers_text(node), incomplete_text(node)
         for message in messages:
             write_line(
@@ -66,7 +68,8 @@ def command(
         if since is None and not as_json:
             _report_stored([message for message in messages if message.stored])
         if not messages:
-            write_notice(why or "no node keeps a value for a matching topic")
+            wanted = "a value" if max_age is None else f"a value of the last {max_age:g} s"
+            write_notice(why or f"no node keeps {wanted} for a matching topic")
         if incomplete and not why:
             write_notice(incomplete)
         return 0 if messages else 1

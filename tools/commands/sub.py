@@ -11,7 +11,7 @@ from covey.tools.message_reports import message_fields, message_line
 from covey.tools.nodes import open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import LineWriter, json_line, write_notice
-from covey.tools.patterns import pattern_options, timestamps_option
+from covey.tools.patterns import max_age_option, pattern_options, timestamps_option
 from covey.tools.signals import run_daemon, run_interruptible
 
 if TYPE_CHECKING:
@@ -20,40 +20,54 @@ if TYPE_CHECKING:
 
 _NOTICE_SECONDS = 1.0
 """Seconds between checks for lost messages."""
+_LOSSES = {
+    "missed": "because this node fell behind or was disconnected",
+    "dropped": "because the output is read too slowly",
+    "expired": "because they were older than --max-age",
+}
+"""The counters of a subscription, and their explanations."""
 
 
 @click.command(cls=MeshCommand, short_help="Print published messages.")
 @click.argument("topic", default="")
 @pattern_options
+@max_age_option
 @timestamps_option
 @mesh_options
 @click.option("--count", type=click.IntRange(min=1), help="Exit after this many messages. Default: never.")
 @json_option
-def command(topic: str, options: MeshOptions, count: int | None, **flags: bool) -> int:
+def command(topic: str, options: MeshOptions, count: int | None, max_age: float | None, **flags: bool) -> int:
     r"""Print a topic's messages: kept (retained) values first, then live ones. Default: all topics.
 
     {patterns}
 
     Each message is one line, `topic value`, with non-text bytes shown as \xNN. With --json, read numbers, text, lists
     and dicts from `value`; the encoded message is in `data` if it is text, or else in `data_base64`. Notices count the
-    messages that were missed on the way, or dropped because the reader of the output stalled.
+    messages that were missed on the way, expired, or dropped because the reader of the output stalled.
     """
     node = open_node(options)
 
     async def listen() -> int:
         async with node:
-            await print_messages(node, topic, count, **flags)
+            await print_messages(node, topic, count, max_age=max_age, **flags)
         return 0
 
     return run_interruptible(listen) if count else run_daemon(listen, prints_data=True)
 
 
 async def print_messages(
-    node: Node, topic: str, count: int | None, *, as_json: bool, exact: bool = False, timestamps: bool = False
+    node: Node,
+    topic: str,
+    count: int | None,
+    *,
+    as_json: bool,
+    exact: bool = False,
+    max_age: float | None = None,
+    timestamps: bool = False,
 ) -> None:
     """Print messages as they arrive, at most `count`."""
     printed = 0
-    async with node.subscribe(topic, exact=exact) as messages, LineWriter() as output:
+    async with node.subscribe(topic, exact=exact, max_age=max_age) as messages, LineWriter() as output:
         with _LossNotices(messages):
             async for message in messages:
                 line = (
@@ -72,7 +86,7 @@ class _LossNotices:
 
     def __init__(self, messages: Subscription[Any]) -> None:
         self._messages = messages
-        self._missed = self._dropped = 0
+        self._reported = dict.fromkeys(_LOSSES, 0)
 
     def __enter__(self) -> None:
         self._report()
@@ -83,8 +97,8 @@ class _LossNotices:
         self._report()
 
     def _report(self) -> None:
-        if missed := self._messages.missed - self._missed:
-            write_notice(f"{missed} messages missed, because this node fell behind or was disconnected")
-        if dropped := self._messages.dropped - self._dropped:
-            write_notice(f"{dropped} messages dropped, because the output is read too slowly")
-        self._missed, self._dropped = self._messages.missed, self._messages.dropped
+        for counter, reason in _LOSSES.items():
+            total = getattr(self._messages, counter)
+            if count := total - self._reported[counter]:
+                write_notice(f"{count} messages {counter}, {reason}")
+            self._reported[counter] = total

@@ -8,6 +8,7 @@ import sqlite3
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import count
 
 from covey.errors import ResourceError
 from covey.system.descriptors import closing_on_error
@@ -46,10 +47,38 @@ def translating_errors(path: str) -> Iterator[None]:
     try:
         yield
     except sqlite3.Error as error:
-        reason = str(error)
-        if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_BUSY:
-            reason = "another keeper uses it; give each keeper its own file"
-        raise ResourceError(path, reason) from error
+        if _code_of(error) == sqlite3.SQLITE_BUSY:
+            raise ResourceError(path, "another keeper uses it; give each keeper its own file") from error
+        advice = "move the file away to start with an empty one" if is_damage(error) else ""
+        raise ResourceError(path, str(error), advice=advice) from error
+
+
+def is_damage(error: BaseException | None) -> bool:
+    """Return whether an error of SQLite means that the file is damaged, so that a retry cannot succeed."""
+    return _code_of(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+
+
+def _code_of(error: BaseException | None) -> int:
+    """Return SQLite's primary result code, which is the low byte of the extended one."""
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF
+
+
+def set_aside(path: str) -> str:
+    """Rename a closed database and its journal, and return the new path.
+
+    Raises:
+        ResourceError: they cannot be renamed.
+    """
+    candidates = (f"{path}.damaged-{number}" for number in count(1))
+    target = next(candidate for candidate in candidates if not os.path.lexists(candidate))
+    try:
+        # The journal goes first, because SQLite would apply it to a new database.
+        for suffix in ("-wal", ""):
+            if os.path.exists(path + suffix):
+                os.replace(path + suffix, target + suffix)
+    except OSError as error:
+        raise ResourceError.of(path, error) from error
+    return target
 
 
 def open_database(path: str) -> sqlite3.Connection:

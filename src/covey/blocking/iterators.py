@@ -39,15 +39,22 @@ class Reader:
         """Returns the results of jobs that have arrived. They remain readable after closing."""
         # With `latest`, messages that waited in the buffer would become outdated.
         self._reads_ahead = hasattr(source, "next_many") and not source.latest
+        self._has_max_age = getattr(source, "max_age", None) is not None
 
     def read(self, timeout: float | None) -> Any:
         """Return the next item. Raises TimeoutError, and StopIteration at the end."""
         deadline = None if timeout is None else monotonic() + timeout
         while True:
             try:
-                return self.buffer.popleft()
+                item = self.buffer.popleft()
             except IndexError:
                 pass
+            else:
+                if not self._has_max_age:
+                    return item
+                if fresh := self._without_expired([item]):
+                    return fresh[0]
+                continue
             if not self._wait(timeout, deadline, many=self._reads_ahead):
                 raise StopIteration
 
@@ -59,10 +66,17 @@ class Reader:
         deadline = None if timeout is None else monotonic() + timeout
         if self.buffer:
             self._program.wait_for(self._top_up)
-        while not (items := self._drain()):
+        while not (items := self._without_expired(self._drain())):
             if not self._wait(timeout, deadline, many=True):
                 raise StopAsyncIteration
         return items
+
+    def _without_expired(self, items: list[Any]) -> list[Any]:
+        """Leave out the messages that have passed the subscription's `max_age` in the buffer."""
+        if not self._has_max_age:
+            return items
+        fresh: list[Any] = self._program.call(partial(self._source.without_expired, items))
+        return fresh
 
     def drop_messages(self) -> None:
         """Drop the messages that were read ahead, because their source was closed."""

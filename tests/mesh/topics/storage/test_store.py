@@ -283,8 +283,37 @@ def test_a_damaged_file_is_reported(tmp_path: Path) -> None:
     with path.open("r+b") as file:
         file.seek(3 * 4096)
         file.write(b"\xff" * 100_000)
-    with pytest.raises(ResourceError, match="malformed"):
+    with pytest.raises(ResourceError, match=r"malformed.*move the file away"):
         MessageStore(path, 1 << 20, None)
+
+
+def test_a_file_whose_damage_shows_later_is_set_aside(tmp_path, caplog):
+    path = tmp_path / "a.db"
+    for attempt in 1, 2:
+        with opened(path) as store:
+            store.add([message("old", 1)])
+        with path.open("r+b") as file:
+            file.seek(4096)  # The table of publishers.
+            file.write(bytes(4096))
+        with opened(path) as store:
+            assert store.add([message("new", 2, uuid=UUID(int=attempt + 1))]) == 1
+            assert newest(store) == {"new": 2}
+        assert (tmp_path / f"a.db.damaged-{attempt}").exists()
+        assert f"a.db.damaged-{attempt}" in caplog.messages[-1]
+
+
+@pytest.mark.parametrize("first_is_ahead", [-1, 3600])
+def test_the_newest_of_several_publishers_is_served_and_stays_longest(tmp_path, first_is_ahead):
+    """A message from the future was stored before the clock was set back."""
+    now = time.time_ns()
+    expected = 1 if first_is_ahead < 0 else 2
+    with opened(tmp_path / "a.db", 100_000) as store:
+        store.add([message("config", 1, sent=now + first_is_ahead * 10**9)])
+        store.add([message("config", 2, uuid=UUID(int=2), sent=now - 2 * 10**9)])
+        assert newest(store) == {"config": expected}
+        for number in range(30):
+            store.add([message("busy", 10 + number, bytes(10_000))])
+        assert stored(store, matches=lambda topic: topic == "config") == [expected]
 
 
 def test_a_message_too_large_for_the_disk_does_not_affect_others(tmp_path: Path) -> None:
