@@ -21,9 +21,10 @@ from typing import NamedTuple
 
 from covey.system.processes import exit_text
 
+from .explorer.drills import DRILLS
 from .explorer.faults import KINDS
-from .explorer.old_bugs import OLD_BUGS, bring_back
-from .explorer.scenario import Scenario
+from .explorer.old_bugs import OLD_BUGS
+from .explorer.scenario import Scenario, drills_of
 from .explorer.timeline import Timeline
 from .world.patching import import_covey
 from .world.world import World
@@ -65,14 +66,23 @@ def play(seed, options, folder):
     signal.signal(signal.SIGPROF, _interrupt)
     signal.setitimer(signal.ITIMER_PROF, _MAX_CPU_TIME)
     os.environ.update(HOME=folder, XDG_CONFIG_HOME=folder, COVEY_STATE_DIR=folder)
-    scenario = Scenario(world, timeline, Path(folder), options.nodes, options.faults, is_brief=options.brief)
+    drills = options.drills or ([] if _shapes_faults(options) else drills_of(seed))
+    scenario = Scenario(
+        world, timeline, Path(folder), options.nodes, options.faults, is_brief=options.brief, drills=drills
+    )
+    part = scenario.play_drills if drills else scenario.play_trial if options.trial else scenario.play
     try:
-        world.run(lambda _: scenario.play_trial() if options.trial else scenario.play(), cleans_up=False)
+        world.run(lambda _: part(), cleans_up=False)
     except (Exception, KeyboardInterrupt) as error:
         timeline.error("the scenario", error)
     sys.stdout.flush()
     cost = scenario.departures_at and (scenario.departures_at, scenario.cpu_time_at_departures - started)
     return Outcome(seed, str(scenario), scenario.size, world.now, cost, timeline.digest, timeline.violations)
+
+
+def _shapes_faults(options):
+    """Return whether an option is set that applies only to scenarios with random faults."""
+    return bool(options.nodes or options.faults or options.brief or options.trial)
 
 
 def play_all(options):
@@ -161,12 +171,15 @@ def parse_arguments():
         help=f"only these of {', '.join(KINDS)}, and those that provoke transitions",
     )
     parser.add_argument(
+        "--drills", nargs="+", choices=DRILLS, metavar="NAME", help=f"play only these of {', '.join(DRILLS)}"
+    )
+    parser.add_argument(
         "--undo",
         nargs="+",
         default=(),
         choices=OLD_BUGS,
-        metavar="FIX",
-        help=f"undo these of {', '.join(OLD_BUGS)}",
+        metavar="BUG",
+        help=f"inject these bugs: {', '.join(OLD_BUGS)}",
     )
     add("--brief", help="test only that small meshes heal after a few faults, which is much faster")
     add(
@@ -182,6 +195,8 @@ def parse_arguments():
         parser.error("--processes must be at least 1")
     if options.trial and (options.brief or options.faults):
         parser.error("--trial cannot be combined with --brief or --faults")
+    if options.drills and _shapes_faults(options):
+        parser.error("--drills cannot be combined with --nodes, --faults, --brief or --trial")
     options.timeline |= len(options.seeds) == 1 or options.packets
     return options
 
@@ -220,7 +235,7 @@ def main():
     os.umask(0o022)
     import_covey()
     for name in options.undo:
-        bring_back(name)
+        OLD_BUGS[name].inject()
     gc.freeze()  # A collection would make each forked process copy the memory that it shares.
     outcomes, status = [], 0
     try:

@@ -7,6 +7,7 @@
 | `members.py`, `programs.py` | what each process does with its node |
 | `faults.py` | what goes wrong, and at which moment |
 | `trials.py` | a transition that is set up and interrupted on its own, at the end |
+| `drills.py` | single situations with an exact outcome, which every fourth seed plays instead of random faults |
 
 `scenario.py` runs them, and `invariants.py` states what must hold; `streams.py` checks each message, and
 `requests.py` each call and job. `old_bugs.py` brings fixed bugs back, to test the explorer itself.

@@ -18,6 +18,8 @@ from ..world.tcp import DATA, SYN
 _DURATIONS = (0.3, 1, 3, 6, 12, 12, 25, 45, 65)
 _AFTERMATH = 12.0
 """Seconds after a fault in which it may still cause an exit, unless the observer has longer timeouts."""
+_RECOVERY = 5.0
+"""Seconds after a mild fault in which another one may add to its harm."""
 _BRIEF = 2.0
 PATIENT_TIMEOUTS = {"evasive": 8, "expired": 26}
 """Long enough to keep a process that is stopped for 50 s, as the defaults do."""
@@ -48,10 +50,27 @@ class Harm(enum.Enum):
 
 @dataclass
 class _Disturbance:
+    """A fault, as far as it can excuse something. It affects all paths of its `hosts`, or those between two `sides`."""
+
     hosts: tuple
+    sides: tuple
     harm: Harm
     began: float
     ended: float = inf
+
+    def is_between(self, first, second):
+        """Return whether it affects the direct path between two hosts."""
+        left, right = self.sides
+        if (first in left and second in right) or (first in right and second in left):
+            return True
+        links = first.interface.link, second.interface.link
+        routers = [] if links[0] is links[1] else [link.router for link in links]
+        return any(host in self.hosts for host in (first, second, *routers))
+
+
+def _overlap(first, second):
+    """Return whether one fault strikes before the mesh has recovered from the other."""
+    return max(first.began, second.began) < min(first.ended, second.ended) + _RECOVERY
 
 
 class Faults:
@@ -85,25 +104,47 @@ class Faults:
         """Return whether recent faults can explain that one run has lost sight of another."""
         if min(first.member.revoked_at, second.member.revoked_at) < inf:
             return True
-        # A process that was suspended learns only afterwards what happened before.
-        aftermath = max(_AFTERMATH, first.member.options.get("expired", 0) + 2)
-        # A goodbye that was lost shows only when the peer expires, which a restarting seed delays.
-        horizon, harms = min(self._world.now, second.left_at) - aftermath, []
-        for fault in sorted(self._affecting(first, second), key=lambda fault: -fault.ended):
-            if fault.ended > horizon:
-                harms.append(fault.harm)
-                horizon = min(horizon, fault.began - aftermath)
-        return Harm.SEVERE in harms or (Harm.MILD in harms and len(harms) > 1)
+        recent = self._recent(first, second)
+        for fault in recent:
+            is_direct = fault.is_between(first.host, second.host)
+            # A seed matters on its own only to a pair that needs it, and only if there is no other.
+            needs_seed = self._scenario.layout.needs_seed(first.host, second.host)
+            is_vital = is_direct or (needs_seed and len(self._scenario.layout.seeds) == 1)
+            if fault.harm is Harm.SEVERE and is_vital:
+                return True
+            others = [other for other in recent if other is not fault and _overlap(fault, other)]
+            if fault.harm is not Harm.NONE and others and (is_direct or needs_seed):
+                return True
+            if fault.harm is not Harm.NONE and any(one.is_between(first.host, second.host) for one in others):
+                return True
+        return False
+
+    def troubled_since(self, first, second):
+        """Return when the series of faults began that may have separated two runs just now."""
+        return min((fault.began for fault in self._recent(first, second)), default=self._world.now)
 
     def calm_since(self, first, second, *, but=None):
         """Return when the last fault that affects two runs has ended, except one that began at the time `but`."""
         ends = (fault.ended for fault in self._affecting(first, second) if fault.began != but)
         return max(first.started_at, second.started_at, *ends)
 
+    def _recent(self, first, second):
+        """Return the last series of faults that affect two runs, unless its aftermath is over."""
+        # A process that was suspended learns only afterwards what happened before.
+        aftermath = max(_AFTERMATH, first.options.get("expired", 0) + 2)
+        # A goodbye that was lost shows only when the peer expires, which a restarting seed delays.
+        horizon, recent = min(self._world.now, second.left_at) - aftermath, []
+        for fault in sorted(self._affecting(first, second), key=lambda fault: -fault.ended):
+            if fault.ended > horizon:
+                recent.append(fault)
+                horizon = min(horizon, fault.began - aftermath)
+        return recent
+
     def _affecting(self, first, second):
-        layout = self._scenario.layout
-        hosts = {first.host, second.host, *layout.seeds, *layout.routers}
-        return [fault for fault in self._disturbances if not hosts.isdisjoint(fault.hosts)]
+        """Return the faults on the path between two runs, or on their paths to a seed."""
+        paths = [(first.host, second.host)]
+        paths += [(run.host, seed) for run in (first, second) for seed in self._scenario.layout.seeds]
+        return [fault for fault in self._disturbances if any(fault.is_between(*path) for path in paths)]
 
     # Choosing
 
@@ -167,14 +208,25 @@ class Faults:
             self._scenario.signal("handshake", self._scenario.runs[process.name])
 
     @contextmanager
-    def disturbing(self, *hosts, harm=Harm.SEVERE):
-        self._disturbances.append(fault := _Disturbance(hosts, harm, self._world.now))
+    def disturbing(self, *hosts, sides=((), ()), harm=Harm.SEVERE):
+        self._disturbances.append(fault := _Disturbance(hosts, sides, harm, self._world.now))
         yield
         fault.ended = self._world.now
 
-    async def _during(self, rule, seconds, *hosts, harm=Harm.SEVERE):
+    @contextmanager
+    def limiting(self, host, bandwidth):
+        """Slow a host's port down to some bytes per second. None leaves it as it is."""
+        interface = host.interface
+        usual = interface.bandwidth, interface.queue_size
+        with self.disturbing(host, harm=Harm.MILD):
+            if bandwidth is not None:
+                interface.bandwidth, interface.queue_size = bandwidth, 65_536
+            yield
+            interface.bandwidth, interface.queue_size = usual
+
+    async def _during(self, rule, seconds, *hosts, sides=((), ()), harm=Harm.SEVERE):
         # "A cable is unplugged for two seconds: nothing, or `Evasive` briefly."
-        with self.disturbing(*hosts, harm=harm if seconds > _BRIEF else Harm.MILD), rule:
+        with self.disturbing(*hosts, sides=sides, harm=harm if seconds > _BRIEF else Harm.MILD), rule:
             await asyncio.sleep(seconds)
 
     def _other_host(self, member):
@@ -205,7 +257,8 @@ class Faults:
         hosts = self._random.sample([member.host, self._other_host(member)], 2)
         seeds = set(self._scenario.layout.seeds)
         harm = Harm.MILD if self._scenario.has_relays and seeds - set(hosts) else Harm.SEVERE
-        await self._during(self._world.cut(*hosts, **options), seconds, *hosts, harm=harm)
+        sides = hosts[:1], hosts[1:]
+        await self._during(self._world.cut(*sides, **options), seconds, sides=sides, harm=harm)
 
     async def _cut_one_way(self, member, seconds):
         await self._cut(member, seconds, one_way=True)
@@ -220,8 +273,8 @@ class Faults:
         hosts = list(self._world.hosts.values())
         side = [host for host in hosts if host is member.host or self._random.random() < 0.3]
         self._note(f"    one side has {[host.name for host in side]}")
-        rule = self._world.cut(side, [host for host in hosts if host not in side])
-        await self._during(rule, seconds, *hosts)
+        sides = side, [host for host in hosts if host not in side]
+        await self._during(self._world.cut(*sides), seconds, sides=sides)
 
     async def _reset(self, member, _seconds):
         with self.disturbing(member.host, harm=Harm.MILD):
@@ -229,12 +282,8 @@ class Faults:
             member.host.reset_connections()
 
     async def _throttle(self, member, seconds):
-        interface = member.host.interface
-        with self.disturbing(member.host, harm=Harm.MILD):
-            usual = interface.bandwidth, interface.queue_size
-            interface.bandwidth, interface.queue_size = self._random.choice((1e5, 1e6)), 65_536
+        with self.limiting(member.host, self._random.choice((1e5, 1e6))):
             await asyncio.sleep(seconds)
-            interface.bandwidth, interface.queue_size = usual
 
     async def _delay(self, member, seconds):
         """Let one protocol overtake the other. That is no reason for an exit."""
@@ -377,7 +426,7 @@ class Faults:
     async def _burst(self, member, seconds):
         """Have a publisher send a burst, which overflows queues if a subscriber is away or slow."""
         for _ in range(2):
-            if self._random.random() < 0.5:
+            if self._random.random() < 0.5 and not self._scenario.drills:
                 self._scenario.publishers[0].run.wants_burst.set()
             await asyncio.sleep(seconds / 2)
 

@@ -9,21 +9,24 @@
 | ending | the last burst of a publisher that leaves is delivered, or without `wait=True` counted as missed | topics |
 | replay | nothing is missed in an outage that the replay buffer covers | topics |
 | keepers | a keeper serves the kept values of departed publishers | keepers |
-| whispers | whispers keep their order, and have gaps only across an exit | liveness |
-| exits | a reachable peer does not exit, and one that leaves exits with a goodbye | liveness |
+| last words | last words arrive once, and only if a node was lost, has failed, or has left after `always` | topics |
+| whispers | whispers and shouts keep their order, and whispers have gaps only across an exit | liveness |
+| exits | a reachable peer does not exit, none before `expired=`, and one that leaves exits with a goodbye | liveness |
 | deaths | a killed or vanished peer exits in time; last words follow that, or an exception | liveness, topics |
 | meeting | two members list each other within 10 s once a path between them works | liveness |
 | views | soon after healing, every node knows exactly the living members, and their groups and offers | liveness |
 | listeners | soon after healing, `wait_for_listeners` waits for every peer that subscribes, and returns | topics |
-| calls | 10 s after healing, every node can call any other; each tries two | services |
+| calls | a call fails only during a fault or for 10 s after it, and at once if its provider exits | services |
 | jobs | every call and every job ends, with one result or documented error; after healing, jobs succeed | services |
 | handlers | without `retry`, a handler runs at most once, and not at all if the error says so | services |
+| handlers | at most `limit` run at once, and they are cancelled exactly if their caller stops waiting | services |
+| draining | a provider that leaves lets its running calls finish | services |
 | permissions | nobody gets what its certificate forbids, and a revoked member is excluded in time | promises |
 | rotation | soon after healing, every member has stored the next secret | security |
 | leaks | no task, timer or socket is left for a departed peer, or by a node that has left | architecture |
 | errors | no unexpected error is logged, and no program fails | architecture |
 
-The timers of a node that has left may take 3 s to expire.
+The timers of a node that has left may take 3 s to expire. A drill (`drills.py`) adds a promise under its name.
 """
 
 from __future__ import annotations
@@ -41,8 +44,6 @@ from .streams import number_of
 
 
 class Invariants:
-    MEETING_TIME = 10.0
-    """Seconds with a working path after which two members must be peers."""
     HEALING_TIME = 30.0
     """Seconds after the last fault by which everything must work again."""
     REVOCATION_TIME = KEY_POLL_INTERVAL + 5.0
@@ -55,6 +56,13 @@ class Invariants:
     def __init__(self, scenario):
         self._scenario = scenario
         self._note, self._fail = scenario.timeline.note, scenario.timeline.violation
+        round_trip = scenario.layout.round_trip
+        self.meeting_time = 10.0
+        """Seconds with a working path after which two members must be peers."""
+        self.slack = 0.25 + 2 * round_trip
+        """Seconds by which news may be late on a working connection."""
+        self.connecting_time = 1.0 + 12 * round_trip
+        """Seconds that two peers may need for a connection, perhaps on request through a seed."""
         self._checked_at = inf
         self._expulsions = {}
         """By pair of runs, when the first has expelled the second."""
@@ -66,6 +74,12 @@ class Invariants:
         """By stream, the `missed` of its subscription before the departures."""
 
     # While the scenario runs
+
+    def is_settled(self, first, second, since):
+        """Return whether nothing has disturbed two runs from some time on, or shortly before."""
+        if min(first.member.revoked_at, second.member.revoked_at) < inf:
+            return False
+        return self._scenario.faults.calm_since(first, second) + self.meeting_time <= since
 
     def check_entry(self, run, event):
         name = event.peer.name
@@ -83,17 +97,28 @@ class Invariants:
         run.exits[name] = scenario.now
         run.exit_counts[name] += 1
         self._exit_reasons[run, name] = event.reason
+        run.losses[name] += event.reason != "goodbye"
         peer = scenario.runs[name]
+        run.requests.note_exit(peer)
         if event.reason in ("revoked", "unpinned"):
             self._expulsions.setdefault((run, peer), scenario.now)
         if run.is_alive and peer.killed_at < inf:
             self._check_death(run, peer)
+        if run.is_alive and peer.is_alive and event.reason == "expired":
+            self._check_patience(run, peer)
         if not run.is_alive or scenario.faults.may_separate(run, peer):
             return
         if peer.is_alive:
             self._fail("exits", f"{run.name} drops {name} ({event.reason}), which it can reach")
         elif peer.left_at < inf and event.reason != "goodbye" and not self._has_dropped_goodbye(run, peer):
             self._fail("exits", f"{name} said goodbye, but {run.name} reports {event.reason}")
+
+    def _check_patience(self, run, peer):
+        """A peer expires only after an explicit `expired=`. Its silence may have begun a little before a fault."""
+        seconds = self._scenario.now - self._scenario.faults.troubled_since(run, peer)
+        is_member = min(run.member.revoked_at, peer.member.revoked_at) == inf
+        if is_member and seconds + 3 < (expired := run.options.get("expired", 0)):
+            self._fail("exits", f"{run.name} drops {peer.name} after {seconds:.1f} s, not {expired:g}")
 
     def _has_dropped_goodbye(self, run, peer):
         """Return whether a full receive buffer has dropped the goodbye beacon, a limit that the manual states."""
@@ -108,7 +133,7 @@ class Invariants:
         scenario = self._scenario
         if run.member.revoked_at < inf:
             return  # It is no member any more, so the others have been ignoring it.
-        if scenario.faults.calm_since(run, peer, but=peer.killed_at) > peer.killed_at - self.MEETING_TIME:
+        if scenario.faults.calm_since(run, peer, but=peer.killed_at) > peer.killed_at - self.meeting_time:
             return
         if (seconds := scenario.now - peer.killed_at) > (limit := self._exit_time(run, peer)):
             self._fail(
@@ -117,7 +142,7 @@ class Invariants:
 
     def _exit_time(self, run, peer):
         """Return the seconds after which the manual lets a dead peer exit."""
-        layout, expired = self._scenario.layout, run.member.options.get("expired")
+        layout, expired = self._scenario.layout, run.options.get("expired")
         if expired and (peer.has_vanished or layout.needs_relays):
             return expired + 2
         killed, vanished = (
@@ -141,7 +166,7 @@ class Invariants:
             for run, other in itertools.permutations(runs, 2):
                 if other.name in run.present:
                     continue
-                if (seconds := scenario.now - scenario.faults.calm_since(run, other)) > self.MEETING_TIME:
+                if (seconds := scenario.now - scenario.faults.calm_since(run, other)) > self.meeting_time:
                     self._fail(
                         "meeting", f"{run.name} lacks {other.name} after {seconds:.1f} s without a fault"
                     )
@@ -150,7 +175,7 @@ class Invariants:
     def _check_exclusion(self, run):
         scenario = self._scenario
         source = (scenario.security.informed or run.member).run
-        reachable_at = scenario.faults.calm_since(run, source) + self.MEETING_TIME * (source is not run)
+        reachable_at = scenario.faults.calm_since(run, source) + self.meeting_time * (source is not run)
         for name in run.present:
             if scenario.now > max(scenario.runs[name].member.revoked_at, reachable_at) + self.REVOCATION_TIME:
                 self._fail("permissions", f"{run.name} has not expelled {name} in time")
@@ -165,6 +190,31 @@ class Invariants:
         if number <= last or (number > last + 1 and not has_exited):
             self._fail("whispers", f"{run.name} got {number} after {last} from {sender.name}")
         run.whispers[sender] = number, self._scenario.now
+
+    def check_shout(self, run, event):
+        sender, number = self._scenario.runs[event.peer.name], int.from_bytes(event.data)
+        numbers = run.shouts[sender]
+        if numbers and number <= numbers[-1]:
+            self._fail("whispers", f"{run.name} got shout {number} after {numbers[-1]} from {sender.name}")
+        numbers.append(number)
+
+    def check_last_words(self, stream, run, publisher, count):
+        """Last words arrive once for each exit without a goodbye, or as their publisher leaves if they are due then."""
+        due = run.losses[publisher.name]
+        has_said_them = publisher.left_at < inf and publisher.has_last_words
+        if has_said_them and not self._has_lost_since(run, publisher, publisher.left_at):
+            due += 1
+        if run.is_alive and count > due:
+            self._fail("last words", f"{stream} has {count} last words of {publisher.name}, not {due}")
+
+    def _has_lost_since(self, run, peer, since):
+        return run.exits.get(peer.name, -inf) >= since and self._exit_reasons[run, peer.name] != "goodbye"
+
+    def check_stored_last_words(self, stream, publisher):
+        """A keeper's earlier runs have filled its file, so any run may have lost the publisher."""
+        was_lost = any(run.losses[publisher.name] for run in self._scenario.runs.values())
+        if not (publisher.has_last_words or was_lost):
+            self._fail("last words", f"{stream} has stored last words of {publisher.name}")
 
     def check_replay(self, run):
         for stream in run.streams:
@@ -193,7 +243,7 @@ class Invariants:
     # After healing
 
     async def check_calls(self):
-        await asyncio.sleep(self.MEETING_TIME)
+        await asyncio.sleep(self.meeting_time)
         runs = [member.run for member in self._scenario.members if member.revoked_at == inf]
         await asyncio.gather(*(run.process.run(self._call_others(run, runs, by_uuid=True)) for run in runs))
 
@@ -202,7 +252,7 @@ class Invariants:
         for other in run.random.sample(others, min(2, len(others))):
             # A node with long timeouts may still list an earlier run of the member.
             peer = other.uuid if by_uuid else None
-            if (error := await run.requests.call(other.member, peer=peer, timeout=10)) is not None:
+            if (error := await run.requests.echo(other.member, peer=peer, timeout=10)) is not None:
                 self._fail("calls", f"{run.name} cannot call {other.name}: {error!r}")
 
     def check_liveness(self):
@@ -213,10 +263,10 @@ class Invariants:
                     self._fail("views", f"{run.name} still has {peer.name} as {peer.liveness}")
 
     async def check_removal(self, dead):
-        """Wait until a dead run has exited everywhere; `check_exit` judges the time."""
-        runs = [member.run for member in self._scenario.members if member.run.is_alive]
+        """Wait until a run that has ended has exited everywhere; `check_exit` judges the time."""
+        runs = [run for run in self._scenario.runs.values() if run.is_alive]
         while keepers := [run.name for run in runs if dead.name in run.present]:
-            if self._scenario.now > dead.killed_at + self.CLEANUP_TIME:
+            if self._scenario.now > min(dead.killed_at, dead.left_at) + self.CLEANUP_TIME:
                 self._fail("deaths", f"{keepers[0]} keeps the dead {dead.name}")
                 return
             await asyncio.sleep(0.5)
@@ -243,6 +293,7 @@ class Invariants:
         for run in runs:
             for stream in run.streams:
                 self._check_delivery(run, stream)
+                stream.check_skipped()
                 self._missed_before[stream] = stream.subscription.missed
 
     def _check_rotation(self, runs):
@@ -252,7 +303,7 @@ class Invariants:
                 self._fail("rotation", f"{unaware[0]} has not stored the next secret")
 
     def _has_worker(self, runs):
-        return any("square" in run.node.own_services for run in runs)
+        return any("work" in run.node.own_services for run in runs)
 
     def _check_view(self, run, runs):
         expected, seen = {other.name for other in runs} - {run.name}, {peer.name for peer in run.node.peers()}
@@ -364,7 +415,7 @@ class Invariants:
         self._check_stored(reader, await reader.node.get("k/*/state", timeout=10))
         received = []
         async with reader.node.subscribe("k/*/state", own=True).on_message(received.append):
-            await asyncio.sleep(self.MEETING_TIME)
+            await asyncio.sleep(self.meeting_time)
         self._check_stored(reader, received)
 
     def _check_stored(self, reader, messages):

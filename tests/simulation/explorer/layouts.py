@@ -11,6 +11,7 @@ from ..world.patching import Patches
 
 KINDS = ("link", "link", "link", "two links", "routed", "no udp", "firewalls", "nat", "nat", "nat")
 BRIEF_KINDS = ("two links", "routed", "routed", "no udp", "no udp", "firewalls", "nat", "nat")
+_CLOCK_OFFSETS = (0, 0.3, -3, 3600, -3600)
 KEY_POLL_INTERVAL = 8.0
 """There is no inotify, and reading all keys twice a second would take a fifth of the CPU time."""
 
@@ -23,7 +24,7 @@ class Layout:
         hosts: the host of each member. Two members may share one.
     """
 
-    def __init__(self, world, random, size, kinds=KINDS):
+    def __init__(self, world, random, size, kinds=KINDS, *, for_drills=False):
         self.kind = random.choice(kinds)
         if size == 2 and self.kind != "two links":  # There is no room for a seed.
             self.kind = "link"
@@ -33,17 +34,21 @@ class Layout:
         if self.is_local:
             self._build_local(size)
         else:
-            self._build_sites(size)
-        if random.random() < 0.15:
+            self._build_sites(size, min_members=3 if for_drills else 2)
+        if random.random() < 0.15 and not for_drills:
             self.hosts[-1] = self.hosts[0]
+        if random.random() < 0.3:
+            for host in self.hosts:
+                host.clock_offset = random.choice(_CLOCK_OFFSETS)
 
     @property
     def needs_relays(self):
         return self.kind in ("firewalls", "nat")
 
-    @property
-    def routers(self):
-        return [link.router for link in self.links if link.router is not None]
+    def needs_seed(self, first, second):
+        """Return whether two hosts may be unable to reach each other without a seed."""
+        is_apart = first.interface.link is not second.interface.link
+        return self.needs_relays and is_apart and first not in self.seeds and second not in self.seeds
 
     @property
     def max_latency(self):
@@ -52,6 +57,11 @@ class Layout:
             return 0.0
         backbone = self._world.backbone
         return backbone.latency + backbone.jitter + 2 * max(link.latency for link in self.links)
+
+    @property
+    def round_trip(self):
+        """The longest round trip in seconds, perhaps through a seed."""
+        return 0.02 + 2 * self.max_latency * (2 if self.needs_relays else 1)
 
     def _link(self, **options):
         latency, reordering = self._random.choice((1e-4, 3e-4, 2e-3)), self._random.choice((0, 0, 0.02))
@@ -65,11 +75,11 @@ class Layout:
             links = [main, second] if second and self._random.random() < 0.6 else [main]
             self.hosts.append(self._world.host(name, *self._random.sample(links, len(links))))
 
-    def _build_sites(self, size):
+    def _build_sites(self, size, min_members):
         world, random = self._world, self._random
         world.backbone.latency = random.choice((0.002, 0.01, 0.04))
         world.backbone.jitter = world.backbone.latency / 4
-        count = min(random.choice((1, 1, 2)), size - 2)
+        count = min(random.choice((1, 1, 2)), size - min_members)
         self.seeds = [world.host(f"seed{n + 1}", world.backbone) for n in range(count)]
         sites = [self._site() for _ in range(3)]
         for name in "abcdefgh"[: size - count]:

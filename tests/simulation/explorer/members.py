@@ -13,6 +13,8 @@ from .requests import Requests
 from .security import MESH
 from .streams import payload
 
+_READING_TIME = 0.5
+
 
 class ProgramFailure(Exception):
     """Ends a program on purpose, so that its node publishes its last words."""
@@ -39,8 +41,9 @@ class Member:
     def run(self):
         return self.runs[-1]
 
-    def start(self):
-        self.runs.append(run := Run(self))
+    def start(self, **options):
+        """Start a new run, whose node also gets these arguments."""
+        self.runs.append(run := Run(self, self.options | options))
         self.scenario.runs[run.name] = run
 
 
@@ -48,14 +51,19 @@ class Run:
     """One process of a member. The attributes are the truth against which invariants are checked.
 
     Attributes:
+        options: the arguments of its `Node`.
         left_at, killed_at: when it began to leave in order, and when it was killed instead.
-        died_at: when its last words became due, because it was killed or its program failed.
+        died_at: when its last words became due, because it was killed or failed, or left after setting `always`.
+        always_has_last_words: whether it sets `always`.
         has_vanished: whether its machine has failed with it.
         has_lost_output: whether its machine failed with data that it had sent, even after it had left.
         waits_at_end: whether it has published its last burst with `wait=True`.
         published: by topic, the time and size of each message; the index is the message's number.
         present: the names of the peers that have entered and not exited.
         exits, exit_counts: by name, when each peer last exited, and how often.
+        losses: by name, how often each peer has exited without a goodbye.
+        services: the services that it has ever offered.
+        shouts: by sender, the numbers of the shouts that have arrived.
         whispers: by sender, the number of the last whisper, and when it arrived.
         whispered_at: by the receiver's name and number, when each whisper was sent.
         streams: the checks of the subscriptions that stay open.
@@ -63,7 +71,8 @@ class Run:
         pending: descriptions of the calls and maps that have not ended.
     """
 
-    def __init__(self, member):
+    def __init__(self, member, options):
+        self.options = options
         self.member, self.scenario, self.host = member, member.scenario, member.host
         self.name = f"{member.name}{'.' * member.name[-1].isdigit()}{len(member.runs) + 1}"
         self.random = random.Random(f"{self.scenario.seed} {self.name}")
@@ -75,6 +84,8 @@ class Run:
         self.connected_at_end = set()
         """The nodes to which it could say goodbye over a connection."""
         self.present, self.exits, self.exit_counts = set(), {}, Counter()
+        self.losses, self.services, self.shouts = Counter(), set(), defaultdict(list)
+        self.always_has_last_words = self.random.random() < 0.3
         self.whispers, self.whispered_at = {}, {}
         self.streams, self.pending = [], {}
         self.requests = Requests(self)
@@ -87,10 +98,34 @@ class Run:
     def is_alive(self):
         return not self.process.is_dead and self.left_at == inf
 
+    @property
+    def has_last_words(self):
+        return self.died_at < inf
+
     def add(self, program):
         """Start another program on the running node, and return its task."""
-        self._tasks.append(task := self.process.call(self._group.create_task, program(self)))
+        return self.do(program(self))
+
+    def do(self, coroutine):
+        """Run a coroutine as a program, and return its task."""
+        self._tasks.append(task := self.process.call(self._group.create_task, coroutine))
         return task
+
+    async def enter(self, create, *arguments, **options):
+        """Create an asynchronous context manager, such as a subscription, and stay in it until the run ends."""
+        entered = asyncio.get_running_loop().create_future()
+
+        async def hold():
+            async with create(*arguments, **options) as value:
+                entered.set_result(value)
+                await self.node.forever()
+
+        self.do(hold())
+        return await entered
+
+    def soon(self, check, *arguments):
+        """Make a check once the programs have read what the node knows now, unless the process has ended by then."""
+        self.process.call(self.scenario.world.loop.call_later, _READING_TIME, check, *arguments)
 
     async def publish(self, topic, size, **options):
         """Publish the next numbered message of a topic."""
@@ -104,7 +139,7 @@ class Run:
         if self.node is not None and (runtime := self.node._runtime) is not None:
             records = runtime.connections.table.records.values()
             self.connected_at_end = {one.uuid for one in records if one.connection.state.value == "up"}
-        if fails:
+        if fails or self.always_has_last_words:
             self.died_at = self.left_at
         self._ending.set_result(fails)
         self.scenario.signal("goodbye", self)
@@ -135,7 +170,7 @@ class Run:
         member = self.member
         try:
             credentials = self.scenario.security.credentials(member.name)
-            node = covey.Node(self.name, mesh=MESH, discover="beacon", **credentials, **member.options)
+            node = covey.Node(self.name, mesh=MESH, discover="beacon", **credentials, **self.options)
             self.uuid = node.uuid
             async with node:
                 self.node = node

@@ -1,7 +1,7 @@
-"""Brings back bugs that lost or reordered messages, to test whether the explorer finds them.
+"""Bugs that covey has had or could easily have, to test whether the explorer finds them. `--undo NAME` injects one.
 
-Each is named after the commit that fixed it. The code has changed since, so each undoes the fix's effect in memory: it
-replaces one piece of text in a function.
+Each changes covey in memory. Most replace or wrap one attribute, so that they survive a rewording of the code. Only
+those that sit in the middle of a function replace a piece of its text.
 """
 
 from __future__ import annotations
@@ -10,82 +10,215 @@ import __future__
 import inspect
 import pkgutil
 import textwrap
+from collections.abc import Callable
+from typing import NamedTuple
 
-OLD_BUGS = {
-    # A message overtakes the report of the losses before it.
-    "41b5cbe6": (
-        "covey.mesh.topics.publishing.writer:TopicWriter._write_to_full",
-        "if subscriber.counts and",
-        "if False and",
-    ),
-    # A forwarded goodbye is discarded if a datagram has overtaken it.
-    "8412528b": (
-        "covey.discovery.announce.announcer:Announcer._handle_stale",
-        "notice.kind == wire.KIND_GOODBYE",
-        "False",
-    ),
-    # A peer that resumes from an old HELLO keeps its outdated subscription flag.
-    "4bf9a69a": (
-        "covey.mesh.zre.core:ZreCore._resume_session",
-        "self.outbound.send_subscription_flag(record)",
-        "pass",
-    ),
-    # An unanswered HELLO is never repeated. 3566aa19 refined this fix, so both are undone.
-    "71fbd005": ("covey.mesh.zre.core:ZreCore.sighting", "and is_unanswered", "and False"),
-    # A node that leaves during a handshake beyond the link says no goodbye there.
-    "e7f2619c": ("covey.discovery.announce.announcer:Announcer.off_link_places", ", *answered]", "]"),
-    # A changed advertisement is not repeated to a peer beyond the link that has missed it.
-    "0011556a": ("covey.discovery.announce.announcer:Announcer.is_outdated", "known is not None", "False"),
-    # Losses are not counted if a connection breaks before the first checkpoint.
-    "dc2add13": (
-        "covey.mesh.topics.subscribing.requests:Requests._request_totals",
-        "if is_stream and",
-        "if False and",
-    ),
-    # A subscription that awaits its replay also gets live messages, which come early and then again.
-    "dc2add13-order": (
-        "covey.mesh.topics.subscribing.source:TopicSource.pipe_opened",
-        "if not self._is_plain:",
-        "if self.session.checkpoint and not self._is_plain:",
-    ),
-    # A session ends if its connection breaks between HELLO and SUBSCRIBE, so the next gap is not counted.
-    "dc2add13-session": (
-        "covey.mesh.topics.publishing.subscriber:TopicSubscriber.may_resume",
-        " or self.is_resuming",
-        "",
-    ),
-    # A HELLO that a relay has held up takes a session back to an earlier state.
-    "dc2add13-late": (
-        "covey.mesh.topics.publishing.request_handler:RequestHandler._handle_hello",
-        "self._has_newer_connection(subscriber, session)",
-        "False",
-    ),
-    # A request that a broken connection has not sent goes out twice, and so does its catch-up.
-    "29611352": ("covey.mesh.topics.subscribing.source:TopicSource.pipe_interrupted", "pipe.reset()", "pass"),
-    # A message that came again before a second cut counts as missed.
-    "4eafaecf": (
-        "covey.mesh.topics.subscribing.session:TopicSession.unreplayed_losses",
-        "return count - had",
-        "return count",
-    ),
-    # A subscription that rejoins without a checkpoint lacks the kept values that undo last words.
-    "daac907a": (
-        "covey.mesh.topics.subscribing.requests:Requests.subscribe",
-        "not cursor.needs_kept and not was_conflated",
-        "not can_resume or (not cursor.needs_kept and not was_conflated)",
-    ),
-}
+from msgspec.structs import replace
+
+import covey
 
 
-def _function_of(member):
-    return member.fget if isinstance(member, property) else member
+class Bug(NamedTuple):
+    inject: Callable[[], None]
+    promise: str
+    """The violation by which the explorer reports it."""
+    aim: str
+    """Options with which the explorer finds it within a few seeds. Empty if it needs a rare coincidence."""
 
 
-def bring_back(name):
-    path, fixed, faulty = OLD_BUGS[name]
-    function = _function_of(pkgutil.resolve_name(path))
+OLD_BUGS = {}
+
+
+def _bug(promise, aim=""):
+    def register(inject):
+        OLD_BUGS[inject.__name__.replace("_", "-")] = Bug(inject, promise, aim)
+        return inject
+
+    return register
+
+
+def _replace(path, value):
+    """Replace an attribute, given as `module:name` or `module:Class.name`, and return the original."""
+    original = pkgutil.resolve_name(path)
+    owner, _, name = path.replace(":", ".").rpartition(".")
+    setattr(pkgutil.resolve_name(owner), name, value)
+    return original
+
+
+def _wrap(path, wrapper):
+    """Replace a method by `wrapper(original, self, ...)`."""
+    original = _replace(path, lambda *arguments, **options: wrapper(original, *arguments, **options))
+
+
+def _disable(path, result=None):
+    _replace(path, lambda *_, **__: result)
+
+
+def _reword(path, fixed, faulty):
+    function = pkgutil.resolve_name(path)
     source = textwrap.dedent(inspect.getsource(function))
-    assert source.count(fixed) == 1, f"{path} has changed; update {name} in {__file__}"
-    code = compile(source.replace(fixed, faulty), f"<{name}>", "exec", __future__.annotations.compiler_flag)
+    assert source.count(fixed) == 1, f"{path} has changed; update {__file__}"
+    code = compile(source.replace(fixed, faulty), f"<{path}>", "exec", __future__.annotations.compiler_flag)
     exec(code, function.__globals__, defined := {})
-    function.__code__ = _function_of(defined[function.__name__]).__code__
+    function.__code__ = defined[function.__name__].__code__
+
+
+# Membership
+
+
+@_bug("exits", "--drills brief-outages")
+def one_failed_probe_removes_a_peer():
+    _replace("covey.mesh.peers.failure_detector:_PROBES", 1)
+
+
+@_bug("exits", "--drills roaming")
+def expired_is_ignored():
+    _wrap(
+        "covey:Node.__init__", lambda init, *arguments, expired=None, **options: init(*arguments, **options)
+    )
+
+
+@_bug("exits", "--drills long-stop")
+def stopped_peer_is_kept_half_as_long():
+    def halve(init, *arguments):
+        halved = [
+            replace(one, expired=one.expired / 2) if hasattr(one, "expired") else one for one in arguments
+        ]
+        init(*halved)
+
+    _wrap("covey.mesh.peers.failure_detector:FailureDetector.__init__", halve)
+
+
+@_bug("exits", "--drills hearsay")
+def indirect_acks_are_ignored():
+    _disable("covey.mesh.peers.failure_detector:FailureDetector.handle_indirect_ack")
+
+
+@_bug("listeners", "--nodes 2 --trial")
+def resumed_peer_keeps_an_old_subscription_flag():
+    _reword(
+        "covey.mesh.zre.core:ZreCore._resume_session", "self.outbound.send_subscription_flag(record)", "pass"
+    )
+
+
+@_bug("exits")
+def overtaken_goodbye_is_discarded():
+    path = "covey.discovery.announce.announcer:Announcer._handle_stale"
+    _reword(path, "notice.kind == wire.KIND_GOODBYE", "False")
+
+
+@_bug("meeting")
+def unanswered_hello_is_not_repeated():
+    _disable("covey.mesh.zre.core:ZreCore._patience", float("inf"))
+
+
+@_bug("exits")
+def no_goodbye_during_a_remote_handshake():
+    _reword("covey.discovery.announce.announcer:Announcer.off_link_places", ", *answered]", "]")
+
+
+@_bug("views")
+def missed_advertisement_is_not_repeated():
+    _disable("covey.discovery.announce.announcer:Announcer.is_outdated", False)
+
+
+# Topics
+
+
+@_bug("order", "--nodes 2 --trial")
+def replay_starts_too_early():
+    def earlier(position, session, subscription):
+        found = position(session, subscription)
+        return found and found - 10**9
+
+    _wrap("covey.mesh.topics.subscribing.session:TopicSession.position", earlier)
+
+
+@_bug("count", "--nodes 2 --trial")
+def losses_count_twice():
+    path = "covey.mesh.topics.subscription:Subscription.lose"
+    _wrap(path, lambda lose, subscription, count, *rest: lose(subscription, 2 * count, *rest))
+
+
+@_bug("count", "--nodes 2 --trial")
+def message_overtakes_its_loss_report():
+    path = "covey.mesh.topics.publishing.writer:TopicWriter._write_to_full"
+    _reword(path, "if subscriber.counts and", "if False and")
+
+
+@_bug("count", "--nodes 2 --trial")
+def losses_in_a_first_catch_up_are_not_counted():
+    _disable("covey.mesh.topics.subscribing.requests:Requests._request_totals")
+
+
+@_bug("delivery", "--nodes 2 --trial")
+def kept_values_do_not_undo_last_words():
+    fixed = "not cursor.needs_kept and not was_conflated"
+    _reword(
+        "covey.mesh.topics.subscribing.requests:Requests.subscribe", fixed, f"not can_resume or ({fixed})"
+    )
+
+
+@_bug("last words", "--drills last-words")
+def last_words_follow_a_goodbye():
+    path = "covey.mesh.topics.publishing.publisher:TopicPublisher.publish_wills"
+    _wrap(path, lambda publish, publisher, has_failed: publish(publisher, has_failed=True))
+
+
+@_bug("latest", "--drills latest")
+def latest_holds_the_oldest_message():
+    def keep_first(put_many, subscription, messages, *arguments, **options):
+        waiting = dict(subscription._newest)
+        put_many(subscription, messages, *arguments, **options)
+        subscription._newest.update(waiting)
+
+    _wrap("covey.mesh.topics.latest:LatestSubscription.put_many", keep_first)
+
+
+@_bug("flush", "--drills flush")
+def flush_needs_no_acknowledgement():
+    async def only_write(publisher, *_):
+        publisher.table.flush()
+
+    _replace("covey.mesh.topics.publishing.publisher:TopicPublisher.flush", only_write)
+
+
+# Services
+
+
+@_bug("calls", "--drills lost-provider")
+def calls_outlive_their_provider():
+    def without_calls(exited, caller, uuid):
+        waiting, caller._waiting = caller._waiting, {}
+        exited(caller, uuid)
+        caller._waiting = waiting
+
+    _wrap("covey.mesh.services.client:Caller.exited", without_calls)
+
+
+@_bug("handlers", "--drills lost-provider")
+def cut_off_call_runs_again():
+    async def retry(call, *arguments, **options):
+        try:
+            return await call(*arguments, **options)
+        except covey.ProviderGone:
+            return await call(*arguments, **options)
+
+    _wrap("covey:Node.call", retry)
+
+
+@_bug("draining", "--drills draining")
+def services_are_not_drained():
+    _wrap(
+        "covey:Node.serve", lambda serve, *arguments, **options: serve(*arguments, **options | {"drain": 0})
+    )
+
+
+@_bug("busy-worker", "--drills busy-worker")
+def busy_worker_is_dropped():
+    _disable("covey.mesh.services.dispatcher:ServiceDispatcher._has_calls", False)
+
+
+@_bug("handlers", "--drills cancellation")
+def cancelled_handler_continues():
+    _disable("covey.mesh.services.provider:Provider.handle_forget")

@@ -30,6 +30,8 @@ async def watch(run):
             scenario.signal("evasive", run)
         elif isinstance(event, covey.Whisper):
             scenario.invariants.check_whisper(run, event)
+        elif isinstance(event, covey.Shout):
+            scenario.invariants.check_shout(run, event)
 
 
 async def echo(run):
@@ -37,9 +39,10 @@ async def echo(run):
     name = run.member.name
 
     def answer(call):
-        run.scenario.runs[call.peer.name].requests.note_start(call.value)
-        return call.value
+        with run.scenario.runs[call.peer.name].requests.handling(run, call):
+            return call.value
 
+    run.services.add(f"echo/{name}")
     async with run.node.serve(f"echo/{name}", answer), run.node.offer(name, 80, check="none"):
         await run.node.forever()
 
@@ -47,16 +50,16 @@ async def echo(run):
 # Topics
 
 
-async def _go_online(run):
+async def go_online(run):
     topic = f"k/{run.member.name}/online"
-    await run.node.last_words(topic, "offline")
+    await run.node.last_words(topic, "offline", always=run.always_has_last_words)
     await run.node.publish(topic, "online", keep=True)
 
 
 async def publish(run):
     name, random, node = run.member.name, run.random, run.node
     interval, size = random.choice(((0.3, 8), (0.5, 8), (0.5, 500), (0.3, 20_000), (1, 100_000)))
-    await _go_online(run)
+    await go_online(run)
     while True:
         match random.choice(("left", "left", "right", "mixed", "mixed", "state", "three", "many", "private")):
             case "mixed":
@@ -104,12 +107,18 @@ async def publish_bursts(run):
 
 async def publish_slowly(run):
     """Publish just enough to reveal the gaps that a flood has left."""
-    await _go_online(run)
+    await go_online(run)
     while True:
         await run.publish(f"k/{run.member.name}/state", 8, keep=True)
         for number in range(2):
             await run.publish(f"s/{run.member.name}/flood{number}", 8)
         await asyncio.sleep(4)
+
+
+async def publish_steadily(run, topic, interval, size=8, **options):
+    while True:
+        await run.publish(topic, size, **options)
+        await asyncio.sleep(interval)
 
 
 async def publish_last_burst(run):
@@ -202,25 +211,46 @@ async def call(run):
         member = run.random.choice(run.scenario.members)
         if member is not run.member:
             run.pending["call"] = f"call {number} to {member.name}"
-            await run.requests.call(member, timeout=5)
+            await run.requests.echo(member, timeout=5)
             del run.pending["call"]
         if run.scenario.is_healed:
             return
 
 
 async def call_publisher(run):
-    await run.requests.call(run.scenario.publishers[0], timeout=1)
+    await run.requests.echo(run.scenario.publishers[0], timeout=1)
 
 
 async def work(run):
-    async def square(call):
-        run.scenario.runs[call.peer.name].requests.note_start(call.value)
-        run.scenario.signal("job", run)
-        await asyncio.sleep(run.random.choice((0, 0.1, 1.5)))
-        return call.value**2
+    limit, running = run.random.choice((1, 4)), set()
 
-    async with run.node.serve("square", square, limit=run.random.choice((1, 4))):
+    async def handle(call):
+        running.add(token := object())
+        if len(running) > limit:
+            run.scenario.timeline.violation("handlers", f"{run.name} runs more than {limit} calls at once")
+        try:
+            with run.scenario.runs[call.peer.name].requests.handling(run, call) as request:
+                run.scenario.signal("job", run)
+                await asyncio.sleep(request.seconds)
+        finally:
+            running.remove(token)
+        return call.value
+
+    run.services.add("work")
+    async with run.node.serve("work", handle, limit=limit):
         await run.node.forever()
+
+
+async def call_workers(run):
+    """Make calls that last long enough to meet faults, and give up on some."""
+    random = run.random
+    while not run.scenario.is_healed:
+        run.pending["work"] = "call to a worker"
+        with suppress(TimeoutError):
+            async with asyncio.timeout(random.choice((None, None, 1))):
+                await run.requests.call_worker(random.choice((0.5, 3, 8)), timeout=random.choice((2, 12)))
+        del run.pending["work"]
+        await run.pause(1)
 
 
 async def give_jobs(run):
@@ -243,6 +273,12 @@ async def whisper(run):
             with suppress(covey.NoRoute):
                 await run.node.whisper(peer, numbers[peer.name].to_bytes(4))
                 numbers[peer.name] += 1
+
+
+async def shout(run):
+    for number in itertools.count():
+        await run.pause(2)
+        await run.node.shout(run.random.choice("xyz"), number.to_bytes(4))
 
 
 async def change_groups(run):
@@ -270,13 +306,13 @@ def choose_programs(random, count):
             for pattern in random.sample(_PATTERNS, random.choice((1, 1, 2, 3))):
                 latest, delay = random.random() < 0.15, random.choice((0, 0, 0.5))
                 programs.append(subscribe(pattern, latest=latest, delay=delay, is_late=is_late))
-        optional = subscribe_briefly, call, whisper, change_groups
+        optional = subscribe_briefly, call, whisper, shout, change_groups
         programs += [program for program in optional if random.random() < 0.3]
     if random.random() < 0.3:
         random.choice(chosen).append(keep)
     if random.random() < 0.3:
         boss, *workers = random.sample(chosen, min(count, 3))
-        boss.append(give_jobs)
+        boss += random.choice(([give_jobs], [give_jobs, call_workers], [call_workers]))
         for programs in workers:
             programs.append(work)
     return chosen

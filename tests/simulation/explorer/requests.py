@@ -1,66 +1,215 @@
-"""Numbered calls and jobs, and the invariants that their outcomes must satisfy."""
+"""Numbered calls and jobs, and the invariants that their handlers and outcomes must satisfy."""
 
 from __future__ import annotations
 
-import itertools
+import asyncio
 from collections import Counter
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from math import inf
 
 import covey
 from covey.mesh.services.jobs import DEFAULT_ATTEMPTS
 
+DRAIN_TIME = 5.0
+"""Seconds that running calls get when their service stops."""
+
+
+@dataclass(eq=False)
+class Request:
+    """A call or job. Its number is its value, by which a handler finds it.
+
+    Attributes:
+        seconds: how long its handler works.
+        allowed_starts: how often a handler may start.
+        workers: the runs at which a handler has started.
+        was_cut_off: whether a handler was cancelled.
+        ended_at: when its caller had an outcome, or stopped waiting.
+    """
+
+    number: int
+    began_at: float
+    timeout: float
+    seconds: float
+    allowed_starts: float = 1
+    is_job: bool = False
+    workers: list = field(default_factory=list)
+    was_cut_off: bool = False
+    ended_at: float = inf
+
 
 class Requests:
-    """Makes and checks the calls and jobs of one run. Each has a number of its own, which its handler reports."""
+    """Makes and checks the calls and jobs of one run."""
 
     def __init__(self, run):
         self._run, self._scenario = run, run.scenario
+        self._invariants = run.scenario.invariants
         self._fail = run.scenario.timeline.violation
-        self._numbers = itertools.count()
-        self._allowed_starts = {}
-        """By number, how often a handler may start."""
-        self._starts = Counter()
+        self._requests = []
 
-    def note_start(self, number):
-        """Record that another node's handler has started."""
-        self._starts[number] += 1
-        self._check_starts(number)
+    @property
+    def last(self):
+        return self._requests[-1]
 
-    def _check_starts(self, number):
-        if (starts := self._starts[number]) > (allowed := self._allowed_starts[number]):
-            self._fail("handlers", f"request {number} of {self._run.name} ran {starts} times, not {allowed}")
+    def _create(self, timeout, seconds, **options):
+        number = len(self._requests)
+        self._requests.append(Request(number, self._scenario.now, timeout or inf, seconds, **options))
+        return self.last
 
-    def _check_answer(self, expected, answer):
-        if answer != expected:
-            self._fail("values", f"{self._run.name} got the answer {answer!r} instead of {expected!r}")
+    def _describe(self, request):
+        return f"{'job' if request.is_job else 'call'} {request.number} of {self._run.name}"
 
-    async def call(self, member, **options):
-        """Call a member's echo service. Return the error if the manual lists it, or None for an answer."""
-        self._allowed_starts[number := next(self._numbers)] = 1
+    # At the provider
+
+    @contextmanager
+    def handling(self, worker, call):
+        """Check a handler that runs at `worker` for this run. Yields the request."""
+        request, started_at = self._requests[call.value], self._scenario.now
+        request.workers.append(worker)
+        self._check_starts(request)
         try:
-            self._check_answer(number, await self._run.node.call(f"echo/{member.name}", number, **options))
-        except (covey.NoRoute, covey.CallRefused) as error:
-            self._allowed_starts[number] = 0
-            self._check_starts(number)
+            yield request
+        except asyncio.CancelledError:
+            request.was_cut_off = True
+            self._note_cancellation(request, worker, started_at)
+            raise
+        self._check_completion(request, worker)
+
+    def _check_starts(self, request):
+        starts, allowed = len(request.workers), request.allowed_starts
+        if starts > allowed:
+            self._fail("handlers", f"{self._describe(request)} ran {starts} times, not {allowed}")
+
+    def _note_cancellation(self, request, worker, started_at):
+        arguments = request, worker, started_at, self._scenario.now
+        if worker.is_alive:
+            worker.soon(self._check_cancellation, *arguments)
+        else:
+            self._check_cancellation(*arguments)
+
+    def _check_cancellation(self, request, worker, started_at, cancelled_at):
+        """A handler is cancelled only if its caller has gone or stopped waiting, or if draining takes too long."""
+        caller, slack = self._run, self._invariants.slack
+        deadline = (started_at if request.is_job else request.began_at) + request.timeout
+        is_abandoned = (
+            min(request.ended_at, deadline - slack, caller.left_at, caller.killed_at) <= cancelled_at
+        )
+        is_separated = (
+            worker.exits.get(caller.name, -inf) >= started_at
+            or caller.exits.get(worker.name, -inf) >= request.began_at
+        )
+        is_drained = cancelled_at >= worker.left_at + DRAIN_TIME
+        # A worker that leaves no longer reads its events, so it may have lost the caller without showing that.
+        may_be_separated = worker.left_at < inf and self._scenario.faults.may_separate(worker, caller)
+        if not (is_abandoned or is_separated or is_drained or may_be_separated):
+            name = "draining" if worker.left_at <= cancelled_at else "handlers"
+            self._fail(name, f"{worker.name} cancels {self._describe(request)}, which is still wanted")
+
+    def _check_completion(self, request, worker):
+        is_overdue = self._scenario.now > request.ended_at + self._invariants.slack
+        if is_overdue and self._invariants.is_settled(self._run, worker, request.began_at):
+            self._fail("handlers", f"{worker.name} goes on with {self._describe(request)}, which has ended")
+
+    # At the caller
+
+    async def echo(self, member, **options):
+        """Call the service that only one member offers. Return the error, or None for an answer."""
+        return await self._call(f"echo/{member.name}", member.runs, 0.0, **options)
+
+    async def call_worker(self, seconds, **options):
+        """Have any worker work for some seconds. Return the error, or None for an answer."""
+        return await self._call("work", self._scenario.runs.values(), seconds, **options)
+
+    async def _call(self, service, providers, seconds, *, timeout, peer=None):
+        request = self._create(timeout, seconds)
+        try:
+            answer = await self._run.node.call(service, request.number, timeout=timeout, peer=peer)
+        except (covey.NoRoute, covey.CallRefused, covey.CallTimeout, covey.ProviderGone) as error:
+            self._check_error(request, error, service, providers)
             return error
-        except (covey.CallTimeout, covey.ProviderGone) as error:
-            return error
+        finally:
+            request.ended_at = self._scenario.now
+        self._check_answer(request, answer)
         return None
+
+    def _check_answer(self, request, answer):
+        if answer != request.number or not request.workers:
+            self._fail("values", f"{self._describe(request)} has the answer {answer!r}")
+
+    def _check_error(self, request, error, service, providers):
+        if isinstance(error, covey.NoRoute | covey.CallRefused):
+            request.allowed_starts = 0
+            self._check_starts(request)
+        if (
+            isinstance(error, covey.CallTimeout)
+            and self._scenario.now < request.began_at + request.timeout - 0.01
+        ):
+            self._fail("calls", f"{self._describe(request)} times out early")
+        providers = [run for run in providers if run is not self._run and service in run.services]
+        if providers and not self._explains_call(request, error, providers):
+            self._fail("calls", f"{self._describe(request)} fails without a fault: {error!r}")
+
+    def _explains_call(self, request, error, providers):
+        caller, invariants = self._run, self._invariants
+        # A dead provider may stay listed until the longest timeouts have passed.
+        since = request.began_at - invariants.CLEANUP_TIME
+        if any(since < run.killed_at < inf for run in providers):
+            return True
+        recent = [run for run in providers if min(run.left_at, run.killed_at) > since]
+        if not all(invariants.is_settled(caller, run, request.began_at) for run in recent):
+            return True
+        if isinstance(error, covey.CallTimeout):
+            waiting = sum(other.seconds for other in self._overlapping(request))
+            return waiting + invariants.connecting_time > request.timeout
+        if isinstance(error, covey.ProviderGone):
+            return request.was_cut_off  # `_check_cancellation` judges that.
+        return not any(run.is_alive for run in providers)
+
+    def _overlapping(self, request):
+        """Return the requests of all runs that may have occupied a worker during one, including itself."""
+        everything = (other for run in self._scenario.runs.values() for other in run.requests._requests)
+        return [other for other in everything if other.ended_at >= request.began_at]
+
+    def note_exit(self, worker):
+        """Check that the calls fail whose provider has just exited."""
+        for request in self._requests:
+            if request.ended_at == inf and worker in request.workers and not request.is_job:
+                self._run.soon(self._check_ended, request, worker)
+
+    def _check_ended(self, request, worker):
+        if request.ended_at == inf:
+            self._fail(
+                "calls", f"{self._describe(request)} goes on waiting for {worker.name}, which has exited"
+            )
+
+    async def call_all(self):
+        """Call every worker, and return the names of those that have answered."""
+        request = self._create(30, 0.0, allowed_starts=inf)
+        results = [result async for result in self._run.node.call_all("work", request.number)]
+        request.ended_at = self._scenario.now
+        if len(set(request.workers)) < len(request.workers):
+            self._fail("handlers", f"{self._describe(request)} ran twice at one worker")
+        return sorted(result.worker for result in results if result.value == request.number)
 
     async def map(self, count, *, retry=False, timeout=None, may_fail=True):
         """Give jobs to the workers, and check that each has one result."""
-        jobs, results = list(itertools.islice(self._numbers, count)), Counter()
-        self._allowed_starts.update(dict.fromkeys(jobs, inf if retry else 1))
-        async for result in self._run.node.map("square", jobs, retry=retry, timeout=timeout):
+        options = {"allowed_starts": inf if retry else 1, "is_job": True}
+        jobs = [
+            self._create(timeout, self._run.random.choice((0, 0.1, 1.5)), **options) for _ in range(count)
+        ]
+        numbers, results = [job.number for job in jobs], Counter()
+        async for result in self._run.node.map("work", numbers, retry=retry, timeout=timeout):
             results[result.job] += 1
+            job = self._requests[result.job]
+            job.ended_at = self._scenario.now
             if result.error is None:
-                self._check_answer(result.job**2, result.value)
-            elif not (may_fail and self._explains(result.error, retry, timeout)):
-                self._fail("jobs", f"a job of {self._run.name} failed with {result.error!r}")
-        if results != Counter(jobs):
+                self._check_answer(job, result.value)
+            elif not (may_fail and self._explains_job(result.error, retry, timeout)):
+                self._fail("jobs", f"{self._describe(job)} failed with {result.error!r}")
+        if results != Counter(numbers):
             self._fail("jobs", f"{self._run.name} gave {count} jobs, and got these results: {dict(results)}")
 
-    def _explains(self, error, retry, timeout):
+    def _explains_job(self, error, retry, timeout):
         if isinstance(error, covey.CallTimeout):
             return timeout is not None
         # The event of the last loss may still be on its way.

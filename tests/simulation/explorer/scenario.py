@@ -10,6 +10,7 @@ from math import inf
 
 from ..world.network import TCP
 from . import programs
+from .drills import DRILLS, Drills
 from .faults import PATIENT_TIMEOUTS, Faults
 from .invariants import Invariants
 from .layouts import BRIEF_KINDS, Layout, limits
@@ -21,6 +22,18 @@ _MODES = ("open", "secret", "pinned", "authority", "open", "secret", "open")
 _FAULT_TIME, _BRIEF_HEALING_TIME = 30.0, 15.0
 _LONG_OUTAGE, _LONG_OUTAGE_EVERY = 3600.0, 100
 """Every hundredth seed has an outage of an hour, in a small mesh."""
+_MAX_DRILL_TIME = 900.0
+_DRILLS_EVERY, _DRILL_COUNT = 4, 7
+"""Every fourth seed plays some drills instead of random faults."""
+
+
+def drills_of(seed):
+    """Return the names of the drills that a seed plays. Consecutive seeds with drills take turns through all."""
+    turn, rest = divmod(seed, _DRILLS_EVERY)
+    if rest != _DRILLS_EVERY - 1:
+        return []
+    names = list(DRILLS)
+    return [names[(turn * _DRILL_COUNT + step) % len(names)] for step in range(_DRILL_COUNT)]
 
 
 class Scenario:
@@ -28,6 +41,7 @@ class Scenario:
 
     Attributes:
         runs: every process so far, by its name, which is also its node's.
+        drills: the names of the drills that it consists of, if any.
         is_brief: whether it only tests that a mesh without topics heals after a few faults, and then detects a death.
         has_fixed_ports: whether a member that restarts takes the ports of its previous run, as a service does.
         is_healed: whether all faults have ended.
@@ -36,13 +50,15 @@ class Scenario:
         departures_at, cpu_time_at_departures: when the first member departs, after which the mesh is smaller.
     """
 
-    def __init__(self, world, timeline, folder, size=None, faults=None, *, is_brief=False):
+    def __init__(self, world, timeline, folder, size=None, faults=None, *, is_brief=False, drills=()):
         self.world, self.timeline, self.folder, self.seed = world, timeline, folder, world.seed
         self.random = random.Random(f"scenario {self.seed}")
-        self.is_brief = is_brief
+        self.is_brief, self.drills = is_brief, drills
         self.has_long_outage = self.seed % _LONG_OUTAGE_EVERY == 0 and not is_brief
         usual_size = self.random.choice((2, 3) if self.has_long_outage else (2, 2, 3, 3, 3, 4, 6))
-        if is_brief:
+        if drills:
+            self.layout = Layout(world, self.random, 4, for_drills=True)
+        elif is_brief:
             self.layout = Layout(world, self.random, size or self.random.choice((3, 4)), BRIEF_KINDS)
         else:
             self.layout = Layout(world, self.random, size or usual_size)
@@ -60,7 +76,8 @@ class Scenario:
         self._waiters = defaultdict(list)
 
     def __str__(self):
-        return f"{self.layout.kind}, {self.mode}, {self.size} nodes{', tight limits' * self.has_tight_limits}"
+        size = "drills" if self.drills else f"{self.size} nodes"
+        return f"{self.layout.kind}, {self.mode}, {size}{', tight limits' * self.has_tight_limits}"
 
     @property
     def now(self):
@@ -113,12 +130,27 @@ class Scenario:
 
     async def play_trial(self):
         """Skip everything before the trial."""
+        await self._start_seeds()
+        await self._hold_trial()
+
+    async def play_drills(self):
+        with limits(self.world, tight=self.has_tight_limits):
+            await self._start_seeds()
+            watching = asyncio.create_task(self.invariants.watch_views())
+            drills = Drills(self, [member for member in self.members if not member.is_seed][:3])
+            for name in self.drills:
+                async with asyncio.timeout(_MAX_DRILL_TIME):
+                    await drills.play(name)
+                if self.timeline.violations:
+                    break
+            watching.cancel()
+
+    async def _start_seeds(self):
         self._create_members()
         for member in self.members:
             if member.is_seed:
                 member.start()
         await asyncio.sleep(5)
-        await self._hold_trial()
 
     async def _check_healing(self, watching):
         await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(self.invariants.HEALING_TIME))
@@ -153,11 +185,12 @@ class Scenario:
             self.members.append(Member(self, host.name, host, [programs.watch, programs.echo], seed_options))
         options["seeds"] = [host.address for host in layout.seeds]
         choose = programs.choose_brief_programs if self.is_brief else programs.choose_programs
-        chosen = choose(self.random, len(layout.hosts))
+        chosen = [[]] * len(layout.hosts) if self.drills else choose(self.random, len(layout.hosts))
         for name, host, its_programs in zip("abcdefgh", layout.hosts, chosen, strict=False):
-            is_restricted = self.security.can_restrict and self.random.random() < 0.4
+            is_restricted = self.security.can_restrict and self.random.random() < 0.4 and not self.drills
             # With different timeouts, an outage often removes a peer on one side only.
-            its_options = options | PATIENT_TIMEOUTS if self.random.random() < 0.25 else options
+            is_patient = self.random.random() < 0.25 and not self.drills
+            its_options = options | PATIENT_TIMEOUTS if is_patient else options
             if self.has_fixed_ports:
                 port = 26700 + 2 * len(self.members)
                 its_options = its_options | {"ports": f"{port}-{port + 1}"}
@@ -168,10 +201,9 @@ class Scenario:
         for member in self.members:
             self.security.enroll(member.name, restricted=member.is_restricted)
             addresses = " ".join(interface.address for interface in member.host.interfaces)
-            doing = ", ".join(program.__name__ for program in member.programs[2:])
-            self.timeline.note(
-                f"{member.name} at {addresses}: {doing or 'only answers calls'}; {member.options}"
-            )
+            doing = ", ".join(program.__name__ for program in member.programs[2:]) or "only answers calls"
+            clock = f"clock {member.host.clock_offset:+g} s"
+            self.timeline.note(f"{member.name} at {addresses}, {clock}: {doing}; {member.options}")
 
     async def _depart(self):
         """End all but one member and the seeds, in order or not, and check that nothing is left of them."""

@@ -30,6 +30,9 @@ class Stream:
         """The value of each `online` topic."""
         self.online = {}
         """The publisher of each `online` topic whose last words are still to come."""
+        self.last_words = Counter()
+        """How often each publisher's last words have arrived, other than from a keeper."""
+        self._skipped = 0
         self._run, self._scenario = run, run.scenario
         self._label = f"{run.name} {subscription.pattern!r}{' latest' * subscription.latest}"
         self._reported, self._total_reported = Counter(), 0
@@ -68,6 +71,8 @@ class Stream:
             scenario.timeline.note(f"{self._label}: {publisher.name} is {message.value}{_flags(message)}")
             self.states[topic] = message.value
             self.online[topic] = publisher if message.value == "online" and not message.stored else None
+            if message.value == "offline":
+                self._check_last_words(message, publisher)
             return
         key, number = (publisher, topic), number_of(message)
         last = self.last.get(key, -1)
@@ -93,16 +98,35 @@ class Stream:
         elif not (message.kept and not message.stored and self._may_repeat(publisher, topic, number)):
             self._fail("order", message, number, last)
 
+    def _check_last_words(self, message, publisher):
+        run, invariants = self._run, self._scenario.invariants
+        if message.stored:
+            run.soon(invariants.check_stored_last_words, self, publisher)
+        else:
+            self.last_words[publisher] += 1
+            run.soon(invariants.check_last_words, self, run, publisher, self.last_words[publisher])
+
+    def check_skipped(self):
+        """Check that the counters of a `latest` subscription include every message that it has left out."""
+        subscription = self.subscription
+        if self._skipped > (counted := subscription.skipped + subscription.missed + subscription.dropped):
+            self._scenario.timeline.violation(
+                "count", f"{self} has left out {self._skipped}, but counts {counted}"
+            )
+
     def _may_repeat(self, publisher, topic, number):
         """Allow a kept value again after its publisher's exit, and once more if a fault may have interrupted that."""
         scenario, exited_at = self._scenario, self._run.exits.get(publisher.name, -inf)
         previous = self._repeated_at.get((publisher, topic, number), -inf)
         self._repeated_at[publisher, topic, number] = scenario.now
-        settled_at = scenario.faults.calm_since(self._run, publisher) + scenario.invariants.MEETING_TIME
+        settled_at = scenario.faults.calm_since(self._run, publisher) + scenario.invariants.meeting_time
         return exited_at >= self._opened_at and previous <= max(exited_at, settled_at)
 
     def _check_gap(self, message, key, number, sent_at):
         reported, is_mixed = self._reported.pop(key), key[1].endswith("/mixed")
+        is_continuous = key[0].name not in self._run.exits and key in self._counting and not message.stored
+        if self.subscription.latest and is_continuous and not message.kept:
+            self._skipped += number - self.last[key] - 1
         if key in self._counting and not (self.subscription.latest or message.stored):
             gap = number - self.last[key] - 1
             if is_mixed and message.keep and reported > gap:  # A kept value also reports the losses after it.

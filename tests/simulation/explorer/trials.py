@@ -93,7 +93,7 @@ class Trial:
         self._publisher.run.add(programs.trickle)
         await self._faults.apply(self._random.choice(_OUTAGES), self._newcomer, self._random.uniform(0.3, 10))
         await self._faults.apply("reset", self._newcomer, 0)
-        await asyncio.sleep(self._scenario.invariants.MEETING_TIME)
+        await asyncio.sleep(self._scenario.invariants.meeting_time)
         self._scenario.invariants.check_replay(self._newcomer.run)
 
     async def _change_of_interest(self):
@@ -113,7 +113,7 @@ class Trial:
         await self._join()
         if self._random.random() < 0.5:
             self._subscribe()
-        await asyncio.sleep(self._scenario.invariants.MEETING_TIME + self._random.random())
+        await asyncio.sleep(self._scenario.invariants.meeting_time + self._random.random())
         victim = self._random.choice((self._publisher, self._newcomer))
         self._scenario.timeline.note(f"FAULT {victim.run.name} is killed")
         victim.run.kill(with_host=self._random.random() < 0.3)
@@ -195,12 +195,8 @@ class Trial:
     @contextmanager
     def _overload(self):
         """Publish faster than the newcomer's port carries. Yields the task that does so."""
-        interface = self._newcomer.host.interface
-        usual = interface.bandwidth, interface.queue_size
-        with self._faults.disturbing(interface.host, harm=Harm.MILD):
-            interface.bandwidth, interface.queue_size = self._random.uniform(1e5, 2e5), 65_536
+        with self._faults.limiting(self._newcomer.host, self._random.uniform(1e5, 2e5)):
             yield self._publisher.run.add(programs.flood)
-            interface.bandwidth, interface.queue_size = usual
 
     @contextmanager
     def _blocking(self, protocol, member, harm):

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.simulation.explorer.old_bugs import OLD_BUGS
+
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 SEEDS = [
@@ -26,14 +28,6 @@ SEEDS = [
     "405,451 --nodes 2 --faults flap congest stop silence",
 ]
 MODES = {"open": 4, "secret": 1, "pinned": 2, "authority": 3}
-OLD_BUGS = [
-    ("41b5cbe6", "count", "1-100 --nodes 2 --trial"),
-    ("4bf9a69a", "listeners", "1-100 --nodes 2 --trial"),
-    ("dc2add13", "count", "1-100 --nodes 2 --trial"),
-    ("daac907a", "delivery", "1-100 --nodes 2 --trial"),
-    ("8412528b", "exits", "162-500 --trial"),  # Few seeds have a protected mesh with routers and relays.
-    ("71fbd005", "meeting", "45-500"),
-]
 COMMAND = [sys.executable, "-m", "tests.simulation", "--processes", "1"]
 ROOT = Path(__file__).parents[3]
 
@@ -68,10 +62,16 @@ def test_a_run_does_not_depend_on_addresses_in_memory(monkeypatch):
     assert explore("--seeds", 1116) == usual
 
 
-@pytest.mark.parametrize(("fix", "promise", "seeds"), OLD_BUGS)
-def test_an_old_bug_is_found_again(fix, promise, seeds):
-    output = explore("--seeds", *seeds.split(), "--undo", fix, "--first", status=1)
-    assert f"    {promise}: " in output
+@pytest.mark.parametrize("name", [name for name, bug in OLD_BUGS.items() if bug.aim])
+def test_an_injected_bug_is_found(name):
+    bug = OLD_BUGS[name]
+    output = explore("--seeds", "1-100", *bug.aim.split(), "--undo", name, "--first", status=1)
+    assert f"    {bug.promise}: " in output
+
+
+def test_the_rare_bugs_can_still_be_injected():
+    rare = [name for name, bug in OLD_BUGS.items() if not bug.aim]
+    explore("--seeds", 1, "--drills", "shouts", "--undo", *rare)
 
 
 def test_a_closed_pipe_ends_a_replay_quietly():

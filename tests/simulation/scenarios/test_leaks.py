@@ -44,7 +44,7 @@ async def test_endless_port_checks(world, reason, has_seed, interval, is_leak):
         MagicMock(process=one, node=Mock(peers=list), is_keeper=False, streams=[], present={peer.name})
         for one in ([process, other] if has_seed else [process])
     ]
-    invariants = Invariants(scenario := Mock(runs={peer.name: peer}))
+    invariants = Invariants(scenario := Mock(runs={peer.name: peer}, layout=Mock(round_trip=0.0)))
     invariants.check_exit(runs[0], Mock(peer=peer, reason=reason))
     await asyncio.sleep(0.5)
     await invariants.check_cleanup(runs)

@@ -1,0 +1,331 @@
+"""Drills: each puts a settled mesh of three members into one situation, for which the manual gives an exact outcome.
+
+Among random faults almost any outcome has an excuse, so those scenarios seldom notice what should *not* happen. A drill
+leaves the network, the security mode, the clocks and its own parameters to the seed, but lets nothing else go wrong.
+All invariants apply, and most drills rely on them. What a drill expects beyond that is a violation under its own name.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections import Counter
+from functools import partial
+
+import covey
+
+from . import programs
+from .faults import PATIENT_TIMEOUTS, Harm
+from .requests import DRAIN_TIME
+from .streams import number_of
+
+DRILLS = {}
+"""The methods of `Drills` that are drills, by name."""
+
+
+def _drill(method):
+    DRILLS[method.__name__.replace("_", "-")] = method
+    return method
+
+
+class Drills:
+    def __init__(self, scenario, members):
+        self._scenario, self._world, self._faults = scenario, scenario.world, scenario.faults
+        self._invariants = scenario.invariants
+        self._members = members
+        self._random = random.Random(f"drills {scenario.seed}")
+        self._name = None
+
+    async def play(self, name):
+        """Play a drill with new runs of the members, and end those."""
+        self._name = name
+        self._scenario.timeline.note(f"DRILL {name}")
+        self._random.shuffle(self._members)
+        await DRILLS[name](self)
+        for member in self._members:
+            if member.runs and member.run.is_alive:
+                await member.run.leave()
+
+    # Membership
+
+    @_drill
+    async def brief_outages(self):
+        """Outages of up to two seconds, and a lossy link, remove nobody."""
+        _, victim, _ = await self._start([], [], [])
+        for _ in range(3):
+            await self._faults.apply("silence", victim.member, self._random.uniform(1.7, 2))
+            await asyncio.sleep(self._random.uniform(6, 7))
+        await self._faults.apply("lose", victim.member, 15)
+
+    @_drill
+    async def roaming(self):
+        """An explicit `expired=` keeps a member through a longer gap."""
+        options = self._random.choice((PATIENT_TIMEOUTS, {"expired": 26}))
+        _, robot = await self._start([], [], options=[options, options])
+        await self._faults.apply("silence", robot.member, self._random.uniform(6, 20))
+        await self._settle()
+
+    @_drill
+    async def long_stop(self):
+        """A stopped process is kept for a minute."""
+        _, victim = await self._start([], [])
+        await self._faults.apply("stop", victim.member, self._random.uniform(38, 50))
+        await asyncio.sleep(5)
+
+    @_drill
+    async def hearsay(self):
+        """Two members that are cut off from each other stay peers while a third one hears both."""
+        first, second, _ = await self._start([], [], [])
+        sides = [first.host], [second.host]
+        with self._faults.disturbing(sides=sides, harm=Harm.MILD), self._world.cut(*sides):
+            await asyncio.sleep(self._random.uniform(8, 25))
+        await asyncio.sleep(5)
+
+    @_drill
+    async def shouts(self):
+        """A shout reaches each member of its group once and in order, and nobody else."""
+        sender, member, outsider = await self._start([], [], [])
+        await member.do(member.node.join("x"))
+        await outsider.do(outsider.node.join("x"))
+        await outsider.do(outsider.node.leave("x"))
+        await self._settle()
+        for number in range(20):
+            await sender.do(sender.node.shout("x", number.to_bytes(4)))
+            if number == 10:
+                await self._faults.apply("reset", member.member, 0)
+            await asyncio.sleep(0.05)
+        await self._settle()
+        self._expect("the member's shouts", member.shouts[sender], list(range(20)))
+        self._expect("the outsider's shouts", outsider.shouts[sender], [])
+
+    # Topics
+
+    @_drill
+    async def last_words(self):
+        """Last words arrive once after a death or a failure, and after a normal exit only with `always`."""
+        readers = [programs.subscribe("k/**"), programs.subscribe("k/**", latest=True)]
+        reader, *publishers = await self._start(readers, [programs.go_online], [programs.go_online])
+        for run, ending in zip(publishers, ("leave", self._random.choice(("fail", "kill"))), strict=True):
+            if ending == "kill":
+                run.kill()
+            else:
+                await run.leave(fails=ending == "fail")
+        await self._await_exits(publishers)
+        for stream in reader.streams:
+            for run in publishers:
+                self._expect(
+                    f"last words of {run.name} at {stream}", stream.last_words[run], run.has_last_words
+                )
+
+    @_drill
+    async def latest(self):
+        """A slow reader, or one behind a slow port, gets the newest message and a count of the others."""
+        reader, publisher = await self._start([], [])
+        topic, count = f"s/{publisher.member.name}/frames", self._random.randint(20, 40)
+        subscription = await reader.enter(reader.node.subscribe, topic, latest=True)
+        await self._settle()
+        with self._faults.limiting(reader.host, self._random.choice((None, 1e5))):
+            for _ in range(count):
+                await publisher.do(publisher.publish(topic, 8000))
+                await asyncio.sleep(0.01)
+            await self._settle()
+        message = await reader.do(anext(subscription))
+        self._expect("the message", number_of(message), count - 1)
+        self._expect("skipped and missed", (subscription.skipped, subscription.missed), (count - 1, 0))
+
+    @_drill
+    async def flush(self):
+        """`flush` returns only when a subscriber that was stopped or cut off has the messages."""
+        reader, publisher = await self._start([programs.subscribe("s/")], [programs.go_online])
+        topic, count = f"s/{publisher.member.name}/flushed", self._random.randint(1, 20)
+        kind = self._random.choice(("stop", "silence"))
+        fault = asyncio.create_task(self._faults.apply(kind, reader.member, self._random.uniform(1, 2)))
+        await asyncio.sleep(0.1)
+        for _ in range(count):
+            await publisher.do(publisher.publish(topic, 100, wait=self._random.random() < 0.5))
+        await publisher.do(publisher.node.flush(timeout=60))
+        await asyncio.sleep(0.01)  # The program reads what its subscription has received.
+        self._expect("the flushed messages", reader.streams[0].received[publisher, topic], count)
+        await fault
+
+    @_drill
+    async def subscription_start(self):
+        """A subscription starts when it opens, and dates messages by its own clock."""
+        reader, publisher = await self._start([], [])
+        topic = f"s/{publisher.member.name}/ticks"
+        publisher.add(partial(programs.publish_steadily, topic=topic, interval=0.1))
+        await asyncio.sleep(3)
+
+        async def read_first():
+            async with reader.node.subscribe(topic) as subscription:
+                opened_at = self._world.now
+                message = await anext(subscription)
+            sent_at, _ = publisher.published[topic][number_of(message)]
+            return sent_at - opened_at, (time.time() - message.sent) - (self._world.now - sent_at)
+
+        # "If their clocks differ, the start can be early or late by as long as connecting took."
+        is_same_clock = reader.host.clock_offset == publisher.host.clock_offset
+        tolerance = 0.15 if is_same_clock else self._invariants.connecting_time
+        for _ in range(2):
+            lateness, clock_error = await reader.do(read_first())
+            self._expect_at_most("the error of the start", abs(lateness), tolerance)
+            self._expect_at_most("the error of `sent`", abs(clock_error), self._invariants.slack)
+            await asyncio.sleep(2)
+
+    @_drill
+    async def traffic(self):
+        """A traffic watch shows what was published, without being a subscriber."""
+        watcher, publisher, _ = await self._start([], [], [programs.subscribe("s/")])
+        watch = await watcher.enter(watcher.node.traffic, "s/")
+        topic, count = f"s/{publisher.member.name}/left", self._random.randint(1, 50)
+        for _ in range(count):
+            await publisher.do(publisher.publish(topic, 96))
+        await self._settle()
+        rows = [
+            (row.topic, row.messages, row.size, row.subscribers) for row in watcher.process.call(watch.topics)
+        ]
+        self._expect("the traffic", rows, [(topic, count, 100 * count, 1)])
+
+    @_drill
+    async def sealed_group(self):
+        """Members of a sealed group read its datagrams once and in order, until they leave it."""
+        if self._scenario.mode == "open" or self._scenario.layout.kind != "link":
+            return
+        sender, *listeners = await self._start([], [], [])
+        endpoint, heard = "udp://239.192.1.1:5555", {run: [] for run in listeners}
+
+        async def listen(run, has_left):
+            async with run.node.sealed_group("weather") as group:
+                dish = await run.enter(covey.Dish, security=group.keys)
+                dish.join("today")
+                await dish.bind(endpoint)
+                run.add(lambda _: collect(dish, heard[run]))
+                await has_left.wait()
+
+        async def collect(dish, numbers):
+            async for message in dish:
+                numbers.append(int(message.decode()))
+
+        async def send(_):
+            async with (
+                sender.node.sealed_group("weather") as group,
+                covey.Radio(security=group.keys) as radio,
+            ):
+                await radio.connect(endpoint)
+                for number in range(6):
+                    await (self._settle() if number % 3 == 0 else asyncio.sleep(0.1))
+                    await radio.send(b"%d" % number, group="today")
+                    if number == 2:
+                        await asyncio.sleep(self._invariants.slack)
+                        leaves.set()
+                await asyncio.sleep(self._invariants.slack)
+
+        leaves = asyncio.Event()
+        listeners[0].add(partial(listen, has_left=asyncio.Event()))
+        listeners[1].add(partial(listen, has_left=leaves))
+        await sender.add(send)
+        self._expect("the member's datagrams", heard[listeners[0]], list(range(6)))
+        self._expect("those of the one that left", heard[listeners[1]], list(range(3)))
+
+    # Services
+
+    @_drill
+    async def sharing(self):
+        """Calls go round-robin and wait for `limit`, and `call_all` reaches every provider."""
+        caller, *workers = await self._start([], [programs.work], [programs.work])
+        served = Counter()
+        for _ in range(6):
+            await caller.do(caller.requests.call_worker(0, timeout=30))
+            served.update(caller.requests.last.workers)
+        self._expect("the calls of each worker", [served[run] for run in workers], [3, 3])
+        await asyncio.gather(*(caller.do(caller.requests.call_worker(0.5, timeout=30)) for _ in range(12)))
+        names = sorted(run.name for run in workers)
+        self._expect("the answers to `call_all`", await caller.do(caller.requests.call_all()), names)
+
+    @_drill
+    async def cancellation(self):
+        """A handler is cancelled when its caller is cancelled, times out or leaves."""
+        caller, _ = await self._start([], [programs.work])
+        seconds = 2 + 2 * self._invariants.connecting_time
+        for ending in ("cancel", "time out", "leave"):
+            task = await self._begin_call(
+                caller, seconds, timeout=seconds / 2 if ending == "time out" else None
+            )
+            request = caller.requests.last
+            if ending == "cancel":
+                task.cancel()
+            elif ending == "leave":
+                await caller.leave()
+            await asyncio.sleep(seconds + 0.1)
+            self._expect(f"a cancelled handler after '{ending}'", request.was_cut_off, True)
+
+    @_drill
+    async def lost_provider(self):
+        """A call fails as soon as its provider exits, and does not run again at another one."""
+        caller, *_ = await self._start([], [programs.work], [programs.work])
+        task = await self._begin_call(caller, 200, timeout=150)
+        [worker] = caller.requests.last.workers
+        if self._random.random() < 0.5:
+            worker.kill()
+        else:
+            await worker.leave()
+        self._expect("the error", type(await task), covey.ProviderGone)
+        await self._await_exits([worker])
+
+    @_drill
+    async def draining(self):
+        """A provider that leaves finishes its running calls, and the others move on."""
+        caller, worker, _ = await self._start([], [programs.work], [programs.work])
+        calls = []
+        for number in range(10):
+            seconds = self._random.uniform(0.5, DRAIN_TIME - 1)
+            calls.append(caller.do(caller.requests.call_worker(seconds, timeout=90)))
+            await asyncio.sleep(self._random.uniform(0, 0.5))
+            if number == 5:
+                leaving = asyncio.create_task(worker.leave())
+        self._expect("the errors", [error for error in await asyncio.gather(*calls) if error], [])
+        await leaving
+
+    @_drill
+    async def busy_worker(self):
+        """A worker that computes for longer than a silent peer is kept does not lose its call."""
+        caller, worker = await self._start([], [programs.work])
+        task = await self._begin_call(caller, 1, timeout=None)
+        await self._faults.apply("block", worker.member, self._random.uniform(70, 100))
+        self._expect("the error", await task, None)
+        await self._settle()
+
+    # Steps
+
+    async def _start(self, *chosen, options=({}, {}, {})):
+        """Start a member for each list of programs, and return their runs once the mesh has settled."""
+        for member, its_programs, its_options in zip(self._members, chosen, options, strict=False):
+            member.programs = [programs.watch, programs.echo, *its_programs]
+            member.start(**its_options)
+            await asyncio.sleep(self._random.expovariate(5))
+        await self._settle()
+        return [member.run for member in self._members[: len(chosen)]]
+
+    async def _settle(self):
+        await asyncio.sleep(self._invariants.meeting_time + 0.1)
+
+    async def _begin_call(self, caller, seconds, *, timeout):
+        """Return the task of a call once its handler runs."""
+        has_started = self._scenario.next_signal("job")
+        task = caller.do(caller.requests.call_worker(seconds, timeout=timeout))
+        await asyncio.wait([has_started, task], return_when=asyncio.FIRST_COMPLETED)
+        return task
+
+    async def _await_exits(self, runs):
+        for run in runs:
+            await self._invariants.check_removal(run)
+        await asyncio.sleep(3)  # Last words may wait 2 s.
+
+    def _expect(self, what, found, expected):
+        if found != expected:
+            self._scenario.timeline.violation(self._name, f"{what}: {found!r}, not {expected!r}")
+
+    def _expect_at_most(self, what, found, limit):
+        if found > limit:
+            self._scenario.timeline.violation(self._name, f"{what}: {found:.3g}, not at most {limit:.3g}")
