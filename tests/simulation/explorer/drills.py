@@ -115,7 +115,7 @@ class Drills:
         for stream in reader.streams:
             for run in publishers:
                 self._expect(
-                    f"last words of {run.name} at {stream}", stream.last_words[run], run.has_last_words
+                    f"last words of {run.name} at {stream}", stream.last_words[run], int(run.has_last_words)
                 )
 
     @_drill

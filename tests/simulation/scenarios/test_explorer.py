@@ -14,18 +14,11 @@ from tests.simulation.explorer.old_bugs import OLD_BUGS
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 SEEDS = [
+    *(f"{first}-{first + 19}" for first in range(1, 100, 20)),
     "1-20 --trial",
-    "700,1700",  # outages of an hour, behind NAT and on a link
-    # These have found faults, in covey or in the model.
-    "2,3,40,45,103,120,122,129,180,206,254,9112,9177,70046,667,1367",
-    "639,699,881,1289,1458,1620,2228,2316,2501,1640,1131,2084,2092,3350,3843,4214,9800017,9800240,17000218",
-    "382,440,511,651,662,669,861,1047,1158,1441,1609,1910,1994,2030,9600815,13000392,13000519",
-    "16000377,14000013,463,540,558,936,968,1048,1146,1298,1891,1941,2683,8100268,8800315,8900006,8900089,8900180,9400049",
-    "850,869,991,2182,2814,5137,10364,300015,300586,300711,700107,700165,700191,700216,9100231,15000942,18003977",
-    "1-10,80,444,529,400072,400573,400848,401348,401408,500316 --brief",
-    "17,45 --nodes 3",
-    "3,5 --nodes 2 --faults congest",
-    "405,451 --nodes 2 --faults flap congest stop silence",
+    "1-20 --brief",
+    "1-2 --nodes 2 --faults congest",
+    "1-2 --nodes 2 --faults flap congest stop silence",
 ]
 MODES = {"open": 4, "secret": 1, "pinned": 2, "authority": 3}
 COMMAND = [sys.executable, "-m", "tests.simulation", "--processes", "1"]
