@@ -19,7 +19,7 @@ from types import FrameType, ModuleType
 from typing import Any
 from weakref import WeakSet
 
-from covey.system.native import native
+from covey.native import native
 
 _TIMEOUT = 10.0
 """Seconds that a fork waits for imports. The other thread may be waiting for a module that this one is importing."""

@@ -10,7 +10,7 @@ from importlib import import_module
 from types import TracebackType
 from typing import Self
 
-from covey.system.native import is_patched, native
+from covey.native import is_patched, native
 
 from .signals import signals
 

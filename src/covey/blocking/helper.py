@@ -14,7 +14,7 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Final, Protocol
 
-from covey.system.native import native, socket_pair
+from covey.native import native, socket_pair
 from covey.unexpected import note
 
 TICK: Final = 0.01

@@ -16,7 +16,7 @@ from contextvars import Context, copy_context
 from typing import Any, Final
 
 from covey.forked import hold_during_fork
-from covey.system.native import native, start_thread
+from covey.native import native, start_thread
 
 from .signals import Lock
 

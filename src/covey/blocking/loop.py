@@ -26,7 +26,7 @@ from types import TracebackType
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 from covey.errors import StateError
-from covey.system.native import in_thread, is_patched, native
+from covey.native import in_thread, is_patched, native
 
 from . import greenlets, logs
 from .helper import TICK, helper

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from time import monotonic
 from typing import Any, Final
 
-from covey.system.native import POLLERR, POLLHUP, POLLIN, POLLOUT, POLLPRI, native
+from covey.native import POLLERR, POLLHUP, POLLIN, POLLOUT, POLLPRI, native
 
 from .socket import CAN_RECEIVE, CAN_SEND, BlockingSocket
 

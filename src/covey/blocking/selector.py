@@ -8,7 +8,7 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Any, Final
 
-from covey.system.native import native
+from covey.native import native
 
 _MAX_SOCKETS: Final = 500
 """Maximum number of sockets for one `select`; Python's limit on Windows is 512."""

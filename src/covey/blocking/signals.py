@@ -17,7 +17,7 @@ from types import FrameType
 from typing import Any, ClassVar, Final, TypeVar
 from weakref import ref
 
-from covey.system.native import is_patched, native
+from covey.native import is_patched, native
 
 T = TypeVar("T")
 Handler = Callable[[int, FrameType | None], object]

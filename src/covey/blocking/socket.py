@@ -17,7 +17,7 @@ from covey.messaging.pipe import ReceivedMessage
 from covey.messaging.reqrep import Rep, Req
 from covey.messaging.sending import BalancedSender
 from covey.messaging.socket import Socket
-from covey.system.native import POLLIN, native, socket_pair
+from covey.native import POLLIN, native, socket_pair
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
-from .native import native, start_thread
+from covey.native import native, start_thread
 
 if TYPE_CHECKING:
     from queue import SimpleQueue
