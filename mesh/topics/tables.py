@@ -25,7 +25,7 @@ def check_table(value: Any, array: Any) -> None:
     Raises:
         TypeError: the conversion of `value` to `array` has changed an element.
     """
-    kind = type(value)
+    kind: Any = type(value)
     remedy = _remedy_for(kind)
     if remedy is None:
         return
