@@ -63,6 +63,6 @@ def test_the_program_uses_the_machines_membership_and_stops_as_its_unit_expects(
 
 
 def test_the_reference_lists_every_command():
-    assert set(re.findall(r"`covey ([a-z]+)", (DOCS / "commands.md").read_text(encoding="utf-8"))) == set(
+    assert set(re.findall(r"`covey ([a-z]+)", (DOCS / "command-line.md").read_text(encoding="utf-8"))) == set(
         VERBS
     )
