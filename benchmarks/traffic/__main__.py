@@ -28,7 +28,7 @@ from benchmarks.fan_out.workers import Worker, cpu_time_of
 from covey.mqtt.tls import own_certificate
 from tests.lan import Lan
 
-from .cases import CASES, Calls, Stream
+from .cases import CASES, Answers, Calls, Stream
 from .programs import NATS_PORT, PROGRAMS, Program, Site
 
 
@@ -62,7 +62,12 @@ async def _send(pipe: Connection, program: Program, acks: int) -> None:
                 program.prepare(case)
             pipe.send("prepared")
             await _next_order(program, pipe)
-            await (program.run_calls(case) if isinstance(case, Calls) else _send_stream(program, case, acks))
+            if isinstance(case, Calls):
+                await program.run_calls(case)
+            elif isinstance(case, Answers):
+                assert await program.read_answers(case.count) == case.count
+            else:
+                await _send_stream(program, case, acks)
 
 
 async def _send_stream(program: Program, stream: Stream, acks: int) -> None:

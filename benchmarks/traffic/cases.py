@@ -81,7 +81,13 @@ class Calls(NamedTuple):
     is_map: bool = False
 
 
-CASES: dict[str, Stream | Calls] = {
+class Answers(NamedTuple):
+    """One call that is answered with many dicts. Compare it with the case `dict`."""
+
+    count: int
+
+
+CASES: dict[str, Stream | Calls | Answers] = {
     "equal-bytes": Stream(_bytes([32]), 25, 2000),
     "varying-bytes": Stream(_bytes(random.Random(0).choices(range(20, 1000), k=500)), 10, 2000),
     "dict": Stream(DICT, 10, 2000),
@@ -96,4 +102,5 @@ CASES: dict[str, Stream | Calls] = {
     "call": Calls(300, 1),
     "call-32": Calls(1600, 32),
     "map": Calls(1600, 16, is_map=True),
+    "stream": Answers(20_000),
 }

@@ -7,7 +7,7 @@ import importlib
 import json
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from functools import partial
 from itertools import cycle, islice
@@ -46,7 +46,7 @@ class Program:
         """Connect, and wait for the receiver."""
 
     async def open_receiver(self, stack: AsyncExitStack) -> None:
-        """Subscribe to all topics, and offer the service `echo`."""
+        """Subscribe to all topics, and offer the services `echo` and `count`."""
 
     def prepare(self, stream: Stream) -> None:
         """Do what precedes a measurement at the sender."""
@@ -61,6 +61,10 @@ class Program:
     async def call(self, value: object) -> Any:
         """Return the answer of `echo`."""
 
+    async def read_answers(self, count: int) -> int:
+        """Ask the service `count` for that many answers; return how many have arrived."""
+        raise NotImplementedError
+
     async def run_calls(self, calls: Calls) -> None:
         """Make all calls of a case."""
 
@@ -69,6 +73,11 @@ class Program:
                 assert (await self.call(DICT.make(number)))["sequence"] == number
 
         await asyncio.gather(*(caller() for _ in range(calls.in_flight)))
+
+
+async def _count(call: covey.Call) -> AsyncIterator[object]:
+    for number in range(call.value):
+        yield DICT.make(number)
 
 
 class Covey(Program):
@@ -93,6 +102,7 @@ class Covey(Program):
         node = await stack.enter_async_context(covey.Node("receiver", **self.options["receiver"]))
         self.untyped: Any = await stack.enter_async_context(node.subscribe("any/"))
         self.typed: Any = await stack.enter_async_context(node.subscribe("typed/", type=Reading))
+        await stack.enter_async_context(node.serve("count", _count))
         await stack.enter_async_context(node.serve("echo", lambda call: call.value))
 
     async def send(self, stream: Stream, numbers: range) -> None:
@@ -111,6 +121,9 @@ class Covey(Program):
 
     async def call(self, value: object) -> Any:
         return await self.node.call("echo", value)
+
+    async def read_answers(self, count: int) -> int:
+        return sum([1 async for _ in self.node.stream("count", count)])
 
     async def run_calls(self, calls: Calls) -> None:
         if not calls.is_map:
@@ -134,7 +147,11 @@ class CoveyBlocking(Covey):
         node = stack.enter_context(covey.blocking.Node("receiver", **self.options["receiver"]))
         self.untyped = stack.enter_context(node.subscribe("any/"))
         self.typed = stack.enter_context(node.subscribe("typed/", type=Reading))
+        stack.enter_context(node.serve("count", lambda call: map(DICT.make, range(call.value))))
         stack.enter_context(node.serve("echo", lambda call: call.value))
+
+    async def read_answers(self, count: int) -> int:
+        return sum(1 for _ in self.node.stream("count", count))
 
     async def send(self, stream: Stream, numbers: range) -> None:
         publish = partial(self.node.publish, keep=True) if stream.keep else self.node.publish
@@ -203,9 +220,20 @@ class Zenoh(Program):
                 with query:
                     query.reply("echo", DICT.encode(DICT.decode(query.payload.to_bytes())))
 
+        def count(query: Any) -> None:
+            with query:
+                for number in range(DICT.decode(query.payload.to_bytes())):
+                    query.reply("count", DICT.encode(DICT.make(number)))
+
         self.session = self._open("listen")
+        self.counter = self.session.declare_queryable("count", count)
         self.samples = self.session.declare_subscriber("*/cell/*")
         threading.Thread(target=answer, args=(self.session.declare_queryable("echo"),), daemon=True).start()
+
+    async def read_answers(self, count: int) -> int:
+        everything = self.zenoh.ConsolidationMode.NONE
+        replies = self.session.get("count", payload=DICT.encode(count), consolidation=everything, timeout=60)
+        return sum(1 for reply in replies if DICT.decode(reply.ok.payload.to_bytes()))
 
     def prepare(self, stream: Stream) -> None:
         declare = partial(
@@ -254,7 +282,12 @@ class Nats(Program):
             if not self.left:
                 self.has_burst.set()
 
+        async def answer_often(request: Any) -> None:
+            for number in range(DICT.decode(request.data)):
+                await self.client.publish(request.reply, DICT.encode(DICT.make(number)))
+
         await self.open_sender(stack)
+        await self.client.subscribe("count", cb=answer_often)
         self.has_burst = asyncio.Event()
         await self.client.subscribe("echo", cb=answer)
         await self.client.subscribe("*.cell.*", cb=count)
@@ -279,6 +312,12 @@ class Nats(Program):
 
     async def call(self, value: object) -> Any:
         return DICT.decode((await self.client.request("echo", DICT.encode(value), timeout=60)).data)
+
+    async def read_answers(self, count: int) -> int:
+        inbox = self.client.new_inbox()
+        answers = await self.client.subscribe(inbox, max_msgs=count)
+        await self.client.publish("count", DICT.encode(count), reply=inbox)
+        return sum([1 async for message in answers.messages if DICT.decode(message.data)])
 
 
 PROGRAMS: dict[str, Callable[[Site], Program]] = {

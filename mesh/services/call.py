@@ -2,19 +2,42 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias, TypeVar
+from collections.abc import Awaitable, Callable, Mapping
+from math import inf
+from typing import Any, ClassVar, TypeAlias, TypeVar
 
+from covey.errors import InvalidValue
+from covey.system.clock import boot_time
 from covey.values import Value
 
 from ..peer import Peer
-from ..topics.values import decode_value
-from .values import read_value
+from ..topics.properties import Attributes
+from ..topics.values import decode_value, read_value
 
 T = TypeVar("T")
 
 
-class Call(Value):
+class CallState:
+    """What a handler knows of its call besides the request. Times are those of `boot_time`.
+
+    The moment at which the caller's timeout passes is known only to within a round trip.
+
+    Attributes:
+        deadline: the earliest time at which it may pass.
+        expires_at: the time at which it has certainly passed.
+        properties: encoded.
+    """
+
+    __slots__ = ("deadline", "expires_at", "is_cancelled", "properties")
+
+    def __init__(self, deadline: float = inf, expires_at: float = inf, properties: bytes = b"") -> None:
+        self.deadline = deadline
+        self.expires_at = expires_at
+        self.properties = properties
+        self.is_cancelled = False
+
+
+class Call(Value, dict=True):
     """A peer's call to one of this node's services."""
 
     peer: Peer
@@ -24,6 +47,30 @@ class Call(Value):
     """The encoded request."""
     encoding: int = 0
     """The format of `data` (`Encoding`)."""
+    _state: ClassVar[CallState] = CallState()
+    """A call that runs has its own. It is not a field, because it changes, and takes no part in comparisons."""
+
+    @property
+    def properties(self) -> Mapping[str, str]:
+        """The texts that the caller has passed as `properties=`."""
+        try:
+            return Attributes.decode(self._state.properties, keep=False).properties
+        except ValueError as error:
+            raise InvalidValue(str(error)) from error
+
+    @property
+    def remaining(self) -> float | None:
+        """Seconds until the caller's timeout; None if there is none, and in a handler that yields."""
+        deadline = self._state.deadline
+        return None if deadline == inf else max(0.0, deadline - boot_time())
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether nobody waits for the answer any more. A handler in a thread can check it to stop early."""
+        state = self._state
+        if boot_time() >= state.expires_at:  # The handler may be blocking the event loop, and so its timer.
+            state.is_cancelled = True
+        return state.is_cancelled
 
     @property
     def value(self) -> Any:
@@ -47,5 +94,5 @@ class Call(Value):
 
 
 Handler: TypeAlias = "Callable[[Call], Awaitable[object] | object]"
-"""Returns the answer, which may be any value that `Node.publish` accepts. The caller gets the reason of a
-`ServiceError`, but only the class name of other exceptions."""
+"""Returns the answer or yields items, which may be any values that `Node.publish` accepts. The caller gets the reason
+of a `ServiceError`, but only the class name of other exceptions."""

@@ -19,13 +19,16 @@ from covey.errors import (
     SocketClosed,
 )
 from covey.messaging.waiting import ResumingFuture
+from covey.system.clock import boot_time
 
 from ..peer import Liveness, Peer
+from .clocks import ProviderClock
 from .deadlines import Deadlines
 from .messages import (
     BUSY,
     CALLER_LOST,
     CANCELLED,
+    EXPIRED,
     FAILED,
     LEAVING,
     MAX_TIMEOUT,
@@ -35,13 +38,13 @@ from .messages import (
     Answer,
     Failure,
     Forget,
+    Items,
     Offers,
     Request,
 )
 from .sender import Sender
 
 _ERRORS: dict[int, type[CallFailed]] = {
-    FAILED: ServiceError,
     NOT_PERMITTED: CallRefused,
     BUSY: CallRefused,
     WITHDRAWN: ProviderGone,
@@ -55,6 +58,8 @@ _LEFT = "the node left the mesh during the call"
 
 Discover: TypeAlias = Callable[[Callable[[], object], float | None], Awaitable[None]]
 """Waits until a condition holds, no further provider is expected, or a timeout in seconds expires."""
+ItemHandler: TypeAlias = "Callable[[OpenCall, Items], None]"
+"""Receives the items of a stream."""
 
 
 class Providers:
@@ -111,18 +116,28 @@ class NotStarted(Exception):
         self.error = error
 
 
+class _Expired(Exception):
+    """The provider did not run its handler, because the deadline had passed as far as it could tell."""
+
+
 class OpenCall:
     """A call from `Caller.send` until `Caller.end`.
 
     Attributes:
         code: the code of the failure that its provider sent; 0 for none.
+        properties: encoded.
+        on_items: None unless it is a stream.
     """
 
-    __slots__ = ("code", "number", "peer", "service")
+    __slots__ = ("code", "number", "on_items", "peer", "properties", "service")
 
-    def __init__(self, service: str, peer: Peer) -> None:
+    def __init__(
+        self, service: str, peer: Peer, properties: bytes, on_items: ItemHandler | None = None
+    ) -> None:
         self.service = service
         self.peer = peer
+        self.properties = properties
+        self.on_items = on_items
         self.number = self.code = 0
 
     def handle_start(self) -> None:
@@ -180,6 +195,8 @@ class Caller:
         self._deadlines: Deadlines[OpenCall] = Deadlines(_time_out)
         self._offers_waits: dict[UUID, tuple[float, float]] = {}
         """By provider, the seconds spent waiting for its offers, and the loop time at which the current step ends."""
+        self._clocks: dict[int, ProviderClock] = {}
+        """By `UUID.int`, which is much faster to hash."""
         self._changed = asyncio.Event()
         sender.on_room = self.notify
 
@@ -189,13 +206,16 @@ class Caller:
         data: bytes,
         peer: Peer | None,
         timeout: float | None,
-        encoding: int = 0,
+        encoding: int,
+        properties: bytes,
         discover: Discover | None = None,
+        on_items: ItemHandler | None = None,
     ) -> Answer:
         """Call a service of `peer`, or of the next provider in round-robin order, and return the answer.
 
         Without `peer`, a call that a provider has not started moves on to the next one. If all known ones have
         withdrawn, `discover` may find another: a node that has just started may have met only the one that is leaving.
+        With `on_items`, the call is a stream, whose reader takes charge of the timeout after the first item.
 
         Raises:
             NoService: no peer offers it.
@@ -210,9 +230,10 @@ class Caller:
                 try:
                     if not self.can_send(provider, service):
                         await self._wait_for(provider, service, deadline, is_chosen=peer is not None)
-                    return await self._call_provider(
-                        _AwaitedCall(service, provider), data, encoding, deadline
-                    )
+                    call = _AwaitedCall(service, provider, properties, on_items)
+                    return await self._call_provider(call, data, encoding, deadline)
+                except _Expired:
+                    continue  # The provider has sent a new reading of its clock, and there may still be time.
                 except NotStarted as refused:
                     tried, refusal = (*tried, provider.uuid), refused.error or refusal
                 if peer is not None:
@@ -261,10 +282,12 @@ class Caller:
                 yield provider
 
     async def _call_provider(self, call: _AwaitedCall, data: bytes, encoding: int, deadline: float) -> Answer:
-        call.waiter = self._loop.create_future() if self._waiting else ResumingFuture()
         timeout = deadline - self._loop.time()
-        if not 0 < timeout <= MAX_TIMEOUT:
-            timeout = 0.0 if timeout > 0 else 0.001  # 0 means no limit.
+        if timeout <= 0:
+            raise TimeoutError
+        if timeout > MAX_TIMEOUT:
+            timeout = 0.0  # This means no limit.
+        call.waiter = self._loop.create_future() if self._waiting else ResumingFuture()
         self._deadlines.add(call, deadline)
         try:
             self.send(call, data, encoding, timeout)
@@ -280,6 +303,15 @@ class Caller:
         if isinstance(outcome, TimeoutError):
             self.cancel(call)
         raise outcome
+
+    def start_timeout(self, call: OpenCall, seconds: float) -> None:
+        """Fail a stream unless `stop_timeout` is called in time. A timeout that is running is not extended."""
+        if call.number in self._waiting and call not in self._deadlines:
+            self._deadlines.add(call, self._loop.time() + seconds)
+
+    def stop_timeout(self, call: OpenCall) -> None:
+        """Stop the timeout of a stream, because an item has arrived."""
+        self._deadlines.discard(call)
 
     # -- flow control, for calls and jobs
 
@@ -333,21 +365,54 @@ class Caller:
             callback()
 
     def send(
-        self, call: OpenCall, data: bytes, encoding: int, timeout: float = 0.0, *, is_tracked: bool = False
+        self, call: OpenCall, data: bytes, encoding: int, timeout: float = 0.0, time_limit: float = 0.0
     ) -> None:
-        """Send a call to a provider for which `can_send` holds. The call must later be passed to `end`."""
+        """Send a call to a provider for which `can_send` holds. The call must later be passed to `end`.
+
+        Args:
+            timeout: seconds from now; 0 for no limit.
+            time_limit: seconds from the start of the handler. Unless it is 0, the call is tracked.
+        """
+        uuid = call.peer.uuid
         self._last_number = call.number = self._last_number + 1
         self._waiting[call.number] = call  # Sending may end the peer, which must fail this call too.
-        request = Request(call.number, call.service, timeout, data, encoding, is_tracked)
-        self.sender.send(call.peer.uuid, request, len(data), is_last=len(self._waiting) == 1)
+        deadline = inf
+        if timeout:
+            clock = self._clocks.get(uuid.int)
+            deadline = -inf if clock is None else clock.deadline(timeout, boot_time())
+        request = Request(
+            call.number,
+            call.service,
+            timeout,
+            data,
+            encoding,
+            time_limit > 0,
+            deadline,
+            call.on_items is not None,
+            time_limit,
+            call.properties,
+        )
+        self.sender.send(uuid, request, len(data) + len(call.properties), is_last=len(self._waiting) == 1)
 
     def is_calling(self, uuid: UUID) -> bool:
         """Whether a call to a peer is pending."""
         return any(call.peer.uuid == uuid for call in self._waiting.values())
 
-    def cancel(self, call: OpenCall, *, is_recall: bool = False) -> None:
-        """Notify a provider that a call was cancelled, or ask for it back if it has not started."""
-        self.sender.send(call.peer.uuid, Forget(call.number, is_recall))
+    def cancel(self, call: OpenCall) -> None:
+        """Notify a provider that a call was cancelled."""
+        if not self._discard_request(call):
+            self.sender.send(call.peer.uuid, Forget(call.number))
+
+    def recall(self, call: OpenCall) -> bool:
+        """Ask for a call back if it has not started; return False if it is still being sent."""
+        if self.sender.is_splitting(call.peer.uuid, (call.number, False)):
+            return False
+        self.sender.send(call.peer.uuid, Forget(call.number, is_recall=True))
+        return True
+
+    def _discard_request(self, call: OpenCall) -> bool:
+        """Stop sending a large request; return whether the provider has not got all of it."""
+        return self.sender.discard(call.peer.uuid, (call.number, False))
 
     def end(self, call: OpenCall) -> None:
         """Forget a call."""
@@ -358,7 +423,21 @@ class Caller:
     def handle_offers(self, peer: Peer, offers: Offers) -> None:
         """Store the capacities of a provider."""
         self.providers.capacities[peer.uuid] = dict(zip(offers.services, offers.capacities, strict=False))
+        if offers.clock is not None:
+            self.handle_clock(peer, offers.clock)
         self.notify()
+
+    def handle_clock(self, peer: Peer, reading: float) -> None:
+        """Store a reading of a provider's clock."""
+        self._clocks.setdefault(peer.uuid.int, ProviderClock()).update(reading, boot_time())
+
+    def handle_items(self, peer: Peer, items: Items) -> None:
+        """Pass items to their stream, or stop a handler that nobody listens to."""
+        call = self._waiting.get(items.number)
+        if call is None or call.on_items is None or call.peer.uuid.int != peer.uuid.int:
+            self.sender.send(peer.uuid, Forget(items.number))
+        else:
+            call.on_items(call, items)
 
     def handle_started(self, peer: Peer, number: int) -> None:
         """Handle the start of a tracked call; ignore it unless it comes from the called peer."""
@@ -389,8 +468,9 @@ class Caller:
             )
         elif failure.code == LEAVING:
             self.providers.withdrew_all(uuid)
-            for call in self._calls(lambda call: call.number > number and call.peer.uuid == uuid):
-                call.resolve(NotStarted(None))
+            for call in self._calls(lambda call: call.peer.uuid == uuid):
+                if self._discard_request(call) or call.number > number:
+                    call.resolve(NotStarted(None))
             self.notify()
         elif (failed := self._waiting.get(number)) is not None and failed.peer.uuid == uuid:
             failed.code = failure.code
@@ -403,6 +483,7 @@ class Caller:
         self.providers.withdrew_all(uuid)
         self.providers.capacities.pop(uuid, None)
         self._offers_waits.pop(uuid, None)
+        self._clocks.pop(uuid.int, None)
         self._fail(lambda call: call.peer.uuid == uuid, ProviderGone, "its provider left before it answered")
         self.notify()
 
@@ -424,6 +505,7 @@ class Caller:
 
     def _fail(self, matches: Callable[[OpenCall], bool], kind: type[CallFailed], reason: str) -> None:
         for call in self._calls(matches):
+            self._discard_request(call)
             call.resolve(kind(reason, call.service, call.peer.name))
 
     def close(self) -> None:
@@ -442,5 +524,9 @@ def _time_out(call: OpenCall) -> None:
 def _error_of(failure: Failure, call: OpenCall) -> Exception:
     if failure.code == UNKNOWN:
         return NotStarted(None)
+    if failure.code == EXPIRED:
+        return _Expired()
+    if failure.code == FAILED:
+        return ServiceError(failure.reason, call.service, call.peer.name, code=failure.handler_code)
     error = _ERRORS.get(failure.code, CallFailed)(failure.reason, call.service, call.peer.name)
     return NotStarted(error) if failure.code == BUSY else error

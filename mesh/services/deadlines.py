@@ -31,6 +31,9 @@ class Deadlines(Generic[T]):
             self._due = deadline
             self._timer.set(deadline)
 
+    def __contains__(self, item: T) -> bool:
+        return item in self._items
+
     def discard(self, item: T) -> None:
         """Stop watching an item."""
         self._items.pop(item, None)

@@ -6,15 +6,32 @@ import asyncio
 from collections.abc import Callable
 from uuid import UUID
 
+from covey.draining import DEFAULT_DRAIN
 from covey.errors import ProtocolError
 
 from ..connections.manager import Connections
-from ..events import Evasive, Event, Exited, Offered, Whisper, Withdrew
-from ..headers import HEADER_DETAILS, HEADER_MESH
+from ..events import Evasive, Event, Exited, Offered, Shout, Whisper, Withdrew
+from ..headers import HEADER_DETAILS, HEADER_MESH, SERVICE_PREFIX
 from ..peer import Peer
-from . import DEFAULT_DRAIN
 from .client import Caller
-from .messages import Answer, Failure, Forget, Offers, Request, ServiceMessage, decode, decode_bundle
+from .messages import (
+    CANCELLED,
+    Ack,
+    Answer,
+    Clock,
+    Credit,
+    Failure,
+    Forget,
+    Items,
+    Offers,
+    Piece,
+    Request,
+    ServiceMessage,
+    Started,
+    decode,
+    decode_bundle,
+)
+from .pieces import Joiner
 from .provider import Provider
 from .sender import Sender
 from .server import Handler, Serving
@@ -44,6 +61,9 @@ class ServiceDispatcher:
         self._connections = connections
         self._announced_details = ""
         self._is_closed = False
+        self._joiners: dict[UUID, Joiner] = {}
+        self._has_woken_readers = False
+        """Whether a whisper or shout has arrived since the last single answer. Its readers must run first."""
         self._sender = sender = Sender(connections, tasks)
         self._permits = permits
         self.may_offer = may_offer
@@ -61,7 +81,7 @@ class ServiceDispatcher:
                 self.caller.providers.offered(peer.uuid, service)
 
     def _has_calls(self, uuid: UUID) -> bool:
-        return self.caller.is_calling(uuid) or self.provider.is_serving(uuid)
+        return self.caller.is_calling(uuid) or self.provider.is_serving(uuid) or self._sender.has_pieces(uuid)
 
     async def close(self) -> None:
         """Stop all handlers and end all calls."""
@@ -86,7 +106,9 @@ class ServiceDispatcher:
 
     def handle_event(self, event: Event) -> None:
         """Track the services that peers offer, and clean up after peers that exit."""
-        if isinstance(event, Offered):
+        if isinstance(event, (Whisper, Shout)):
+            self._has_woken_readers = True
+        elif isinstance(event, Offered):
             self.caller.providers.offered(event.peer.uuid, event.service)
         elif isinstance(event, Withdrew):
             self.caller.providers.withdrew(event.peer.uuid, event.service)
@@ -97,9 +119,11 @@ class ServiceDispatcher:
             self.caller.exited(event.peer.uuid)
             self.provider.exited(event.peer.uuid)
             self._sender.exited(event.peer.uuid)
+            self._joiners.pop(event.peer.uuid, None)
 
     def introduce(self, peer: Peer) -> None:
         """Send this node's services to a newly connected peer."""
+        self._sender.restart(peer.uuid)
         if self.provider.has_offered and HEADER_MESH in peer.headers:
             self._sender.send(peer.uuid, self.provider.offers)
             self.provider.introduce(peer.uuid)
@@ -160,7 +184,9 @@ class ServiceDispatcher:
             self._connections.core.malformed += 1
             return
         if len(messages) == 1 and type(answer := messages[0]) is Answer:
-            self.caller.handle_answer(peer, answer, came_alone=True)
+            came_alone = not self._has_woken_readers
+            self._has_woken_readers = False
+            self.caller.handle_answer(peer, answer, came_alone=came_alone)
             return
         sender.will_flush = True
         try:
@@ -180,8 +206,37 @@ class ServiceDispatcher:
             self.provider.handle_forget(peer.uuid, message)
         elif isinstance(message, Offers):
             self._handle_offers(peer, message)
-        else:
+        elif isinstance(message, Started):
             self.caller.handle_started(peer, message.number)
+        elif isinstance(message, Items):
+            self.caller.handle_items(peer, message)
+        elif isinstance(message, Credit):
+            self.provider.handle_credit(peer.uuid, message)
+        elif isinstance(message, Clock):
+            self.caller.handle_clock(peer, message.reading)
+        elif isinstance(message, Ack):
+            self._sender.handle_ack(peer.uuid, message.serial)
+        else:
+            self._handle_piece(peer, message)
+
+    def _handle_piece(self, peer: Peer, piece: Piece) -> None:
+        self._sender.send(peer.uuid, Ack(piece.serial))
+        try:
+            data = self._joiners.setdefault(peer.uuid, Joiner()).add(piece)
+            if data is None:
+                return
+            message = decode([SERVICE_PREFIX, piece.head, data])
+            if isinstance(message, Piece):
+                raise ProtocolError("a piece contains another")
+        except ProtocolError as error:
+            failure = Failure(piece.number, CANCELLED, str(error))
+            if piece.is_reply:
+                self.caller.handle_failure(peer, failure)
+                self._sender.send(peer.uuid, Forget(piece.number))
+            else:
+                self._sender.send(peer.uuid, failure)
+            return
+        self._handle(peer, message)
 
     def _handle_offers(self, peer: Peer, offers: Offers) -> None:
         if (record := self._connections.table.records.get(peer.uuid)) is not None:
@@ -191,4 +246,6 @@ class ServiceDispatcher:
             self._connections.table.restate(record, record.groups, permitted)
         if offers.accepts_bundles:
             self._sender.use_bundles(peer.uuid)
+        if offers.clock is not None:
+            self._sender.use_pieces(peer.uuid)
         self.caller.handle_offers(peer, offers)

@@ -8,6 +8,7 @@ from types import GenericAlias
 from typing import Any, Generic, Self, TypeVar
 
 from covey.errors import CoveyError
+from covey.marks import asynchronous
 
 from ..headers import HEADER_HOST
 from ..peer import Peer
@@ -55,6 +56,7 @@ def _is_on_agent_host(provider: Peer, agent: Peer) -> bool:
     return provider.endpoint.rpartition(":")[0] == agent.endpoint.rpartition(":")[0]
 
 
+@asynchronous
 class Answers(Generic[R]):
     """The results of `Node.call_all` as they arrive: `async for result in node.call_all(...)`.
 

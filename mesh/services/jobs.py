@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 from uuid import UUID
 
 from covey.errors import CallTimeout, ProviderGone, StateError
+from covey.marks import asynchronous
 from covey.system.threads import ThreadedIterator
 from covey.timers import EarliestTimer
 from covey.values import Value
@@ -29,12 +30,12 @@ from covey.values import Value
 from ..events import AnyEvent, Evasive, Exited, Offered, Recovered, Withdrew
 from ..peer import Liveness, Peer
 from ..streams import EventBus
-from ..topics.values import EncodingName
+from ..topics.values import EncodingName, read_value
 from ..trust_mode import Trust
 from .client import Caller, NotStarted, OpenCall
-from .messages import CANCELLED, WITHDRAWN, Answer
+from .messages import CANCELLED, MAX_TIMEOUT, WITHDRAWN, Answer
 from .targets import name_of
-from .values import encode_content, read_value
+from .values import encode_content
 
 J = TypeVar("J")
 if TYPE_CHECKING:
@@ -63,6 +64,12 @@ _LONG_SILENCE = 60.0
 """Seconds after which a silent worker that holds jobs is logged, and jobs with a timeout give up waiting to start."""
 _WARN_AFTER = 5.0
 """Seconds without any worker before a warning is logged."""
+_FAILURE_STREAK = 3
+"""Jobs that a worker must fail in a row to count as failing."""
+_TRIAL_DELAY = 2.0
+_TRIAL_RESULTS = 4
+"""A failing worker gets one job after that many seconds, or this many results of others. Both double each time."""
+_MAX_DOUBLINGS = 8
 
 
 class JobResult(Value, Generic[J, R], frozen=True):
@@ -112,7 +119,7 @@ class _Attempt(OpenCall):
     __slots__ = ("is_recalled", "is_replaced", "is_tracked", "job", "jobs", "sent_at", "timer", "worker")
 
     def __init__(self, jobs: Jobs[Any, Any], job: _Job, worker: _Worker, now: float) -> None:
-        super().__init__(jobs._service, worker.peer)
+        super().__init__(jobs._service, worker.peer, jobs._properties)
         self.jobs = jobs
         self.job = job
         self.worker = worker
@@ -139,6 +146,9 @@ class _Worker:
         paused_until: loop time before which it gets no jobs.
         alive_at: the last loop time at which it was known to be alive.
         assigned_at: the last loop time at which it got a job.
+        failures: the jobs that it has failed in a row.
+        trials: the jobs that it has got one at a time since it began to fail.
+        failed_at, results_at_failure: the loop time of its last failure, and the number of all results then.
     """
 
     def __init__(self, peer: Peer, name: str, now: float) -> None:
@@ -151,6 +161,21 @@ class _Worker:
         self.alive_at = now
         self.assigned_at = -inf
         self.has_warned = self.has_reported = False
+        self.failures = 0
+        self.trials = 0
+        self.failed_at = -inf
+        self.results_at_failure = 0
+        self.is_restricted = False
+        """Whether it is failing while others are not, and so gets only trials."""
+        self.has_warned_of_failures = False
+
+    def is_due_for_trial(self, now: float, results: int) -> bool:
+        """Whether a failing worker may show that it has recovered, given the number of all results so far."""
+        factor: int = 2 ** min(self.trials, _MAX_DOUBLINGS)
+        has_waited = now >= self.failed_at + factor * _TRIAL_DELAY
+        return not self.running and (
+            has_waited or results >= self.results_at_failure + factor * _TRIAL_RESULTS
+        )
 
     def update(self, peer: Peer, capacities: dict[str, int] | None, service: str) -> None:
         """Refresh the peer snapshot and its offered capacity."""
@@ -162,6 +187,7 @@ class _Worker:
                 self.offered, self.capacity = offered, offered or 1
 
 
+@asynchronous
 class Jobs(Generic[J, R]):
     """The results of `Node.map` as they complete: `async for result in node.map(...)`.
 
@@ -182,7 +208,10 @@ class Jobs(Generic[J, R]):
         kind: Any,
         encoding: EncodingName | None = None,
         authority: Trust | None = None,
+        properties: bytes = b"",
     ) -> None:
+        self._provider = services.provider
+        self._properties = properties
         self._caller: Caller = services.caller
         self._bus = hub
         self._service = service
@@ -207,6 +236,9 @@ class Jobs(Generic[J, R]):
         self._attempts: dict[_Attempt, None] = {}
         self._workers: dict[UUID, _Worker] = {}
         self._results: deque[JobResult[J, R]] = deque()
+        self._result_count = 0
+        self._last_success = 0
+        """The value of `_result_count` after the latest answer."""
         self._changed = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._soon: asyncio.Handle | None = None
@@ -365,6 +397,7 @@ class Jobs(Generic[J, R]):
             return
         now = self._loop.time()
         self._update_workers(now)
+        self._restrict_failing()
         available = [worker for worker in self._workers.values() if self._is_available(worker, now)]
         self._is_paused = len(self._results) > sum(worker.capacity for worker in available)
         if not self._is_paused:
@@ -389,13 +422,35 @@ class Jobs(Generic[J, R]):
     def _is_available(self, worker: _Worker, now: float) -> bool:
         peer = worker.peer
         can_send = self._caller.can_send(peer, self._service)
+        if worker.is_restricted and not worker.is_due_for_trial(now, self._result_count):
+            return False
         return can_send and peer.liveness is Liveness.ALIVE and now >= worker.paused_until
+
+    def _restrict_failing(self) -> None:
+        """Keep jobs from workers that fail them. A worker that fails at once is always free, and would get most."""
+        workers = self._workers.values()
+        has_good_worker = any(
+            worker.failures < _FAILURE_STREAK and worker.peer.liveness is Liveness.ALIVE for worker in workers
+        )
+        for worker in workers:
+            # If all of them fail, the jobs are to blame.
+            worker.is_restricted = has_good_worker and worker.failures >= _FAILURE_STREAK
+            others_succeed = self._last_success > worker.results_at_failure
+            if worker.is_restricted and others_succeed and not worker.has_warned_of_failures:
+                worker.has_warned_of_failures = True
+                _log.warning(
+                    "worker %r of service %r has failed %d jobs in a row while others succeed; "
+                    "it gets fewer jobs until one succeeds",
+                    worker.name,
+                    self._service,
+                    worker.failures,
+                )
 
     def _fill(self, workers: list[_Worker], share: float, now: float) -> bool:
         """Assign jobs round-robin, least loaded worker first; return whether any job was sent."""
         queued = len(self._queue) + len(self._last_tries)
         free = sorted(workers, key=lambda worker: len(worker.running))
-        turns = deque((worker, min(worker.capacity, share)) for worker in free)
+        turns = deque((worker, 1 if worker.is_restricted else min(worker.capacity, share)) for worker in free)
         while turns:
             worker, limit = turns[0]
             if len(worker.running) < limit and self._assign(worker, now):
@@ -431,7 +486,11 @@ class Jobs(Generic[J, R]):
             self._warn_at = now + _WARN_AFTER
         elif now >= self._warn_at:
             self._warn_at = inf
-            _log.warning("no node offers the service %r; its jobs are waiting for one", self._service)
+            if self._service in self._provider.names:
+                text = "only this node offers the service %r, and does not call itself; its jobs wait for another"
+            else:
+                text = "no node offers the service %r; its jobs are waiting for one"
+            _log.warning(text, self._service)
 
     def _handle_silence(self, worker: _Worker, seconds: float) -> None:
         """Requeue or fail the jobs that a silent worker has not started; their timeouts would never expire there."""
@@ -468,8 +527,7 @@ class Jobs(Generic[J, R]):
             for attempt in sorted(worker.running, key=lambda attempt: -attempt.number):
                 may_wait = attempt.timer is None and (knows_recalls or attempt.is_tracked)
                 if may_wait and not attempt.is_recalled and attempt.sent_at + attempt.job.patience <= room_at:
-                    attempt.is_recalled = True
-                    self._caller.cancel(attempt, is_recall=True)
+                    attempt.is_recalled = self._caller.recall(attempt)
 
     def _measure_stall(self) -> None:
         is_running = any(
@@ -506,10 +564,12 @@ class Jobs(Generic[J, R]):
         self._attempts[attempt] = None
         worker.running.add(attempt)
         worker.assigned_at = now
+        worker.trials += worker.is_restricted
         job.attempts.append(attempt)
         if self._timeout is not None and not attempt.is_tracked:
             self._start_timer(attempt)
-        self._caller.send(attempt, job.content, job.encoding, is_tracked=attempt.is_tracked)
+        time_limit = min(self._timeout or 0.0, MAX_TIMEOUT) if attempt.is_tracked else 0.0
+        self._caller.send(attempt, job.content, job.encoding, 0.0, time_limit)
         return True
 
     def _has_last_try(self, worker: _Worker) -> bool:
@@ -562,10 +622,15 @@ class Jobs(Generic[J, R]):
             self._handle_refusal(attempt)
         else:
             self._finish(job, worker.name, error=outcome)
+            worker.failures += 1
+            worker.failed_at = self._loop.time()
+            worker.results_at_failure = self._result_count
 
     def _handle_answer(self, attempt: _Attempt, answer: Answer) -> None:
         job, worker = attempt.job, attempt.worker
         worker.capacity = answer.capacity or 1
+        worker.failures = worker.trials = 0
+        self._last_success = self._result_count + 1
         if attempt.is_replaced:
             self._dequeue(job)
         try:
@@ -608,6 +673,7 @@ class Jobs(Generic[J, R]):
     def _finish(self, job: _Job, worker: str, value: Any = None, error: Exception | None = None) -> None:
         """Report the result of a job that is not queued, and cancel its attempts."""
         self._open.remove(job)
+        self._result_count += 1
         while job.attempts:
             self._cancel(job.attempts[-1])
         request: Any = job.request

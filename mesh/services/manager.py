@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterable, Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
@@ -16,18 +17,23 @@ from ..connections.manager import Connections
 from ..headers import HEADER_MESH
 from ..peer import Peer
 from ..streams import EventBus
-from ..topics.values import EncodingName
+from ..topics.properties import encode_properties
+from ..topics.values import EncodingName, check_type, read_value
 from ..trust_mode import Trust
+from .client import ItemHandler
 from .dispatcher import ServiceDispatcher
+from .messages import Answer
 from .server import Handler, Serving
-from .values import encode_content, read_value
+from .values import encode_content
 
 if TYPE_CHECKING:
     from ..completeness import Completeness
     from .fan_out import Answers
     from .jobs import Jobs
+    from .stream_reader import AnswerStream
 
 J = TypeVar("J")
+_NOT_ITSELF = "a node does not call itself; call the handler directly, or use a second node"
 
 
 class Services:
@@ -70,17 +76,66 @@ class Services:
         timeout: float | None,
         encoding: EncodingName | None,
         kind: Any,
+        properties: Mapping[str, str] | None = None,
     ) -> Any:
         """Implement `Node.call`."""
         checked_timeout(timeout)
+        check_type(kind)
         code, request = encode_content(data, encoding)
-        provider, providers = None, self._caller.providers
+        encoded_properties = encode_properties(properties) if properties else b""
+        answer = await self._call(service, request, peer, timeout, code, encoded_properties, None)
+        return read_value(answer.encoding, answer.data, kind)
+
+    def stream(
+        self,
+        service: str,
+        data: object,
+        peer: Peer | UUID | str | None,
+        timeout: float | None,
+        encoding: EncodingName | None,
+        kind: Any,
+        properties: Mapping[str, str] | None,
+    ) -> AnswerStream[Any]:
+        """Implement `Node.stream`."""
+        from .stream_reader import AnswerStream
+
+        checked_timeout(timeout)
+        check_type(kind)
+        code, request = encode_content(data, encoding)
+        make_call = partial(self._call, service, request, peer, timeout, code, encode_properties(properties))
+        return AnswerStream(self._caller, make_call, timeout, kind)
+
+    async def _call(
+        self,
+        service: str,
+        request: bytes,
+        peer: Peer | UUID | str | None,
+        timeout: float | None,
+        encoding: int,
+        properties: bytes,
+        on_items: ItemHandler | None,
+    ) -> Answer:
+        provider = None
+        providers = self._caller.providers
         if peer is not None:
             provider = self._checked(await self.find_provider(peer, service, timeout), service)
         elif service not in providers:
             await self._wait_for(lambda: service in providers, timeout)
-        answer = await self._caller.call(service, request, provider, timeout, code, self._wait_for)
-        return read_value(answer.encoding, answer.data, kind)
+        try:
+            return await self._caller.call(
+                service, request, provider, timeout, encoding, properties, self._wait_for, on_items
+            )
+        except NoService:
+            if peer is None:
+                raise self._no_service(service) from None
+            raise
+
+    def _no_service(self, service: str) -> NoService:
+        if service in self._dispatcher.provider.names:
+            return NoService(
+                service, reason=f"only this node offers the service {service!r}, and {_NOT_ITSELF}"
+            )
+        return NoService(service)
 
     async def find_provider(
         self,
@@ -119,6 +174,9 @@ class Services:
             found = search()
         if len(found) == 1:
             return found[0]
+        config = self._connections.config
+        if not found and peer in (config.name, config.uuid, str(config.uuid), config.uuid.hex):
+            raise NoRoute(peer, f"that is this node, and {_NOT_ITSELF}")
         reasons = (
             [why_not_found(self._connections.membership.peers(), peer, found)]
             if isinstance(peer, str)
@@ -159,11 +217,13 @@ class Services:
         timeout: float | None,
         encoding: EncodingName | None,
         kind: Any,
+        properties: Mapping[str, str] | None = None,
     ) -> Jobs[J, Any]:
         """Implement `Node.map`."""
         from .jobs import DEFAULT_ATTEMPTS, Jobs
 
         checked_timeout(timeout)
+        check_type(kind)
         if attempts is None:
             attempts = DEFAULT_ATTEMPTS if retry else 1
         elif attempts < 1:
@@ -179,6 +239,7 @@ class Services:
             encoding=encoding,
             kind=kind,
             authority=self._authority,
+            properties=encode_properties(properties),
         )
 
     def call_all(
@@ -189,6 +250,7 @@ class Services:
         timeout: float | None,
         encoding: EncodingName | None,
         kind: Any,
+        properties: Mapping[str, str] | None = None,
     ) -> Answers[Any]:
         """Implement `Node.call_all`."""
         from .fan_out import Answers, recipients
@@ -196,18 +258,22 @@ class Services:
 
         groups = [checked_group(tag) for tag in as_tags(tags)]
         checked_timeout(timeout)
+        check_type(kind)
         code, request = encode_content(data, encoding)
+        encoded_properties = encode_properties(properties)
 
         async def choose() -> list[Peer]:
             await self._discovery.wait()
             peers, providers = self._connections.membership.peers(), set(self._dispatcher.providers(service))
             offering = [peer for peer in peers if peer in providers]
             if not (chosen := recipients(peers, offering, groups, self._authority)):
-                raise NoService(service)
+                raise self._no_service(service)
             return chosen
 
         async def call(peer: Peer) -> Any:
-            answer = await self._caller.call(service, request, self._checked(peer, service), timeout, code)
+            answer = await self._caller.call(
+                service, request, self._checked(peer, service), timeout, code, encoded_properties
+            )
             return read_value(answer.encoding, answer.data, kind)
 
         return Answers(data, choose, call, lambda peer: name_of(peer, self._authority))

@@ -4,14 +4,19 @@
 
     frame 1   SERVICE_PREFIX
     frame 2   kind(1), followed by
-                offers   1   count(2) names: each length(1) UTF-8   [flags(1) capacities: each (2)]
-                call     2   id(8) timeout(4) name   [encoding(1) [flags(1)]]
+                offers   1   count(2) names: each length(1) UTF-8   [flags(1) capacities: each (2) details clock(8)]
+                call     2   id(8) timeout(4) name   [encoding(1) [flags(1) [deadline(8) time limit(4) properties]]]
                 answer   3   id(8)   [encoding(1) capacity(2)]
-                failure  4   id(8) code(1) reason
+                failure  4   id(8) code(1) reason   [the handler's code]
                 forget   5   id(8)   [flags(1)]
                 started  6   id(8)
                 bundle   7   a MessagePack array of calls, answers, forgets and starts, with their data
-    frame 3   call and answer: the data; failure: the whole reason if frame 2 has only its start
+                items    8   id(8) count(2) encodings: each (1)
+                credit   9   id(8) amount(4)
+                clock   10   reading(8)
+                piece   11   id(8) flags(1) serial(8) offset(4), and in the last one frame 2 of its message
+                ack     12   serial(8)
+    frame 3   call, answer, items and piece: the data; failure: the whole reason if frame 2 has only its start
 
 Numbers are in network byte order; the timeout is in milliseconds, 0 for none. Encodings are those of topics. Older
 nodes omit the fields in brackets.
@@ -49,19 +54,35 @@ CALLER_LOST: Final = 7
 """Failure: the provider lost the caller for a while. This call and all earlier ones will not be answered."""
 LEAVING: Final = 8
 """Failure: the provider is about to leave. This is the last call that it has seen; later ones will not run."""
+EXPIRED: Final = 9
+"""Failure: the deadline of the call had passed. The handler did not run."""
 MAX_BUNDLED: Final = 256
 """Maximum number of messages in a bundle."""
+MAX_ITEMS: Final = 1024
+"""Maximum number of a stream's items in one message."""
+STREAM_CREDIT: Final = 4 << 20
+"""Bytes of unread items at which the handler of a stream waits."""
+ITEM_OVERHEAD: Final = 512
+"""Bytes of credit that an item costs in addition to its data."""
 
 _OFFERS, _CALL, _ANSWER, _FAILURE, _FORGET, _STARTED, _BUNDLE = range(1, 8)
-_HAS_CAPACITIES = _TRACKED = _RECALL = 0x01
-_ACCEPTS_BUNDLES = 0x02
+_ITEMS, _CREDIT, _CLOCK, _PIECE, _ACK = range(8, 13)
+_HAS_CAPACITIES = _TRACKED = _RECALL = _REPLY = 0x01
+_ACCEPTS_BUNDLES = _STREAM = 0x02
+_HAS_CLOCK = 0x04
 _HAS_DETAILS = 0x10
 _KIND_AND_COUNT = Struct("!BH")
 _KIND_AND_ID = Struct("!BQ")
 _CALL_HEAD = Struct("!BQI")
 _FAILURE_HEAD = Struct("!BQB")
 _ANSWER_HEAD = Struct("!BQBH")
+_CALL_TAIL = Struct("!BdIH")
+_ITEMS_HEAD = Struct("!BQH")
+_CREDIT_HEAD = Struct("!BQI")
+_PIECE_HEAD = Struct("!BQBQI")
+_TIME = Struct("!d")
 _MAX_TEXT = 255
+_MAX_PROPERTIES = 0xFFFF
 _MAX_REASON = 65_536
 """Maximum length of a failure's reason in bytes; a longer one is truncated."""
 _ELLIPSIS: Final = "…".encode()
@@ -86,6 +107,8 @@ class Offers(Value):
     """What the sender states for the catalog."""
     accepts_bundles: bool = False
     """Whether the sender accepts bundles and recalls."""
+    clock: float | None = None
+    """A reading of the sender's clock, as in `Clock`. A provider that sends one accepts pieces."""
 
 
 class Request(Value, tag=_CALL, array_like=True):
@@ -101,6 +124,14 @@ class Request(Value, tag=_CALL, array_like=True):
     """The `Encoding` of the data; None if the caller supports only bytes."""
     is_tracked: bool = False
     """Whether the provider reports when the handler starts, and when it stops after `Forget`."""
+    deadline: float | None = None
+    """The latest start on the provider's clock, or infinity. A caller that sends one accepts pieces."""
+    is_stream: bool = False
+    """Whether the caller accepts items."""
+    time_limit: Annotated[float, msgspec.Meta(ge=0, le=MAX_TIMEOUT)] = 0
+    """How long the caller of a tracked call waits after its start, in seconds."""
+    properties: Annotated[bytes, msgspec.Meta(max_length=_MAX_PROPERTIES)] = b""
+    """Encoded like those of topics."""
 
 
 class Answer(Value, tag=_ANSWER, array_like=True):
@@ -119,6 +150,8 @@ class Failure(Value):
     number: _Number
     code: int
     reason: str
+    handler_code: str = ""
+    """The `code` of the handler's `ServiceError`."""
 
 
 class Forget(Value, tag=_FORGET, array_like=True):
@@ -135,7 +168,51 @@ class Started(Value, tag=_STARTED, array_like=True):
     number: _Number
 
 
-ServiceMessage: TypeAlias = "Offers | Request | Answer | Failure | Forget | Started"
+class Items(Value):
+    """Some of the values that a handler has yielded. An answer or a failure ends the stream."""
+
+    number: int
+    encodings: bytes
+    data: list[bytes]
+
+
+class Credit(Value):
+    """The caller has read items that cost `amount` bytes."""
+
+    number: int
+    amount: int
+
+
+class Clock(Value):
+    """A reading of the provider's clock, in seconds since any moment."""
+
+    reading: float
+
+
+class Piece(Value):
+    """A part of a message's data. An empty first one cancels the message."""
+
+    number: int
+    is_reply: bool
+    """Whether the sender is the provider of that call."""
+    serial: int
+    """Counts the pieces for one peer, from 1."""
+    offset: int
+    data: bytes
+    head: bytes
+    """The header of the message if this is its last piece; otherwise empty."""
+
+
+class Ack(Value):
+    """All pieces up to this one have arrived."""
+
+    serial: int
+
+
+ServiceMessage: TypeAlias = (
+    "Offers | Request | Answer | Failure | Forget | Started | Items | Credit | Clock | Piece | Ack"
+)
+BUNDLED_TYPES: Final = frozenset((Request, Answer, Forget, Started))
 
 
 def _as_builtin(value: Any) -> str | float:
@@ -147,10 +224,11 @@ _encode_bundle = msgspec.msgpack.Encoder(enc_hook=_as_builtin).encode
 _decode_bundle = msgspec.msgpack.Decoder(
     Annotated[list[Request | Answer | Forget | Started], msgspec.Meta(max_length=MAX_BUNDLED)]
 ).decode
+_decode_items = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.Meta(max_length=MAX_ITEMS)]).decode
 
 
 def encode_bundle(messages: Sequence[ServiceMessage]) -> list[bytes]:
-    """Return the frames of a whisper with several messages, which are neither offers nor failures."""
+    """Return the frames of a whisper with several messages of `BUNDLED_TYPES`."""
     return [SERVICE_PREFIX, _BUNDLE_HEAD + _encode_bundle(messages)]
 
 
@@ -172,20 +250,10 @@ def decode_bundle(frames: Sequence[bytes]) -> Sequence[ServiceMessage] | None:
 def encode(message: ServiceMessage) -> list[bytes]:
     """Return the frames of a whisper. Raises ValueError if the name of a service has more than 255 bytes."""
     match message:
-        case Offers(services=services, capacities=capacities):
-            head = _KIND_AND_COUNT.pack(_OFFERS, len(services)) + b"".join(map(_name, services))
-            details = message.details.encode()
-            flags = _HAS_CAPACITIES * bool(capacities) | _HAS_DETAILS * bool(details)
-            if flags := flags | _ACCEPTS_BUNDLES * message.accepts_bundles:
-                head += bytes((flags,))
-                head += b"".join(min(capacity, MAX_CAPACITY).to_bytes(2) for capacity in capacities)
-            return [SERVICE_PREFIX, head + (len(details).to_bytes(2) + details if details else b"")]
-        case Request(number=number, service=service, timeout=timeout, data=data, encoding=encoding):
-            milliseconds = min(max(round(1000 * timeout), timeout > 0), _MAX_TIMEOUT)
-            head = _CALL_HEAD.pack(_CALL, number, milliseconds) + _name(service)
-            if encoding is not None:
-                head += bytes((encoding, _TRACKED) if message.is_tracked else (encoding,))
-            return [SERVICE_PREFIX, head, data]
+        case Offers():
+            return [SERVICE_PREFIX, _encode_offers(message)]
+        case Request():
+            return [SERVICE_PREFIX, _encode_request(message), message.data]
         case Answer(number=number, data=data, encoding=encoding, capacity=capacity):
             return [
                 SERVICE_PREFIX,
@@ -197,6 +265,7 @@ def encode(message: ServiceMessage) -> list[bytes]:
             head = _FAILURE_HEAD.pack(_FAILURE, number, code) + _with_length(
                 _truncated(encoded_reason, _MAX_TEXT)
             )
+            head += _with_length(_truncated(message.handler_code.encode("utf-8", "replace"), _MAX_TEXT))
             rest = [_truncated(encoded_reason, _MAX_REASON)] if len(encoded_reason) > _MAX_TEXT else []
             return [SERVICE_PREFIX, head, *rest]
         case Forget(number=number):
@@ -206,6 +275,51 @@ def encode(message: ServiceMessage) -> list[bytes]:
             ]
         case Started(number=number):
             return [SERVICE_PREFIX, _KIND_AND_ID.pack(_STARTED, number)]
+        case Items(number=number, encodings=encodings, data=items):
+            head = _ITEMS_HEAD.pack(_ITEMS, number, len(items)) + encodings
+            return [SERVICE_PREFIX, head, items[0] if len(items) == 1 else _encode_bundle(items)]
+        case Credit(number=number, amount=amount):
+            return [SERVICE_PREFIX, _CREDIT_HEAD.pack(_CREDIT, number, amount)]
+        case Clock(reading=reading):
+            return [SERVICE_PREFIX, bytes((_CLOCK,)) + _TIME.pack(reading)]
+        case Piece(number=number, serial=serial, offset=offset):
+            head = _PIECE_HEAD.pack(_PIECE, number, _REPLY * message.is_reply, serial, offset)
+            return [SERVICE_PREFIX, head + message.head, message.data]
+        case Ack(serial=serial):
+            return [SERVICE_PREFIX, _KIND_AND_ID.pack(_ACK, serial)]
+
+
+def _encode_offers(offers: Offers) -> bytes:
+    head = _KIND_AND_COUNT.pack(_OFFERS, len(offers.services)) + b"".join(map(_name, offers.services))
+    flags = _ACCEPTS_BUNDLES if offers.accepts_bundles else 0
+    fields = b""
+    if offers.capacities:
+        flags |= _HAS_CAPACITIES
+        fields += b"".join(min(capacity, MAX_CAPACITY).to_bytes(2) for capacity in offers.capacities)
+    if details := offers.details.encode():
+        flags |= _HAS_DETAILS
+        fields += len(details).to_bytes(2) + details
+    if offers.clock is not None:
+        flags |= _HAS_CLOCK
+        fields += _TIME.pack(offers.clock)
+    return head + bytes((flags,)) + fields if flags else head
+
+
+def _encode_request(request: Request) -> bytes:
+    head = _CALL_HEAD.pack(_CALL, request.number, _milliseconds(request.timeout)) + _name(request.service)
+    if request.encoding is None:
+        return head
+    head += bytes((request.encoding,))
+    flags = _TRACKED * request.is_tracked | _STREAM * request.is_stream
+    if request.deadline is None:
+        return head + bytes((flags,)) if flags else head
+    time_limit = _milliseconds(request.time_limit)
+    tail = _CALL_TAIL.pack(flags, request.deadline, time_limit, len(request.properties))
+    return head + tail + request.properties
+
+
+def _milliseconds(seconds: float) -> int:
+    return min(max(round(1000 * seconds), seconds > 0), _MAX_TIMEOUT)
 
 
 def decode(frames: Sequence[bytes]) -> ServiceMessage:
@@ -218,26 +332,77 @@ def decode(frames: Sequence[bytes]) -> ServiceMessage:
     data = bytes(frames[2]) if len(frames) > 2 else b""
     kind = head.number(1)
     if kind == _OFFERS:
-        services = tuple([head.text() for _ in range(head.count(2, MAX_SERVICES))])
-        flags = _flags(head)
-        capacities = tuple([head.number(2) for _ in services]) if flags & _HAS_CAPACITIES else ()
-        details = head.text(2, MAX_DETAILS) if flags & _HAS_DETAILS else ""
-        return Offers(services, capacities, details, bool(flags & _ACCEPTS_BUNDLES))
-    if not _OFFERS < kind <= _STARTED:
+        return _decode_offers(head)
+    if kind == _CLOCK:
+        return Clock(_time(head))
+    if kind == _BUNDLE or not _OFFERS < kind <= _ACK:
         raise ProtocolError(f"a service message of unknown kind {kind}")
     number = head.number(8)
     if kind == _CALL:
-        timeout, service = head.number(4) / 1000, head.text()
-        encoding = head.number(1) if head.left else None
-        return Request(number, service, timeout, data, encoding, bool(_flags(head) & _TRACKED))
+        return _decode_request(number, head, data)
     if kind == _ANSWER:
         return Answer(number, data, *((head.number(1), head.number(2)) if head.left >= 3 else ()))
     if kind == _FORGET:
         return Forget(number, bool(_flags(head) & _RECALL))
     if kind == _STARTED:
         return Started(number)
-    code, reason = head.number(1), head.text()
-    return Failure(number, code, data[:_MAX_REASON].decode("utf-8", "replace") or reason)
+    if kind == _ITEMS:
+        encodings = head.take(head.count(2, MAX_ITEMS))
+        return Items(number, encodings, _split_items(data, len(encodings)))
+    if kind == _CREDIT:
+        return Credit(number, head.number(4))
+    if kind == _PIECE:
+        is_reply = bool(head.number(1) & _REPLY)
+        return Piece(number, is_reply, head.number(8), head.number(4), data, head.take(head.left))
+    if kind == _ACK:
+        return Ack(number)
+    code = head.number(1)
+    short_reason = head.text()
+    reason = data[:_MAX_REASON].decode("utf-8", "replace") or short_reason
+    return Failure(number, code, reason, head.text() if head.left else "")
+
+
+def _decode_offers(head: Fields) -> Offers:
+    services = tuple([head.text() for _ in range(head.count(2, MAX_SERVICES))])
+    flags = _flags(head)
+    capacities = tuple([head.number(2) for _ in services]) if flags & _HAS_CAPACITIES else ()
+    details = head.text(2, MAX_DETAILS) if flags & _HAS_DETAILS else ""
+    clock = _time(head) if flags & _HAS_CLOCK else None
+    return Offers(services, capacities, details, bool(flags & _ACCEPTS_BUNDLES), clock)
+
+
+def _decode_request(number: int, head: Fields, data: bytes) -> Request:
+    timeout = head.number(4) / 1000
+    service = head.text()
+    encoding = head.number(1) if head.left else None
+    flags = _flags(head)
+    is_tracked = bool(flags & _TRACKED)
+    if not head.left:
+        return Request(number, service, timeout, data, encoding, is_tracked)
+    deadline = _time(head)
+    time_limit = head.number(4) / 1000
+    properties = head.take(head.number(2))
+    is_stream = bool(flags & _STREAM)
+    return Request(
+        number, service, timeout, data, encoding, is_tracked, deadline, is_stream, time_limit, properties
+    )
+
+
+def _split_items(data: bytes, count: int) -> list[bytes]:
+    if count == 1:
+        return [data]
+    try:
+        items: list[bytes] = _decode_items(data)
+    except msgspec.MsgspecError as error:
+        raise ProtocolError(f"invalid items of a stream: {error}") from None
+    if len(items) != count:
+        raise ProtocolError(f"{len(items)} items of a stream have {count} encodings")
+    return items
+
+
+def _time(head: Fields) -> float:
+    seconds: float = _TIME.unpack(head.take(_TIME.size))[0]
+    return seconds
 
 
 def _flags(head: Fields) -> int:

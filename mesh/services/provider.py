@@ -14,24 +14,32 @@ import logging
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
+from functools import partial
+from math import inf
 from uuid import UUID
 
 from covey.bounded import BoundedTable
+from covey.draining import DEFAULT_DRAIN, drain
 from covey.errors import OptionError, StateError
+from covey.system.clock import boot_time
 
 from ..peer import Peer
 from ..topics.host import ServiceCounters
-from . import DEFAULT_DRAIN
+from .call import CallState
 from .messages import (
     BUSY,
     CALLER_LOST,
     CANCELLED,
+    EXPIRED,
+    FAILED,
     LEAVING,
     MAX_SERVICES,
     NOT_PERMITTED,
     UNKNOWN,
     WITHDRAWN,
     Answer,
+    Clock,
+    Credit,
     Failure,
     Forget,
     Offers,
@@ -41,22 +49,30 @@ from .messages import (
 from .runner import Execution, Outcome
 from .sender import Sender
 from .server import Call, Serving
+from .stream_writer import StreamWriter
 
 _log = logging.getLogger(__name__)
 _MAX_LOST_CALLERS = 1024
 _MAX_LINGER = 2.0
 """Seconds that a leaving node waits for its callers to confirm its last messages."""
+_CLOCK_INTERVAL = 10.0
+"""Seconds after which a call with a timeout gets its caller a new reading of this node's clock."""
+_CLOCK_TOLERANCE = 0.01
+"""A deadline that is later than its timeout by more seconds than this shows that a clock has stopped or jumped."""
+_COSTLY_TIME = 0.0002
+"""The answer of a handler that has run for this many seconds is sent before the next one runs, which may crash."""
 
 
 class _Client:
-    """A peer that has called: its open calls by number, and the number of its latest one."""
+    """A peer that has called: its open calls by number, and the highest number so far."""
 
-    __slots__ = ("calls", "last_number", "uuid")
+    __slots__ = ("calls", "clock_sent_at", "last_number", "uuid")
 
     def __init__(self, uuid: UUID) -> None:
         self.uuid = uuid
         self.calls: dict[int, _Incoming] = {}
         self.last_number = 0
+        self.clock_sent_at = -inf
 
 
 class _Incoming(Execution):
@@ -69,17 +85,30 @@ class _Incoming(Execution):
     __slots__ = ("arrived_at", "client", "is_reported", "provider", "request", "serving")
 
     def __init__(
-        self, provider: Provider, serving: Serving, client: _Client, peer: Peer, request: Request
+        self,
+        provider: Provider,
+        serving: Serving,
+        client: _Client,
+        peer: Peer,
+        request: Request,
+        state: CallState,
     ) -> None:
-        super().__init__(Call(peer, request.service, request.data, request.encoding or 0), request.is_tracked)
+        call = Call(peer, request.service, request.data, request.encoding or 0)
+        super().__init__(call, state, request.is_tracked)
         self.provider = provider
         self.serving = serving
         self.client = client
         self.request = request
         self.arrived_at = time.monotonic()
         self.is_reported = False
+        if request.is_stream:
+            self.writer = StreamWriter(
+                request.number, request.service, partial(provider.sender.send, client.uuid)
+            )
 
     def report_start(self) -> None:
+        if self.request.time_limit:
+            self.state.deadline = boot_time() + self.request.time_limit
         self.provider.sender.send(self.client.uuid, Started(self.request.number))
 
     def finish(self, outcome: Outcome) -> None:
@@ -126,6 +155,8 @@ class Provider:
         """By `UUID.int`, which is much faster to hash."""
         self._lost_callers: BoundedTable[UUID, int] = BoundedTable(_MAX_LOST_CALLERS)
         """The latest call of each caller that exited, and may come back without having noticed."""
+        self._drain_ends_at = -inf
+        """The loop time until which the answers of withdrawn services may take to leave, even without progress."""
         self._is_leaving = self._has_left = False
 
     @property
@@ -133,7 +164,7 @@ class Provider:
         """The message that lists the current services."""
         names = tuple(sorted(self._services))
         capacities = tuple(self._services[name].capacity() for name in names)
-        return Offers(names, capacities, self.details, accepts_bundles=True)
+        return Offers(names, capacities, self.details, accepts_bundles=True, clock=boot_time())
 
     @property
     def names(self) -> frozenset[str]:
@@ -189,6 +220,8 @@ class Provider:
             return
         for serving in offered:
             del self._services[serving.name]
+            if _was_called(serving):
+                self._drain_ends_at = max(self._drain_ends_at, self._loop.time() + serving.drain)
         self._changed()
         for call in self._calls_of(offered):
             if call.started_at is None:
@@ -207,14 +240,8 @@ class Provider:
         self.withdraw(serving)
         try:
             if serving in self._draining:
-                await serving._runner.wait_idle(self._draining[serving])
-                if serving.drain and (late := sum(not call.is_stopped for call in self._calls_of([serving]))):
-                    _log.warning(
-                        "service %r cancels %d of its calls after %g s; to let them finish, raise drain= or --drain",
-                        serving.name,
-                        late,
-                        serving.drain,
-                    )
+                seconds_left = max(0.0, round(self._draining[serving] - self._loop.time(), 2))
+                await drain(f"service {serving.name!r}", serving._runner.unfinished(), seconds_left)
         finally:
             await self.end(serving, error)
 
@@ -229,8 +256,7 @@ class Provider:
         # The others, such as offered ports, end with the node in one step.
         self.withdraw(*filter(_was_called, self._services.values()))
         try:
-            for serving in sorted(self._draining, key=self._draining.__getitem__):
-                await self.drain(serving, error)
+            await asyncio.gather(*[self.drain(serving, error) for serving in self._draining])
         finally:
             self._cut_off(list(self._draining), error)
             self._has_left = True
@@ -248,10 +274,18 @@ class Provider:
             callers.update(self.sender.connected(within=_MAX_LINGER))  # Their first call may be on its way.
         if not callers:
             return
+        if unfinished := await self.sender.wait_sent(callers, self._drain_ends_at, DEFAULT_DRAIN):
+            _log.warning(
+                "this node leaves before its answers have reached %d of its callers; "
+                "to wait longer, raise drain= or --drain",
+                len(unfinished),
+            )
+            return
+        deadline = self._loop.time() + _MAX_LINGER
+        if any(map(self.sender.has_sent_large, callers)):
+            deadline = max(deadline, self._drain_ends_at)
         with suppress(TimeoutError):
-            async with asyncio.timeout(DEFAULT_DRAIN):
-                await self.sender.wait_sent(callers)
-            async with asyncio.timeout(_MAX_LINGER):
+            async with asyncio.timeout_at(None if deadline == inf else deadline):
                 for _ in range(rounds):
                     await self.sender.wait_read(callers)
 
@@ -296,8 +330,13 @@ class Provider:
     def handle_call(self, peer: Peer, request: Request) -> None:
         """Start a call, or refuse it."""
         uuid, number = peer.uuid, request.number
-        client = self._clients.get(uuid.int) or self._clients.setdefault(uuid.int, _Client(uuid))
-        client.last_number = number
+        client = self._clients.get(uuid.int)
+        if client is None:
+            client = self._clients[uuid.int] = _Client(uuid)
+            if request.deadline is not None:
+                self.sender.use_pieces(uuid)
+        if number > client.last_number:  # A large request may arrive after later ones.
+            client.last_number = number
         serving = self._services.get(request.service)
         if not self._may_call(peer, request.service):
             self._refuse(
@@ -310,41 +349,81 @@ class Provider:
         elif serving._room <= self.sender.backlog(uuid) or number in client.calls:
             self._refuse(serving, uuid, Failure(number, BUSY, "too many calls are waiting for it"))
         else:
-            client.calls[number] = call = _Incoming(self, serving, client, peer, request)
+            state = self._state_of(client, request)
+            client.calls[number] = call = _Incoming(self, serving, client, peer, request, state)
             serving._runner.submit(call, request.timeout)
+
+    def _state_of(self, client: _Client, request: Request) -> CallState:
+        """Return the times of a call that arrives now, and keep its caller informed of this node's clock."""
+        if not request.timeout:
+            return CallState(inf, inf, request.properties)
+        now = boot_time()
+        expires_at = now + request.timeout
+        deadline = request.deadline
+        if deadline is None:
+            return CallState(expires_at, expires_at)
+        if now > client.clock_sent_at + _CLOCK_INTERVAL or deadline > expires_at + _CLOCK_TOLERANCE:
+            self._send_clock(client)
+        return CallState(deadline if deadline < expires_at else expires_at, expires_at, request.properties)
+
+    def _send_clock(self, client: _Client) -> None:
+        client.clock_sent_at = boot_time()
+        self.sender.send(client.uuid, Clock(client.clock_sent_at))
+
+    def handle_credit(self, uuid: UUID, credit: Credit) -> None:
+        """Let the handler of a stream continue."""
+        client = self._clients.get(uuid.int)
+        call = None if client is None else client.calls.get(credit.number)
+        if call is not None and call.writer is not None:
+            call.writer.add_credit(credit.amount)
 
     def handle_forget(self, uuid: UUID, message: Forget) -> None:
         """Cancel a call whose caller has stopped waiting, or return one that it recalls and that has not started."""
         client = self._clients.get(uuid.int)
-        if client is None or (call := client.calls.get(message.number)) is None:
+        call = None if client is None else client.calls.get(message.number)
+        if message.is_recall:
+            if call is not None and call in call.serving._runner.waiting:
+                self._abort(call, BUSY, "it was recalled")
             return
-        if not message.is_recall:
+        was_sending = self.sender.discard(uuid, (message.number, True))
+        if call is not None:
             call.serving._runner.stop(call)
-        elif call in call.serving._runner.waiting:
-            self._abort(call, BUSY, "it was recalled")
+        elif was_sending:  # The caller of a tracked call waits for its end.
+            self.sender.send(uuid, Failure(message.number, CANCELLED, "it was cancelled"))
 
     def reply(self, call: _Incoming, outcome: Outcome) -> None:
         """Send the outcome of a call; in JSON if the caller supports only bytes."""
         client, request, serving = call.client, call.request, call.serving
         del client.calls[request.number]
+        if call.writer is not None:
+            call.writer.flush()
+        if request.encoding is None and isinstance(outcome, tuple):
+            outcome = _as_bytes(*outcome)
         if isinstance(outcome, tuple):
             encoding, data = outcome
-            if request.encoding is None:
-                from ..topics.json_values import to_payload
-
-                encoding, data = 0, to_payload(encoding, data)
             # A tracked call queued behind a hung handler would never start, and so never time out.
             capacity = serving._runner.capacity(allow_queue=not request.is_tracked)
+            now = time.monotonic()
             self.answered += 1
             serving.answered += 1
-            serving.durations.append(time.monotonic() - call.arrived_at)
+            serving.durations.append(now - call.arrived_at)
             answer = Answer(request.number, data, encoding, capacity)
             self.sender.send(client.uuid, answer, len(data), is_last=not client.calls)
-        elif not call.is_reported:
+            if now - call.resumed_at > _COSTLY_TIME:
+                self.sender.flush()
+        elif call.is_reported:
+            return
+        elif outcome is not None and outcome.code != FAILED:
+            if outcome.code == EXPIRED and request.deadline is not None:
+                self._send_clock(client)
+            self._refuse(serving, client.uuid, Failure(request.number, outcome.code, outcome.reason))
+        else:
             self.failed += 1
             serving.failed += 1
             if outcome is not None:
-                self.sender.send(client.uuid, Failure(request.number, outcome.code, outcome.reason))
+                self.sender.send(
+                    client.uuid, Failure(request.number, FAILED, outcome.reason, outcome.handler_code)
+                )
             elif call.is_tracked or not call.is_stopped:
                 self.sender.send(client.uuid, Failure(request.number, CANCELLED, "it was cancelled"))
 
@@ -353,6 +432,8 @@ class Provider:
         if call.is_reported or call.client.calls.get(call.request.number) is not call:
             return
         call.is_reported, serving, failure = True, call.serving, Failure(call.request.number, code, reason)
+        if call.writer is not None:
+            call.writer.flush()
         serving._runner.stop(call)
         if code in (WITHDRAWN, CANCELLED):
             self.failed += 1
@@ -398,11 +479,24 @@ class Provider:
             self._lost_callers[uuid] = client.last_number
 
     def introduce(self, uuid: UUID) -> None:
-        """Fail the calls that a newly connected peer made before this node lost it."""
+        """Fail the calls that a newly connected peer made before this node lost it, and probe its streams."""
+        for call in self._calls_from(uuid):
+            if call.is_streaming and call.writer is not None:
+                call.writer.send_empty()  # If the peer has lost this node, it answers with `Forget`.
         if (number := self._lost_callers.pop(uuid, None)) is not None:
             self.sender.send(uuid, Failure(number, CALLER_LOST, "its provider lost contact with this node"))
         if self._has_left:
             self._send_leaving(uuid)
+
+
+def _as_bytes(encoding: int, data: bytes) -> tuple[int, bytes] | Failure:
+    """Return an answer for a caller that supports only bytes."""
+    from ..topics.json_values import to_payload
+
+    try:
+        return 0, to_payload(encoding, data)
+    except Exception as error:
+        return Failure(0, FAILED, f"its answer cannot be converted to JSON: {error}")
 
 
 def _was_called(serving: Serving) -> bool:

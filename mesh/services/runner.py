@@ -3,7 +3,8 @@
 ::
 
     submit ──► waiting ──► running ──► finish
-                  │           │  a plain handler runs in the event loop or a thread; an awaitable gets a task
+                  │           │  a plain handler runs in the event loop or a thread; an awaitable gets a task,
+                  │           │  and so does a generator, whose items go to the call's `StreamWriter`
                   └── stop ───┘
 
 Any handler may block the event loop. Unless it has just been fast, it therefore starts in an iteration of its own,
@@ -18,7 +19,7 @@ import logging
 import time
 import types
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
@@ -26,12 +27,14 @@ from math import inf
 from typing import Any, TypeAlias
 
 from covey.errors import InvalidValue, ServiceError
+from covey.system.clock import boot_time
 from covey.system.threads import ThreadCache
 
-from .call import Call
+from .call import Call, CallState
 from .deadlines import Deadlines
-from .messages import FAILED, MAX_CAPACITY, Failure
-from .values import encode_content
+from .messages import BUSY, EXPIRED, FAILED, MAX_CAPACITY, NOT_PERMITTED, Failure
+from .stream_writer import LoopItems, NoThread, StreamWriter, ThreadItems
+from .values import encode_answer
 
 _log = logging.getLogger(__name__)
 _FAST_HANDLER_TIME = 0.002
@@ -43,7 +46,11 @@ _MAX_PREFETCH, _CALLS_PER_PREFETCH = 15, 8
 _MAX_BLOCKING_TIME = 0.5
 """Seconds for which a handler may block the event loop without a warning."""
 _PLAIN_TYPES = frozenset((bytes, str, dict, list, tuple, int, float, bool, type(None)))
-"""Answers that are known not to be awaitable, which is slow to find out."""
+"""Answers that are known to be neither awaitables nor iterators, which is slow to find out."""
+_THREAD_CLOSE_TIME = 1.0
+"""Seconds that a closing service waits for the `finally` of generators in threads."""
+_EXPIRED = Failure(0, EXPIRED, "its timeout passed before it could start")
+_STREAM_ONLY = Failure(0, NOT_PERMITTED, "it streams its answers, so it must be read with `node.stream`")
 
 Outcome: TypeAlias = "tuple[int, bytes] | Failure | None"
 """The encoding and data of an answer, a failure, or None if the call was stopped."""
@@ -51,7 +58,11 @@ Outcome: TypeAlias = "tuple[int, bytes] | Failure | None"
 
 def is_async(handler: Callable[..., object]) -> bool:
     """Whether a function, or a callable object, is defined with `async def`."""
-    return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__)
+    return _is_kind(handler, inspect.iscoroutinefunction) or _is_kind(handler, inspect.isasyncgenfunction)
+
+
+def _is_kind(handler: Callable[..., object], test: Callable[[object], bool]) -> bool:
+    return test(handler) or test(type(handler).__call__)
 
 
 class Execution:
@@ -60,17 +71,34 @@ class Execution:
     Attributes:
         is_tracked: whether `report_start` must be called.
         started_at: monotonic time at which the handler was called; None until then.
+        resumed_at: monotonic time at which the handler last got control of the event loop; infinity for a thread.
         is_stopped: whether nobody waits for its answer any more.
+        writer: takes the items if the handler yields; None if the caller expects one answer.
+        is_streaming: whether the handler yields.
     """
 
-    __slots__ = ("call", "has_deadline", "is_stopped", "is_tracked", "started_at", "work")
+    __slots__ = (
+        "call",
+        "has_deadline",
+        "is_stopped",
+        "is_streaming",
+        "is_tracked",
+        "resumed_at",
+        "started_at",
+        "state",
+        "work",
+        "writer",
+    )
 
-    def __init__(self, call: Call, is_tracked: bool) -> None:  # noqa: FBT001 - keywords are slower
+    def __init__(self, call: Call, state: CallState, is_tracked: bool) -> None:  # noqa: FBT001 - keywords are slower
         self.call = call
+        self.state = call.__dict__["_state"] = state
         self.is_tracked = is_tracked
         self.started_at: float | None = None
-        self.is_stopped = self.has_deadline = False
+        self.resumed_at = inf
+        self.is_stopped = self.has_deadline = self.is_streaming = False
         self.work: tuple[asyncio.Task[None], Awaitable[object]] | None = None
+        self.writer: StreamWriter | None = None
 
     def report_start(self) -> None:
         """Called just before the handler."""
@@ -107,15 +135,18 @@ class Runner:
         self._handler = handler
         self._capacity_changed = capacity_changed
         self._threads = ThreadCache() if thread else None
-        self._is_concurrent = thread or is_async(handler)
+        self._is_lazy = is_async(handler) or _is_kind(handler, inspect.isgeneratorfunction)
+        """Whether calling the handler runs none of its code yet."""
+        self._is_concurrent = thread or self._is_lazy
         """False while the handler is assumed to do all its work in the event loop, one call at a time."""
         self._is_fast = self._has_warned = self._is_starting = self._is_yielding = False
         self._short_calls = 0
         """Short calls since the last long one, up to the number that allows the most prefetching."""
         self._loop = asyncio.get_running_loop()
         self._deadlines = Deadlines(self.stop)
-        self._watchers: list[asyncio.Event] = []
-        """Set when a call ends or is stopped."""
+        self._drained: dict[Execution, asyncio.Future[None]] = {}
+        """The futures of `unfinished`."""
+        self._lacks_threads = False
 
     def capacity(self, *, allow_queue: bool) -> int:
         """Implement `Serving.capacity`."""
@@ -126,11 +157,17 @@ class Runner:
 
     def submit(self, execution: Execution, timeout: float) -> None:
         """Run a call when it has its turn, and stop it after `timeout` seconds unless that is 0."""
-        if self.waiting or self._is_yielding or len(self.running) >= self.limit:
-            self.waiting[execution] = None
-        else:
+        if not (self.waiting or self._is_yielding or len(self.running) >= self.limit):
             self._start(execution)
-        if timeout and (execution in self.running or execution in self.waiting):
+        elif _is_late(execution):
+            execution.finish(_EXPIRED)
+        else:
+            self.waiting[execution] = None
+        if (
+            timeout
+            and (execution in self.running or execution in self.waiting)
+            and not execution.is_streaming
+        ):
             execution.has_deadline = True
             self._deadlines.add(execution, self._loop.time() + timeout)
 
@@ -138,27 +175,25 @@ class Runner:
         """Cancel a call. A thread cannot be cancelled, so such a call keeps its slot until the handler returns."""
         if execution.is_stopped:
             return
-        execution.is_stopped = True
+        execution.is_stopped = execution.state.is_cancelled = True
         if execution.started_at is None:
             self._end(execution, None)
         elif execution.work is not None:
             task, awaitable = execution.work
             task.cancel()
             task.add_done_callback(lambda _: self._end_unstarted_task(execution, awaitable))
-        for changed in self._watchers:
-            changed.set()
+        if self._drained:
+            self._report_drained(execution)
 
-    async def wait_idle(self, until: float) -> None:
-        """Wait until no call is left whose answer is wanted, or until a time of the event loop."""
-        self._watchers.append(changed := asyncio.Event())
-        try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout_at(None if until == inf else until):
-                    while self.waiting or not all(execution.is_stopped for execution in self.running):
-                        changed.clear()
-                        await changed.wait()
-        finally:
-            self._watchers.remove(changed)
+    def unfinished(self) -> list[asyncio.Future[None]]:
+        """Return a future for each call whose answer is wanted. It is done when the call ends or is stopped."""
+        wanted = [execution for execution in (*self.running, *self.waiting) if not execution.is_stopped]
+        return [self._drained.setdefault(execution, self._loop.create_future()) for execution in wanted]
+
+    def _report_drained(self, execution: Execution) -> None:
+        future = self._drained.pop(execution, None)
+        if future is not None and not future.done():
+            future.set_result(None)
 
     def stop_all(self) -> None:
         """Cancel all calls. Handlers in threads are left running, and their calls end now."""
@@ -175,6 +210,12 @@ class Runner:
         if self._threads is not None:
             self._threads.release()
         tasks = [execution.work[0] for execution in self.running if execution.work is not None]
+        if tasks and self._threads is not None:
+            try:
+                await asyncio.wait(tasks, timeout=_THREAD_CLOSE_TIME)
+            finally:
+                for task in tasks:
+                    task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
     # -- starting
@@ -210,14 +251,22 @@ class Runner:
         self._start_waiting()
 
     def _invoke(self, execution: Execution) -> None:
+        if _is_late(execution):
+            self._end(execution, _EXPIRED)
+            return
         execution.started_at = began = time.monotonic()
-        call, context = execution.call, self.context.copy()
+        call = execution.call
+        context = self.context.copy()
+        if self._threads is not None and not self._is_lazy:
+            work = partial(context.run, self._handler, call)
+            try:
+                self._threads.run(work, f"covey service {call.service}", partial(self._returned, execution))
+            except RuntimeError as refusal:
+                self._end(execution, self._lack_of_threads(call, refusal))
+            return
+        execution.resumed_at = began
         answer, error = None, None
         try:
-            if self._threads is not None:
-                work = partial(context.run, self._handler, call)
-                self._threads.run(work, f"covey service {call.service}", partial(self._returned, execution))
-                return
             answer = context.run(self._handler, call)
         except BaseException as raised:  # A handler may raise anything.
             error = raised
@@ -227,8 +276,8 @@ class Runner:
             self._warn_of_blocking(call, seconds)
         self._returned(execution, answer, error)
 
-    def _returned(self, execution: Execution, answer: object, error: BaseException | None) -> None:
-        if type(answer) in _PLAIN_TYPES or not inspect.isawaitable(answer):
+    def _returned(self, execution: Execution, answer: Any, error: BaseException | None) -> None:
+        if type(answer) in _PLAIN_TYPES or not _needs_task(answer):
             self._conclude(execution, answer, error)
         elif execution.is_stopped:
             self._end_unstarted_task(execution, answer)
@@ -240,34 +289,61 @@ class Runner:
                 self._is_concurrent = True
                 self._capacity_changed()
 
-    async def _await(self, execution: Execution, awaitable: Awaitable[object]) -> None:
+    async def _await(self, execution: Execution, answer: Any) -> None:
+        """Await what a handler has returned, and send its items if it is an iterator."""
+        if self._is_lazy and _is_late(execution):  # Other handlers may have blocked the loop since `_invoke`.
+            _close_coroutine(answer)
+            self._end(execution, _EXPIRED)
+            return
         try:
-            answer = await self._watch(execution.call, awaitable)
-        except GeneratorExit:
-            raise
+            if type(answer) is types.CoroutineType or inspect.isawaitable(answer):
+                answer = await self._watch(execution, answer)
+            if type(answer) not in _PLAIN_TYPES and _is_iterator(answer):
+                if execution.writer is None:
+                    self._end(execution, _STREAM_ONLY)
+                    return
+                answer = await self._stream(execution, execution.writer, answer)
         except BaseException as error:
-            if isinstance(error, asyncio.CancelledError) and _is_cancelled():
-                self._end(execution, None)
+            task = asyncio.current_task(self._loop)
+            is_destroyed = isinstance(error, GeneratorExit) and (
+                execution.work is None or task is not execution.work[0]
+            )
+            if is_destroyed:
+                raise
+            if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
+                self._end(execution, None)  # This task was cancelled, and not only something that it awaited.
                 raise
             self._conclude(execution, None, error)
         else:
             self._conclude(execution, answer, None)
 
+    async def _stream(
+        self, execution: Execution, writer: StreamWriter, items: Iterator[object] | AsyncIterator[object]
+    ) -> object:
+        # The timeout now applies to each item, and only while the caller waits for one.
+        execution.is_streaming = True
+        execution.state.deadline = execution.state.expires_at = inf
+        self._deadlines.discard(execution)
+        if not isinstance(items, AsyncIterator):
+            name = f"covey service {execution.call.service}"
+            items = LoopItems(items) if self._threads is None else ThreadItems(items, name)
+        return await self._watch(execution, writer.pump(items, execution))
+
     @types.coroutine
-    def _watch(self, call: Call, awaitable: Awaitable[object]) -> Generator[Any, Any, object]:
+    def _watch(self, execution: Execution, awaitable: Awaitable[object]) -> Generator[Any, Any, object]:
         """Await a handler, and time each of its steps."""
         is_coroutine = isinstance(awaitable, (types.CoroutineType, types.GeneratorType))
         steps: Any = awaitable if is_coroutine else awaitable.__await__()
         resume, argument = steps.send, None
         while True:
-            began = time.monotonic()
+            execution.resumed_at = began = time.monotonic()
             try:
                 request = next(steps) if argument is None and not is_coroutine else resume(argument)
             except StopIteration as end:
                 return end.value
             finally:
                 if (seconds := time.monotonic() - began) > _MAX_BLOCKING_TIME:
-                    self._warn_of_blocking(call, seconds)
+                    self._warn_of_blocking(execution.call, seconds)
             try:
                 resume, argument = steps.send, (yield request)
             except BaseException as error:
@@ -283,21 +359,39 @@ class Runner:
                 seconds,
             )
 
+    def _lack_of_threads(self, call: Call, error: BaseException) -> Failure:
+        if not self._lacks_threads:
+            self._lacks_threads = True
+            _log.warning(
+                "service %r refuses calls as busy, because the system gives it no more threads (%s); "
+                "lower its limit=, or raise the system's limit",
+                call.service,
+                error,
+            )
+        return Failure(0, BUSY, "its provider cannot start another thread")
+
     # -- ending
 
     def _conclude(self, execution: Execution, answer: object, error: BaseException | None) -> None:
         """End a call with what its handler returned or raised."""
-        if error is None:
-            self._end(execution, None if execution.is_stopped else _encoded(execution.call, answer))
-        elif isinstance(error, (SystemExit, KeyboardInterrupt)):
+        outcome: Outcome = None
+        if isinstance(error, (SystemExit, KeyboardInterrupt)):
             self._loop.call_soon(_raise, error)  # This ends the program, and not only a connection.
-            self._end(execution, None)
+        elif execution.state.is_cancelled:
+            execution.is_stopped = True
+        elif error is None:
+            try:
+                outcome = encode_answer(execution.call.service, answer)
+            except Exception as refusal:
+                outcome = _failure(execution.call, refusal)
+        elif isinstance(error, NoThread) and self._is_lazy:
+            outcome = self._lack_of_threads(execution.call, error)
         else:
-            self._end(execution, None if execution.is_stopped else _failure(execution.call, error))
+            outcome = _failure(execution.call, error)
+        self._end(execution, outcome)
 
-    def _end_unstarted_task(self, execution: Execution, awaitable: Awaitable[object]) -> None:
-        if inspect.iscoroutine(awaitable):
-            awaitable.close()
+    def _end_unstarted_task(self, execution: Execution, awaitable: object) -> None:
+        _close_coroutine(awaitable)
         self._end(execution, None)
 
     def _end(self, execution: Execution, outcome: Outcome) -> None:
@@ -312,34 +406,45 @@ class Runner:
                 self._short_calls += 1
         execution.work = None
         execution.finish(outcome)
-        for changed in self._watchers:
-            changed.set()
+        if self._drained:
+            self._report_drained(execution)
         if self.waiting:
             self._start_waiting()
 
 
-def _encoded(call: Call, answer: object) -> tuple[int, bytes] | Failure:
+def _is_late(execution: Execution) -> bool:
+    deadline = execution.state.deadline
+    return deadline != inf and boot_time() >= deadline
+
+
+def _needs_task(answer: object) -> bool:
     try:
-        return encode_content(answer, None)
-    except Exception as error:
-        _log.warning("service %r returned an answer that cannot be sent: %s", call.service, error)
-        return Failure(0, FAILED, str(error))
+        return inspect.isawaitable(answer) or _is_iterator(answer)
+    except (
+        Exception
+    ):  # A proxy may raise anything when it is asked for its class. Encoding it will report that.
+        return False
+
+
+def _is_iterator(answer: object) -> bool:
+    return isinstance(answer, (Iterator, AsyncIterator))
+
+
+def _close_coroutine(awaitable: object) -> None:
+    if inspect.iscoroutine(awaitable):
+        awaitable.close()
 
 
 def _failure(call: Call, error: BaseException) -> Failure:
-    if isinstance(error, ServiceError):
-        return Failure(0, FAILED, error.reason)
-    if isinstance(error, InvalidValue):
-        return Failure(0, FAILED, str(error))
+    """Return what the caller is told of a handler's exception."""
+    with suppress(Exception):  # A subclass may lack these attributes, or fail to convert them.
+        if isinstance(error, ServiceError):
+            return Failure(0, FAILED, str(getattr(error, "reason", error)), str(error.code))
+        if isinstance(error, InvalidValue):
+            return Failure(0, FAILED, str(error))
     _log.warning("service %r failed on a call from %r", call.service, call.peer.name, exc_info=error)
     return Failure(0, FAILED, type(error).__name__)
 
 
 def _raise(error: BaseException) -> None:
     raise error
-
-
-def _is_cancelled() -> bool:
-    """Return whether this task itself was cancelled, rather than something that its handler awaited."""
-    task = asyncio.current_task()
-    return task is not None and task.cancelling() > 0

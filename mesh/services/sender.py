@@ -1,7 +1,8 @@
-"""Sends service messages to peers, in order, in bundles, and with backpressure.
+"""Sends service messages to peers: small ones in bundles, large ones in pieces, and all with backpressure.
 
 The messages of one iteration of the event loop share a whisper, which costs far more than a message does. While a
 peer's send queue is full, they wait here: the queue's hard limit would otherwise end the peer.
+The messages of one call stay in order, but small ones pass the large ones of other calls.
 """
 
 from __future__ import annotations
@@ -14,14 +15,30 @@ from uuid import UUID
 
 from ..connections.manager import Connections
 from ..peers.record import ConnectionState
-from .messages import MAX_BUNDLED, Failure, Offers, ServiceMessage, encode, encode_bundle
+from .messages import (
+    BUNDLED_TYPES,
+    CALLER_LOST,
+    LEAVING,
+    MAX_BUNDLED,
+    Answer,
+    Failure,
+    Items,
+    Request,
+    ServiceMessage,
+    encode,
+    encode_bundle,
+)
+from .pieces import Lane, Splitter
 
 _BUNDLE_SIZE = 32 << 10
-"""Bytes of data at which a bundle is sent. A message with more is sent by itself, so that it is not copied."""
+"""Bytes of data at which a bundle is sent. A message with more is sent in pieces, or else by itself."""
 _MAX_BACKLOG = 1 << 17
 """Messages that may wait for one peer; more than a peer's capacity can cause. Further ones go to its send queue."""
 _POLL_INTERVAL = 0.005
-_UNBUNDLED = Offers, Failure
+_MAX_SPLITTER_SIZE = 256 << 20
+"""Bytes of large messages that may wait for one peer before further calls have to wait."""
+_MAX_UNPACED = 16 << 10
+"""Bytes of items that may be sent between two pieces, which saves a slow stream most acknowledgements."""
 
 
 class _Outbox:
@@ -31,6 +48,9 @@ class _Outbox:
         bundle: the newest messages, and `size` the bytes of their data.
         backlog: encoded whispers that wait for room, each with its number of messages.
         waiter: waits for room in the peer's send queue; None while there is some.
+        splitter: holds the large messages; None if the peer does not accept pieces.
+        unpaced: bytes of items that have bypassed the splitter since it was last used.
+        has_sent_large: whether a large message was sent whole, so that its progress is unknown.
     """
 
     __slots__ = (
@@ -39,7 +59,10 @@ class _Outbox:
         "backlog_length",
         "bundle",
         "created_at",
+        "has_sent_large",
         "size",
+        "splitter",
+        "unpaced",
         "uuid",
         "waiter",
     )
@@ -52,6 +75,9 @@ class _Outbox:
         self.size = self.backlog_length = 0
         self.backlog: deque[tuple[list[bytes], int]] = deque()
         self.waiter: asyncio.Task[None] | None = None
+        self.splitter: Splitter | None = None
+        self.unpaced = 0
+        self.has_sent_large = False
 
 
 class Sender:
@@ -95,15 +121,29 @@ class Sender:
         """Whether a peer accepts bundles, and the other additions that came with them."""
         return uuid.int in self._outboxes and self._outboxes[uuid.int].accepts_bundles
 
+    def use_pieces(self, uuid: UUID) -> None:
+        """Record that a peer accepts pieces."""
+        outbox = self._outbox(uuid)
+        if outbox.splitter is None:
+            outbox.splitter = Splitter()
+
     def has_room(self, uuid: UUID) -> bool:
         """Whether a peer's send queue has room for further calls."""
         outbox = self._outboxes.get(uuid.int)
-        return outbox is None or outbox.waiter is None
+        if outbox is None:
+            return True
+        return outbox.waiter is None and (
+            outbox.splitter is None or outbox.splitter.queued < _MAX_SPLITTER_SIZE
+        )
 
     def backlog(self, uuid: UUID) -> int:
         """Return the number of messages that wait for room in a peer's send queue."""
         outbox = self._outboxes.get(uuid.int)
-        return 0 if outbox is None else outbox.backlog_length
+        if outbox is None:
+            return 0
+        if outbox.splitter is not None and outbox.splitter.queued >= _MAX_SPLITTER_SIZE:
+            return outbox.backlog_length + len(outbox.splitter.lanes)
+        return outbox.backlog_length
 
     def send(self, uuid: UUID, message: ServiceMessage, size: int = 0, *, is_last: bool = False) -> None:
         """Send a message before the next callback that is scheduled from now on.
@@ -113,7 +153,16 @@ class Sender:
             is_last: whether no further message is expected in this iteration, so that it is sent at once.
         """
         outbox = self._outboxes.get(uuid.int) or self._outbox(uuid)
-        if not outbox.accepts_bundles or size > _BUNDLE_SIZE or type(message) in _UNBUNDLED:
+        is_small = size <= _BUNDLE_SIZE and type(message) in BUNDLED_TYPES
+        splitter = outbox.splitter
+        if (
+            splitter is not None
+            and (splitter.lanes or not is_small)
+            and self._split(outbox, splitter, message, size)
+        ):
+            return
+        if not (is_small and outbox.accepts_bundles):
+            outbox.has_sent_large |= size > _BUNDLE_SIZE
             self._send_bundle(outbox)
             self._post(outbox, encode(message), 1)
             return
@@ -137,6 +186,76 @@ class Sender:
         while self._unsent:
             self._send_bundle(self._unsent.popitem()[0])
 
+    # -- large messages
+
+    def _split(self, outbox: _Outbox, splitter: Splitter, message: ServiceMessage, size: int) -> bool:
+        """Send a message in pieces if it is large, or follows a large one of its call; return whether it does."""
+        if not isinstance(message, (Request, Answer, Failure, Items)):
+            return False
+        lane = message.number, not isinstance(message, Request)
+        if isinstance(message, Items):
+            outbox.unpaced += size + len(message.data)
+            is_large = outbox.unpaced > _MAX_UNPACED
+        else:
+            is_large = size > _BUNDLE_SIZE
+        is_about_one_call = not isinstance(message, Failure) or message.code not in (CALLER_LOST, LEAVING)
+        if not (is_large or (lane in splitter.lanes and is_about_one_call)):
+            return False
+        outbox.unpaced = 0
+        _, head, *data = encode(message)
+        splitter.add(lane, head, data[0] if data else b"")
+        self._send_pieces(outbox, splitter)
+        return True
+
+    def _send_pieces(self, outbox: _Outbox, splitter: Splitter) -> None:
+        self._send_bundle(outbox)
+        while (piece := splitter.next_piece(self._loop.time())) is not None:
+            self._post(outbox, encode(piece), 1)
+
+    def handle_ack(self, uuid: UUID, serial: int) -> None:
+        """Send further pieces, because earlier ones have arrived."""
+        if (splitter := self._splitter_of(uuid)) is not None:
+            had_room = self.has_room(uuid)
+            splitter.window.acknowledge(serial, self._loop.time())
+            self._send_pieces(self._outboxes[uuid.int], splitter)
+            if not had_room and self.has_room(uuid):
+                self.on_room()
+
+    def restart(self, uuid: UUID) -> None:
+        """Stop waiting for acknowledgements from a peer that has connected again, and may have missed pieces."""
+        if (splitter := self._splitter_of(uuid)) is not None:
+            splitter.window.clear()
+            self._send_pieces(self._outboxes[uuid.int], splitter)
+
+    def discard(self, uuid: UUID, lane: Lane) -> bool:
+        """Drop the large messages of a call that have not been sent completely; return whether there were any."""
+        splitter = self._splitter_of(uuid)
+        if splitter is None or lane not in splitter.lanes:
+            return False
+        if not self.has_room(uuid):
+            self._loop.call_soon(self.on_room)
+        if (piece := splitter.discard(lane)) is not None:
+            self.send(uuid, piece)
+        return True
+
+    def is_splitting(self, uuid: UUID, lane: Lane) -> bool:
+        """Whether a large message of a call has not been sent completely."""
+        return (splitter := self._splitter_of(uuid)) is not None and lane in splitter.lanes
+
+    def has_pieces(self, uuid: UUID) -> bool:
+        """Whether a peer has yet to acknowledge a large message."""
+        return (splitter := self._splitter_of(uuid)) is not None and splitter.is_busy
+
+    def _splitter_of(self, uuid: UUID) -> Splitter | None:
+        outbox = self._outboxes.get(uuid.int)
+        return None if outbox is None else outbox.splitter
+
+    # -- leaving
+
+    def has_sent_large(self, uuid: UUID) -> bool:
+        """Whether a peer that accepts no pieces has been sent a large message, which may still be in the kernel."""
+        return uuid.int in self._outboxes and self._outboxes[uuid.int].has_sent_large
+
     async def wait_read(self, peers: Collection[UUID]) -> None:
         """Wait until some peers have read all messages so far, except for silent ones."""
         self.flush()
@@ -147,19 +266,36 @@ class Sender:
         while not all(has_read() for has_read in tests):  # noqa: ASYNC110 - no event reports this
             await asyncio.sleep(_POLL_INTERVAL)
 
-    async def wait_sent(self, peers: Collection[UUID]) -> None:
-        """Wait until the kernel has accepted all messages for some peers, except for silent ones."""
+    async def wait_sent(self, peers: Collection[UUID], deadline: float, patience: float) -> list[UUID]:
+        """Wait until some peers have all pieces, and the kernel all other messages; return the peers that do not.
+
+        Args:
+            deadline: the loop time at which to give up.
+            patience: seconds to wait beyond that, from the start and from each sign of progress.
+        """
         self.flush()
-        table, outgoing = self._connections.table, self._connections.outgoing
-        for uuid in peers:
-            while table.is_alive(uuid) and (self.backlog(uuid) or outgoing.has_unsent(uuid)):  # noqa: ASYNC110 - no event
-                await asyncio.sleep(_POLL_INTERVAL)
+        splitters = [splitter for splitter in map(self._splitter_of, peers) if splitter is not None]
+        last_delivered = -1
+        while unfinished := [uuid for uuid in peers if self._has_unsent(uuid)]:
+            delivered = sum(splitter.window.delivered for splitter in splitters)
+            if delivered > last_delivered:
+                last_delivered = delivered
+                deadline = max(deadline, self._loop.time() + patience)
+            if self._loop.time() >= deadline:
+                break
+            await asyncio.sleep(_POLL_INTERVAL)
+        return unfinished
+
+    def _has_unsent(self, uuid: UUID) -> bool:
+        is_queued = self.backlog(uuid) > 0 or self._connections.outgoing.has_unsent(uuid)
+        return self.has_pieces(uuid) or (is_queued and self._connections.table.is_alive(uuid))
 
     def exited(self, uuid: UUID) -> None:
         """Drop the messages for a peer that exited."""
         if (outbox := self._outboxes.pop(uuid.int, None)) is not None:
             outbox.bundle.clear()
             outbox.backlog.clear()
+            outbox.splitter = None
             if outbox.waiter is not None:
                 outbox.waiter.cancel()
 
@@ -168,6 +304,8 @@ class Sender:
         self._is_closed = True
         for uuid in self.connected():
             self.exited(uuid)
+
+    # -- whispers
 
     def _outbox(self, uuid: UUID) -> _Outbox:
         if (outbox := self._outboxes.get(uuid.int)) is None:

@@ -1,14 +1,16 @@
-"""Encodes and reads requests and answers with the functions that topics use."""
+"""Encodes requests and answers with the functions that topics use."""
 
 from __future__ import annotations
 
-from typing import Any
+import logging
 
-from covey.errors import InvalidValue
+from covey.errors import ServiceError
 
 from ..config import content
 from ..headers import MAX_FRAME_SIZE
-from ..topics.values import Encoding, EncodingName, decode_value, encode_value
+from ..topics.values import EncodingName, encode_value
+
+_log = logging.getLogger(__name__)
 
 
 def encode_content(value: object, encoding: EncodingName | None) -> tuple[int, bytes]:
@@ -23,17 +25,10 @@ def encode_content(value: object, encoding: EncodingName | None) -> tuple[int, b
     return encoded if type(data) is bytes and len(data) <= MAX_FRAME_SIZE else (number, content(data))
 
 
-def read_value(encoding: int, data: bytes, kind: Any) -> Any:
-    """Return a request or an answer as an object of a type.
-
-    Commands, programs and MQTT clients send plain bytes. If another type is expected, they are read as JSON or text.
-
-    Raises:
-        InvalidValue: the data is invalid, or the value has another type.
-    """
+def encode_answer(service: str, value: object) -> tuple[int, bytes]:
+    """Return what a handler has returned or yielded as (encoding, data). Raises ServiceError if it cannot be sent."""
     try:
-        return decode_value(encoding, data, kind)
-    except InvalidValue:
-        if encoding != Encoding.BYTES:
-            raise
-    return decode_value(Encoding.ANY, data, kind)
+        return encode_content(value, None)
+    except Exception as error:
+        _log.warning("service %r returned an answer that cannot be sent: %s", service, error)
+        raise ServiceError(str(error)) from error

@@ -228,8 +228,10 @@ class NoRoute(CoveyError):
 class NoService(NoRoute):
     """No node offers a service of this name, or the requested peer does not."""
 
-    def __init__(self, service: str, peer: str = "") -> None:
-        CoveyError.__init__(self, f"{peer or 'nobody'} offers {'no' if peer else 'a'} service {service!r}")
+    def __init__(self, service: str, peer: str = "", *, reason: str = "") -> None:
+        CoveyError.__init__(
+            self, reason or f"{peer or 'nobody'} offers {'no' if peer else 'a'} service {service!r}"
+        )
         self.peer = peer
         self.service = service
 
@@ -291,18 +293,32 @@ class PeerRefused(RemoteError):
 
 
 class CallFailed(RemoteError):
-    """A service call that got no result. Attributes: `service`, `peer` (the provider's name) and `reason`."""
+    """A service call that got no result. Attributes: `service`, `peer` (the provider's name), `reason`, `code`."""
 
-    def __init__(self, reason: str, service: str = "", peer: str = "") -> None:
+    code: str = ""
+    """The code that a handler has given its `ServiceError`; otherwise empty."""
+
+    def __init__(self, reason: object, service: str = "", peer: str = "") -> None:
         where = f"service {service!r}{f' of {peer}' if peer else ''}: " if service else ""
         super().__init__(f"{where}{reason}")
-        self.reason = reason
+        self.reason = str(reason)
         self.service = service
         self.peer = peer
 
 
 class ServiceError(CallFailed):
-    """The handler of a service failed. If the handler itself raises this error, the caller receives its `reason`."""
+    """The handler of a service failed. If the handler itself raises this error, the caller receives its `reason`.
+
+    Args:
+        code: a text of at most 255 bytes that callers can branch on, such as `"out-of-range"`.
+    """
+
+    def __init__(self, reason: object, service: str = "", peer: str = "", *, code: str = "") -> None:
+        super().__init__(reason, service, peer)
+        if isinstance(code, str):
+            self.code = str.__str__(code)  # The name of an enum's member would not equal its value.
+        elif code is not None:
+            self.code = str(code)
 
 
 class CallRefused(CallFailed):

@@ -10,10 +10,16 @@ from hypothesis import strategies as st
 from covey.errors import ProtocolError
 from covey.mesh.headers import SERVICE_PREFIX
 from covey.mesh.services.messages import (
+    BUNDLED_TYPES,
+    Ack,
     Answer,
+    Clock,
+    Credit,
     Failure,
     Forget,
+    Items,
     Offers,
+    Piece,
     Request,
     ServiceMessage,
     Started,
@@ -25,13 +31,29 @@ from covey.mesh.services.messages import (
 
 texts = st.text(max_size=60)
 numbers = st.integers(0, 2**64 - 1)
+durations = st.integers(0, 2**32 - 1).map(lambda ms: ms / 1000)
+times = st.floats(allow_nan=False)
 said = st.one_of(
-    st.builds(Offers, st.lists(texts, max_size=5).map(tuple)),
-    st.builds(Request, numbers, texts, st.integers(0, 2**32 - 1).map(lambda ms: ms / 1000), st.binary()),
+    st.builds(Offers, st.lists(texts, max_size=5).map(tuple), clock=times),
+    st.builds(
+        Request,
+        numbers,
+        texts,
+        durations,
+        st.binary(),
+        deadline=times,
+        is_stream=st.booleans(),
+        time_limit=durations,
+        properties=st.binary(),
+    ),
     st.builds(Answer, numbers, st.binary()),
-    st.builds(Failure, numbers, st.integers(0, 255), texts),
+    st.builds(Failure, numbers, st.integers(0, 255), texts, texts),
     st.builds(Forget, numbers),
     st.builds(Started, numbers),
+    st.lists(st.binary(), max_size=3).map(lambda items: Items(1, bytes(len(items)), items)),
+    st.builds(Credit, numbers, st.integers(0, 2**32 - 1)),
+    st.builds(Clock, times),
+    st.builds(Ack, numbers),
 )
 
 
@@ -54,10 +76,23 @@ def test_any_input_decodes_or_raises_protocol_error(head: bytes, data: bytes) ->
 @given(said, st.data())
 def test_truncated_messages_are_refused(message: ServiceMessage, data: st.DataObject) -> None:
     frames = encode(message)
-    omitted_by_older_nodes = 3 if isinstance(message, Answer) else isinstance(message, Request)
-    end = len(frames[1]) - omitted_by_older_nodes
+    try:
+        shorter = decode([frames[0], frames[1][: data.draw(st.integers(0, len(frames[1]) - 1))], *frames[2:]])
+    except ProtocolError:
+        return
+    assert type(shorter) is type(message)
+    assert isinstance(message, Offers | Request | Answer | Failure)  # Older nodes omit their last fields.
+
+
+def test_a_piece_carries_the_header_of_its_message() -> None:
+    piece = Piece(7, True, 3, 1000, b"data", encode(Answer(7, b""))[1])
+    assert decode(encode(piece)) == piece
+
+
+def test_items_must_match_their_encodings() -> None:
+    frames = encode(Items(1, bytes(2), [b"a", b"b"]))
     with pytest.raises(ProtocolError):
-        decode([frames[0], frames[1][: data.draw(st.integers(0, end - 1))]])
+        decode([frames[0], frames[1], msgspec.msgpack.encode([b"a"])])
 
 
 def test_messages_from_older_nodes_have_no_value_fields() -> None:
@@ -117,7 +152,7 @@ def test_recalls_and_bundles_are_flags_after_the_fields_that_older_nodes_read() 
     assert [decode(encode(message)) for message in (recall, offers)] == [recall, offers]
 
 
-@given(st.lists(said.filter(lambda message: not isinstance(message, Offers | Failure)), max_size=5))
+@given(st.lists(said.filter(lambda message: type(message) in BUNDLED_TYPES), max_size=5))
 def test_a_bundle_holds_the_same_messages_as_single_whispers(messages: list[ServiceMessage]) -> None:
     assert decode_bundle(encode_bundle(messages)) == [decode(encode(message)) for message in messages]
     assert [decode_bundle(encode(message)) for message in messages] == [None] * len(messages)

@@ -27,7 +27,7 @@ from covey.mesh.headers import SERVICE_PREFIX
 from covey.mesh.services import server as provider_module
 from covey.mesh.services.messages import Answer, Failure, Forget, Offers, Request, encode
 from covey.security.secret import Secret
-from tests.waiting import event_of
+from tests.waiting import blocking_until, event_of, until
 
 Factory = Callable[..., Any]
 
@@ -162,6 +162,111 @@ async def test_a_caller_sees_only_the_intended_details_of_a_handlers_error(
         assert serving.failed == 3
     assert "failed on a call from 'a'" in caplog.text
     assert b.statistics().served_failed == a.statistics().calls_failed == 4
+
+
+class Unprintable:
+    def __str__(self):
+        raise RuntimeError("no text")
+
+
+class Bare(ServiceError):
+    def __init__(self):
+        self.reason = Unprintable()
+
+
+@pytest.mark.parametrize("kind", ["plain", "async", "thread"])
+async def test_no_exception_of_a_handler_affects_other_calls(enter: Factory, kind: str) -> None:
+    a, b, stuck = await enter("a"), await enter("b"), Stuck()
+    errors = [
+        ServiceError(ValueError("too hot"), code="heat"),
+        ServiceError(404, code=404),
+        Bare(),
+        GeneratorExit(),
+    ]
+
+    def fail(call):
+        raise errors[call.value]
+
+    async def fail_later(call):
+        fail(call)
+
+    handler = fail_later if kind == "async" else fail
+    async with b.serve("stuck", stuck), b.serve("fail", handler, thread=kind == "thread"):
+        other = asyncio.create_task(a.call("stuck", b"safe"))
+        await stuck.called.wait()
+        seen = await asyncio.gather(*(a.call("fail", n) for n in range(len(errors))), return_exceptions=True)
+        assert {type(error) for error in seen} == {ServiceError}
+        assert [(error.reason, error.code) for error in seen[:3]] == [
+            ("too hot", "heat"),
+            ("404", "404"),
+            ("Bare", ""),
+        ]
+        stuck.go.set()
+        assert await other == b"safe"
+
+
+async def test_an_answer_does_not_overtake_earlier_whispers(enter: Factory) -> None:
+    a, b = await enter("a"), await enter("b")
+    lines = []
+
+    async def build(call):
+        await b.whisper(call.peer, b"a line")
+
+    async def read():
+        async for event in a.events():
+            if isinstance(event, Whisper):
+                lines.append(event)  # noqa: PERF401 - The loop never ends.
+
+    async with b.serve("build", build):
+        reading = asyncio.create_task(read())
+        for count in range(1, 6):
+            await a.call("build")
+            assert len(lines) == count
+        reading.cancel()
+
+
+async def test_a_node_that_calls_its_own_service_is_told_why_that_fails(enter: Factory) -> None:
+    node = await enter("a", settle=0.01)
+    async with node.serve("echo", echo):
+        for attempt in (node.call("echo"), anext(node.stream("echo")), anext(node.call_all("echo"))):
+            with pytest.raises(NoService, match="only this node offers the service 'echo'"):
+                await attempt
+        with pytest.raises(NoRoute, match="does not call itself"):
+            await node.call("echo", peer="a")
+
+
+@pytest.mark.parametrize("yields", [False, True])
+async def test_a_call_that_gets_no_thread_is_refused(enter: Factory, monkeypatch, caplog, yields) -> None:
+    a, b = await enter("a"), await enter("b")
+
+    def refuse(*_):
+        raise RuntimeError("can't start new thread")
+
+    def generate(call):
+        yield call.data
+
+    async with b.serve("echo", generate if yields else echo, thread=True):
+        await a.wait_for_service("echo", timeout=60)
+        monkeypatch.setattr("covey.system.threads._start", refuse)
+        with pytest.raises(CallRefused, match="thread"):
+            await anext(a.stream("echo"))
+    assert "no more threads" in caplog.text
+
+
+async def test_a_handler_in_a_thread_sees_that_its_call_was_cancelled(enter: Factory) -> None:
+    a, b = await enter("a"), await enter("b")
+    seen = []
+
+    def work(call):
+        seen.append(call.cancelled)
+        blocking_until(lambda: call.cancelled)
+        seen.append(call.cancelled)
+
+    async with b.serve("work", work, thread=True):
+        calling = asyncio.create_task(a.call("work"))
+        await until(lambda: seen)
+        calling.cancel()
+        await until(lambda: seen == [False, True])
 
 
 async def test_a_handler_whose_own_work_was_cancelled_has_failed(enter: Factory) -> None:

@@ -1,0 +1,39 @@
+"""Translates a caller's deadlines to the clock of a provider. The clocks need not agree. No I/O.
+
+A provider reads its clock before the caller receives that reading. So whatever delays the reading makes a translated
+deadline earlier, and never later. If that costs a call its start, the provider returns it with a new reading.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+_SLOWEST_RATE = 0.9999
+"""The provider's clock is assumed to run at this fraction of the caller's speed, which covers drifting crystals."""
+_MAX_DRIFT_SHARE = 0.05
+"""A reading is too old for a call if the assumed drift would take more than this fraction of its timeout."""
+
+
+class ProviderClock:
+    """What a caller knows of one provider's clock. Times are in seconds."""
+
+    __slots__ = ("_latest_offset", "_offset", "_read_at")
+
+    def __init__(self) -> None:
+        self._offset = -inf
+        self._latest_offset = -inf
+        self._read_at = -inf
+
+    def update(self, reading: float, now: float) -> None:
+        """Record a reading that has just arrived. The less delayed of the last two counts."""
+        offset = reading - _SLOWEST_RATE * now
+        self._offset = max(offset, self._latest_offset)
+        self._latest_offset = offset
+        self._read_at = now
+
+    def deadline(self, timeout: float, now: float) -> float:
+        """Return a time that the provider's clock reaches within `timeout`; minus infinity asks for a new reading."""
+        drift = (1 - _SLOWEST_RATE) * (now - self._read_at)
+        if drift > _MAX_DRIFT_SHARE * timeout:
+            return -inf
+        return self._offset + _SLOWEST_RATE * (now + timeout)

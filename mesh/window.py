@@ -1,0 +1,75 @@
+"""Keeps a bulk transfer from delaying other messages on its connection. No I/O.
+
+The data in flight is limited by its round-trip time and not by the local socket, because it can also queue up in a
+router or a relay.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from math import inf
+from typing import NamedTuple
+
+_TARGET_DELAY = 0.05
+"""Seconds that the pieces in flight may add to the round-trip time."""
+_MIN_WINDOW = 32 << 10
+_FIRST_WINDOW = 64 << 10
+_MAX_WINDOW = 16 << 20
+
+
+class _Sent(NamedTuple):
+    """A piece in flight, with the time and the total of acknowledged bytes at which it was sent."""
+
+    serial: int
+    size: int
+    time: float
+    delivered: int
+
+
+class Window:
+    """Limits the bytes in flight to what the path delivers in its base round-trip time and `_TARGET_DELAY`.
+
+    Attributes:
+        delivered: all acknowledged bytes.
+    """
+
+    def __init__(self) -> None:
+        self.size = _FIRST_WINDOW
+        self.in_flight = 0
+        self.delivered = 0
+        self._sent: deque[_Sent] = deque()
+        self._base_rtt = inf
+
+    def add(self, serial: int, size: int, now: float) -> None:
+        """Record a piece that is being sent."""
+        if not self._sent:  # Nothing of ours is queued, and the path may have changed.
+            self._base_rtt = inf
+        self._sent.append(_Sent(serial, size, now, self.delivered))
+        self.in_flight += size
+
+    def acknowledge(self, serial: int, now: float) -> None:
+        """Record that all pieces up to one have arrived, and adapt the size."""
+        while self._sent and self._sent[0].serial <= serial:
+            piece = self._sent.popleft()
+            self.in_flight -= piece.size
+            self.delivered += piece.size
+            self._adapt(piece, max(now - piece.time, 1e-6))
+
+    def _adapt(self, piece: _Sent, rtt: float) -> None:
+        self._base_rtt = min(self._base_rtt, rtt)
+        target_rtt = self._base_rtt + _TARGET_DELAY
+        ideal_size = int((self.delivered - piece.delivered) * target_rtt / rtt)
+        if rtt <= target_rtt:
+            # It doubles per round trip at most, because a short burst can cross a shaped link at any speed.
+            self.size = max(self.size, min(ideal_size, self.size + piece.size, _MAX_WINDOW))
+        elif ideal_size >= _MIN_WINDOW:
+            self.size = min(self.size, ideal_size)
+        else:
+            # Other traffic or a longer path causes this delay, and yielding to it would starve the transfer.
+            self.size = _MIN_WINDOW
+            self._base_rtt = rtt
+
+    def clear(self) -> None:
+        """Stop waiting for the pieces in flight."""
+        self._sent.clear()
+        self.in_flight = 0
