@@ -5,6 +5,13 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from typing import Final
+
+# A Python that was built with old headers, such as conda-forge's, lacks these constants and `os.memfd_create`.
+_MFD_CLOEXEC, _MFD_ALLOW_SEALING = 1, 2
+_F_ADD_SEALS, _F_GET_SEALS = 1033, 1034
+_F_SEAL_SEAL, _F_SEAL_SHRINK, _F_SEAL_GROW = 1, 2, 4
+_NAME: Final = "covey"
 
 
 def create_memory(size: int) -> int:
@@ -17,16 +24,27 @@ def create_memory(size: int) -> int:
         raise OSError(errno.ENOSYS, "this system cannot share memory without a file")
     import fcntl
 
-    if not hasattr(os, "memfd_create") or not hasattr(fcntl, "F_ADD_SEALS"):  # as in conda-forge's build
-        raise OSError(errno.ENOSYS, "this Python was built without sealed shared memory")
-    descriptor = os.memfd_create("covey", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    create = getattr(os, "memfd_create", _create_with_libc)
+    descriptor = create(_NAME, _MFD_CLOEXEC | _MFD_ALLOW_SEALING)
     try:
         os.ftruncate(descriptor, size)
-        seals = fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL
-        fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, seals)
+        fcntl.fcntl(descriptor, _F_ADD_SEALS, _F_SEAL_SHRINK | _F_SEAL_GROW | _F_SEAL_SEAL)
     except BaseException:
         os.close(descriptor)
         raise
+    return descriptor
+
+
+def _create_with_libc(name: str, flags: int) -> int:
+    try:
+        import ctypes
+
+        create = ctypes.CDLL(None, use_errno=True).memfd_create
+    except (ImportError, AttributeError):
+        raise OSError(errno.ENOSYS, "neither this Python nor its C library has memfd_create") from None
+    descriptor: int = create(name.encode(), flags)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return descriptor
 
 
@@ -40,11 +58,9 @@ def open_memory(process: int, descriptor: int, size: int) -> int:
         raise OSError(errno.ENOSYS, "this system cannot share memory without a file")
     import fcntl
 
-    if not hasattr(fcntl, "F_GET_SEALS"):
-        raise OSError(errno.ENOSYS, "this Python was built without sealed shared memory")
     own = os.open(f"/proc/{process}/fd/{descriptor}", os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK)
     try:
-        is_fixed = fcntl.fcntl(own, fcntl.F_GET_SEALS) & fcntl.F_SEAL_SHRINK
+        is_fixed = fcntl.fcntl(own, _F_GET_SEALS) & _F_SEAL_SHRINK
         if not is_fixed or os.fstat(own).st_size != size:
             raise OSError("the descriptor is not sealed shared memory of the expected size")
     except BaseException:
