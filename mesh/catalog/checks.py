@@ -17,6 +17,7 @@ from covey.endpoint import TcpAddress
 from covey.errors import OptionError
 from covey.system.listening_ports import listening_addresses
 from covey.system.processes import exit_text, running, why_not_started
+from covey.system.subprocess_loop import with_subprocesses
 
 Check: TypeAlias = "str | tuple[str, ...]"
 """The name of a check, an HTTP path, or a program with its arguments."""
@@ -191,6 +192,10 @@ def _tls_context() -> ssl.SSLContext:
 
 
 async def _run_program(program: Sequence[str]) -> str:
+    return await with_subprocesses(lambda: _output_of(program))
+
+
+async def _output_of(program: Sequence[str]) -> str:
     try:
         async with running(program, stdin=DEVNULL, stdout=PIPE, stderr=PIPE) as process:
             assert process.stdout is not None

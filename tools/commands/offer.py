@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import shlex
 import signal
 from collections.abc import Sequence
 from contextlib import AsyncExitStack, suppress
@@ -16,6 +14,7 @@ from covey.errors import CoveyError, OptionError
 from covey.mesh.catalog import CHECK_INTERVAL, CHECK_TIMEOUT
 from covey.mesh.catalog.offer import Offer, OfferSettings, offer_settings, report_failure
 from covey.system.processes import exit_text, kill_group, why_not_started
+from covey.system.shell import split_command
 from covey.system.supervised import Supervised, supervised
 from covey.tools.input import found_program
 from covey.tools.nodes import machine_headers, open_node
@@ -183,7 +182,7 @@ def _settings(check: str | None, check_command: str | None, given: dict[str, Any
         raise click.UsageError("use either --check or --check-command")
     if check_command is not None:
         try:
-            words = shlex.split(check_command, posix=os.name == "posix")
+            words = split_command(check_command)
         except ValueError as error:
             raise OptionError("check-command", str(error).lower()) from None
         return offer_settings(check=found_program(words), **given)

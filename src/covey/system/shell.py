@@ -1,4 +1,4 @@
-"""Quotes the commands that error messages suggest."""
+"""Quotes and splits command lines by the rules of this system."""
 
 from __future__ import annotations
 
@@ -21,3 +21,27 @@ def _quote_for_windows(word: str) -> str:
 
     # `list2cmdline` quotes only arguments that contain a space, so add one and remove it afterwards.
     return subprocess.list2cmdline([" " + word]).replace(" ", "", 1)
+
+
+def split_command(line: str) -> list[str]:
+    """Return the words of a command line, without their quotes.
+
+    Raises:
+        ValueError: a quote is not closed.
+    """
+    if sys.platform != "win32":
+        import shlex
+
+        return shlex.split(line)
+    import ctypes
+
+    if not line.strip():  # Windows would return the path of this program.
+        return []
+    split = ctypes.WinDLL("shell32").CommandLineToArgvW
+    split.restype = ctypes.POINTER(ctypes.c_wchar_p)
+    count = ctypes.c_int()
+    words = split(line.strip(), ctypes.byref(count))
+    try:
+        return list(words[: count.value])
+    finally:
+        ctypes.WinDLL("kernel32").LocalFree(words)
