@@ -8,10 +8,10 @@ from ipaddress import IPv4Address, ip_address
 
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError, OptionError
-from covey.system.interfaces import route_source
+from covey.system.interfaces import interface_addresses, route_source
 from covey.transports.lookup import SocketAddress, lookup
 
-from .interfaces import routable_addresses
+from .interfaces import INNER, routable_addresses, why_skipped
 
 _LOOPBACK = "127.0.0.1"
 _UNICAST_FIRST_BYTES = range(1, 224)
@@ -45,11 +45,24 @@ def own_address(pins: Sequence[str] = (), towards: Iterable[SocketAddress] = ())
         towards: addresses of nodes that must reach us, the most important first; if empty, the default route decides.
     """
     preferred, others = routable_addresses(pins)
-    for allowed, targets in (((*preferred, *others), towards), (preferred or others, _DEFAULT_ROUTE_TARGETS)):
-        for target in targets:
-            if (source := source_towards(target)) in allowed:
-                return source
+    for_guests = ""
+    for target in towards:
+        source = source_towards(target)
+        if source in others and _is_inner(source):
+            # Only this machine's containers reach that address, whereas they also reach its other ones.
+            for_guests = for_guests or source
+        elif source in preferred or source in others:
+            return source
+    if for_guests:
+        return for_guests
+    for target in _DEFAULT_ROUTE_TARGETS:
+        if (source := source_towards(target)) in (preferred or others):
+            return source
     return next(iter((*preferred, *others)), _LOOPBACK)
+
+
+def _is_inner(address: str) -> bool:
+    return any(row.address == address and why_skipped(row) == INNER for row in interface_addresses())
 
 
 def source_towards(target: SocketAddress) -> str:

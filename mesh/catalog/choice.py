@@ -46,7 +46,7 @@ class Choice(Value):
 def choose(
     passing: Sequence[str], details: Details, route: Route, networks: Networks, answers: Verdict
 ) -> Choice:
-    """Choose among the addresses of a node at which a port is up. Only the best of each family is probed."""
+    """Choose among the addresses of a node at which a port is up: the best of each family, and other near ones."""
     if route.is_local:
         return Choice(tuple(passing))
     hosts, is_translated = details.hosts, _is_behind_nat(details, route)
@@ -65,7 +65,7 @@ def choose(
         if route.is_heard and host == route.seen and host in hosts:
             usable.append(host)
         elif any((":" in host) == (":" in other) for other in usable):
-            if ranks[host] <= _IN_TUNNEL:
+            if ranks[host] <= _IN_TUNNEL and answers(host):
                 spare.append(host)
         elif verdict := answers(host):
             usable.append(host)

@@ -41,6 +41,13 @@ def test_the_nearest_working_address_of_each_family_comes_first(hosts, data):
     assert bool(choice.reason) != bool(choice.addresses)
 
 
+def test_a_second_address_is_listed_only_once_it_has_answered():
+    hosts, route = ["10.7.0.2", "10.0.2.5"], Route("10.7.0.2", 5000, is_heard=True)
+    for verdict, expected in ((True, hosts), (False, hosts[:1]), (None, hosts[:1])):
+        choice = choose(hosts, stating(hosts), route, HERE, lambda _, verdict=verdict: verdict)
+        assert list(choice.addresses) == expected
+
+
 def test_a_private_address_behind_nat_is_not_even_tried():
     for seen in ("10.7.0.2", "198.51.100.1"):
         assert choose(NEAR, stating(NEAR), Route(seen), HERE, lambda _: True).reason == BEHIND_NAT
