@@ -93,13 +93,14 @@ def render(
         rotation: the index of the record that comes first.
         authority: a record for the authority section, or nothing.
     """
-    asked = query.question[0]
-    question = b"%b%b%b" % (asked.name.to_wire() or b"", asked.rdtype.to_bytes(2), asked.rdclass.to_bytes(2))
-    options = (
-        b"\0" + _RECORD.pack(rdatatype.OPT, MAX_DATAGRAM, result.code >> 4 << 24, 0)
-        if query.edns >= 0
-        else b""
-    )
+    question = options = b""
+    if len(query.question) == 1:
+        asked = query.question[0]
+        question = (asked.name.to_wire() or b"") + asked.rdtype.to_bytes(2) + asked.rdclass.to_bytes(2)
+    if query.edns >= 0:
+        # The upper bits of the code are followed by the flags, of which DO is copied (RFC 3225).
+        extension = result.code >> 4 << 24 | query.ednsflags & dns.flags.DO.value
+        options = b"\0" + _RECORD.pack(rdatatype.OPT, MAX_DATAGRAM, extension, 0)
     limit = min(max(query.payload, _MIN_DATAGRAM), MAX_DATAGRAM) if is_datagram else _MAX_MESSAGE
     limit -= len(options)
     message = bytearray(HEADER_SIZE) + question
@@ -113,7 +114,7 @@ def render(
     if result.code in (rcode.NOERROR, rcode.NXDOMAIN):
         flags |= dns.flags.AA.value if is_whole else dns.flags.AA.value | dns.flags.TC.value
     _HEADER.pack_into(
-        message, 0, query.id, flags, 1, len(offsets), bool(authority), additional + bool(options)
+        message, 0, query.id, flags, bool(question), len(offsets), bool(authority), additional + bool(options)
     )
     return bytes(message + options)
 

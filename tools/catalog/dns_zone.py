@@ -279,14 +279,14 @@ def _with_name(message: bytes, name: bytes) -> bytes:
 
 
 def _parse(wire: bytes) -> dns.message.Message | None:
-    """Return a query with one question; None for anything else, because answering a response could start a loop."""
+    """Return a query; None for anything else, because answering a response could start a loop."""
     if len(wire) > MAX_QUERY:
         return None
     try:
         query = dns.message.from_wire(wire)
     except Exception:  # Besides its own errors, dnspython raises several built-in ones.
         return None
-    return query if len(query.question) == 1 and not query.flags & dns.flags.QR else None
+    return None if query.flags & dns.flags.QR else query
 
 
 def _refusal(query: dns.message.Message) -> rcode.Rcode | None:
@@ -295,6 +295,8 @@ def _refusal(query: dns.message.Message) -> rcode.Rcode | None:
         return rcode.NOTIMP
     if query.edns > 0:
         return rcode.BADVERS
+    if len(query.question) != 1:
+        return rcode.FORMERR
     question = query.question[0]
     return rcode.REFUSED if question.rdclass != rdataclass.IN or question.rdtype in _TRANSFERS else None
 

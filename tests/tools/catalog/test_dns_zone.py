@@ -218,3 +218,17 @@ def test_machines_of_one_name_keep_their_ports_and_reverse_names():
     assert sorted(summary(ask(zone, "web"))[1:]) == hosts
     _, name = summary(ask(zone, "2.0.0.10.in-addr.arpa.", "PTR"))
     assert summary(ask(zone, name)) == ["NOERROR", "10.0.0.2"]
+
+
+@pytest.mark.parametrize(("opcode", "expected"), [(0, "FORMERR"), (15, "NOTIMP")])
+def test_a_query_without_a_question_is_refused(opcode, expected):
+    wire = bytes((0, 7, opcode << 3)) + bytes(9)
+    response = Zone(FakeCatalog(*INSTANCES), "lab.internal").respond(wire, is_datagram=True)
+    assert len(response) == len(wire)
+    assert dns.rcode.to_text(response[3] & 0xF) == expected
+
+
+@pytest.mark.parametrize("wants_dnssec", [True, False])
+def test_the_do_bit_is_copied(wants_dnssec):
+    response = ask(Zone(FakeCatalog(*INSTANCES), "lab.internal"), "db", use_edns=0, want_dnssec=wants_dnssec)
+    assert bool(response.ednsflags & dns.flags.DO) == wants_dnssec
