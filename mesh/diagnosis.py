@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING
 
 from covey.discovery.interfaces import explain_loopback_only, usable_interfaces
 from covey.errors import InterfaceError
+from covey.system.descriptors import descriptor_shortage
 from covey.system.interface import Flag
+from covey.system.neighbours import larger_table_remedy, neighbour_tables
 from covey.unexpected import contained
 
 if TYPE_CHECKING:
@@ -67,6 +69,8 @@ class Diagnosis:
         """When each endpoint was first found unreachable."""
         self._foreign_datagrams: deque[tuple[float, Datagram, Place]] | None = None
         self._logged: set[str] = set()
+        self._overflows = {table.protocol: table.overflows for table in neighbour_tables()}
+        """How often each neighbour table had been full when this node started."""
         self._timers: list[asyncio.TimerHandle] = []
         self._start()
 
@@ -113,11 +117,20 @@ class Diagnosis:
 
     def _report(self) -> None:
         with contained("the search for missing nodes"):
+            self._report_full_tables()
             self._report_unreached()
             if not self._has_peers() and (reason := self.explain()):
                 self._log_once(reason, f"no other node found: {reason}")
         self._backoff = min(2 * self._backoff, _MAX_BACKOFF)
         self._timers[1] = asyncio.get_running_loop().call_later(self._backoff, self._report)
+
+    def _report_full_tables(self) -> None:
+        """Warn of a neighbour table that has overflowed. Linux drops most such datagrams without an error."""
+        for table in neighbour_tables():
+            if table.overflows > self._overflows.get(table.protocol, table.overflows):
+                remedy = larger_table_remedy(table.protocol, table.limit)
+                text = f"this machine's neighbour table is full at {table.limit} entries, so packets are lost"
+                self._log_once(table.protocol, f"{text}; {remedy}")
 
     def _report_unreached(self) -> None:
         """Log each persistently unreachable node once."""
@@ -148,7 +161,7 @@ class Diagnosis:
         except InterfaceError as error:
             return str(error) if self._interfaces else explain_loopback_only()
         except OSError as error:  # the process has no free descriptors
-            return f"the network interfaces cannot be read: {error.strerror}"
+            return f"the network interfaces cannot be read: {descriptor_shortage(error) or error.strerror}"
         names = dict.fromkeys(interface.name for interface in used)
         if any(interface.has(Flag.RUNNING | Flag.LOOPBACK) for interface in used):
             return ""
@@ -193,6 +206,8 @@ def why_unreached(endpoint: str, failure: OSError | None, *, has_hub: bool) -> s
     seed = "" if has_hub else "; use a seed that both can reach: --seed HOST"
     if failure is None:
         return f"cannot connect to this node; a firewall or NAT in front of this machine is in the way{seed}"
+    if shortage := descriptor_shortage(failure):
+        return f"cannot be contacted, because {shortage}"
     if failure.errno == errno.ECONNREFUSED:
         return REFUSED
     if failure.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EADDRNOTAVAIL):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 
 import pytest
@@ -148,3 +149,14 @@ async def test_a_cancellation_that_comes_with_an_error_is_not_lost(turns: int) -
         await asyncio.sleep(0)
     await unexpected.stop_task(task)
     assert task.cancelled()
+
+
+@pytest.mark.parametrize(
+    ("error", "limit"),
+    [(OSError(errno.EMFILE, "no"), "open files"), (RuntimeError("can't start new thread"), "threads")],
+)
+def test_an_exhausted_limit_is_named_and_not_called_a_bug(caplog, error, limit):
+    with unexpected.contained(f"a test of {limit}"):
+        raise error
+    assert "ulimit" in caplog.text
+    assert "report" not in caplog.text

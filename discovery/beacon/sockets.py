@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import sys
 from collections.abc import Callable, Iterator
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING
 from covey.bounded import BoundedTable
 from covey.rate_limits import TokenBucket
 from covey.system.interface import Interface
+from covey.system.neighbours import larger_table_remedy
 from covey.system.readers import socket_watcher
 from covey.timers import EarliestTimer
 from covey.unexpected import note
@@ -81,6 +83,7 @@ class BeaconSockets:
         self._unblock_timer = EarliestTimer(self._block_flooders)
         self._full_wakeups = TokenBucket(*full_wakeups)
         self._flood_pause = flood_pause
+        self._has_warned_of_table = False
         self._unanswered: BoundedTable[str, int] = BoundedTable(_MAX_HOSTS)
         """The number of datagrams sent to each host since one arrived from it."""
         self._send_indexes: BoundedTable[tuple[str, int], int] = BoundedTable(_MAX_HOSTS)
@@ -162,8 +165,18 @@ class BeaconSockets:
             udp.send_to(datagram, place.host, place.port, self._interface_for(place))
         except OSError as error:
             _logger.debug("beacon: answering %s: %s", place.host, error)
+            if error.errno == errno.ENOBUFS and sys.platform == "linux":
+                self._warn_of_full_table(place.host)
             return False
         return True
+
+    def _warn_of_full_table(self, host: str) -> None:
+        if not self._has_warned_of_table:
+            self._has_warned_of_table = True
+            remedy = larger_table_remedy("ipv6" if ":" in host else "ipv4")
+            _logger.warning(
+                "cannot send to %s, probably because the neighbour table is full; %s", host, remedy
+            )
 
     def _interface_for(self, place: Place) -> int:
         """Return the index of the interface to send through, or 0 to let the routing table decide.

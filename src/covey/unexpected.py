@@ -12,6 +12,7 @@ The recovery depends on what failed:
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import time
 from collections.abc import Awaitable, Callable, Coroutine
@@ -53,7 +54,22 @@ def note(where: str, error: BaseException) -> None:
         ):
             return
         _logged[kind] = now
-        _log.error("unexpected error in %s; covey continues; please report this", where, exc_info=error)
+        if limit := _exhausted_limit(error):
+            _log.error("an error in %s, because %s; covey continues", where, limit)
+        else:
+            _log.error("unexpected error in %s; covey continues; please report this", where, exc_info=error)
+
+
+def _exhausted_limit(error: BaseException) -> str:
+    """Return the limit of the system that caused an error, which is then no bug; empty if there is none."""
+    for cause in (error, error.__cause__):
+        if isinstance(cause, OSError) and cause.errno == errno.EMFILE:
+            return "this process has reached its limit of open files (ulimit -n)"
+        if isinstance(cause, OSError) and cause.errno == errno.ENFILE:
+            return "the system has reached its limit of open files"
+        if isinstance(cause, RuntimeError) and str(cause) == "can't start new thread":
+            return "this process may start no more threads (ulimit -u, or TasksMax in a systemd unit)"
+    return ""
 
 
 class contained:

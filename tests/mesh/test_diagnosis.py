@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import itertools
 import logging
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -11,6 +13,7 @@ import pytest
 
 from covey.mesh import Node, diagnosis
 from covey.security.secret import Secret
+from covey.system.neighbours import NeighbourTable
 from tests.conftest import LanFactory
 from tests.mesh.key_helpers import Pins
 from tests.waiting import until
@@ -88,3 +91,23 @@ async def test_an_interface_that_went_down_is_named(lan: LanFactory) -> None:
     )
     done = await host.run(["python", "-c", program])
     assert "eth0 is down" in done.output
+
+
+def test_a_lack_of_descriptors_is_not_blamed_on_a_firewall():
+    reason = diagnosis.why_unreached("tcp://10.0.0.2:5", OSError(errno.EMFILE, "no"), has_hub=False)
+    assert "open files" in reason
+    assert "firewall" not in reason
+
+
+async def test_a_neighbour_table_that_overflows_is_reported_once(monkeypatch, caplog):
+    overflows = itertools.count(5)
+    monkeypatch.setattr(
+        diagnosis,
+        "neighbour_tables",
+        lambda: [NeighbourTable("ipv4", 1024, 1024, next(overflows)), NeighbourTable("ipv6", 1, 1024, 5)],
+    )
+    running = diagnosis.Diagnosis("lab", (), None, lambda: True, list, log_after=0.001)
+    await until(lambda: running._backoff > 0.004)
+    running.stop()
+    assert len(caplog.messages) == 1
+    assert "net.ipv4.neigh.default.gc_thresh3" in caplog.text

@@ -9,6 +9,7 @@ from covey.discovery.beacon.codec import MULTICAST_V4
 from covey.discovery.interfaces import INNER, MUTE, Candidate
 from covey.system.interface import Flag, Hardware, Interface
 from covey.system.limits import FILE_LIMIT_REMEDY
+from covey.system.neighbours import larger_table_remedy
 
 from .facts import Finding, HostFacts, Misroute, Queue, Verdict, fault, note, ok, warning
 from .firewall import diagnose_firewall
@@ -17,6 +18,8 @@ _MIN_MTU = 1280
 """The minimum that IPv6 requires (RFC 8200, section 5)."""
 _MIN_FILES = 4096
 """Enough descriptors for a mesh of 1000 nodes that all publish and subscribe."""
+_DEFAULT_NEIGHBOURS = 1024
+"""Linux's default for gc_thresh3."""
 _MIN_PLAUSIBLE_TIME = 1_735_689_600.0
 """The start of 2025. A clock that shows an earlier time was never set."""
 _CONTAINER_LINKS = ("macvlan", "ipvlan")
@@ -45,6 +48,7 @@ def diagnose_host(facts: HostFacts) -> list[Finding]:
         *_names(facts),
         *_clock(facts),
         *_files(facts),
+        *_neighbour_tables(facts),
         *_bridges(facts),
         Finding("tipc", Verdict(not facts.tipc_available), facts.tipc or "TIPC: unknown"),
     ]
@@ -350,6 +354,22 @@ def _files(facts: HostFacts) -> Iterator[Finding]:
             f"so a node can exchange topics with fewer than {facts.file_limit // 2} peers"
         )
         yield warning("open files", text, FILE_LIMIT_REMEDY)
+
+
+def _neighbour_tables(facts: HostFacts) -> Iterator[Finding]:
+    for table in facts.neighbour_tables:
+        text = (
+            f"the {table.protocol} neighbour table has {table.entries} of {table.limit} entries (gc_thresh3)"
+        )
+        is_nearly_full = table.entries >= 0.75 * table.limit
+        # Overflows are counted since the machine's start, so they say nothing about a table that was enlarged.
+        has_overflowed = table.overflows > 0 and table.limit <= _DEFAULT_NEIGHBOURS
+        if is_nearly_full or has_overflowed or table.limit < _DEFAULT_NEIGHBOURS:
+            history = f", and has overflowed {table.overflows} times" if has_overflowed else ""
+            text += f"{history}; each container needs one for every other host, or its packets are lost"
+            yield warning("neighbour table", text, larger_table_remedy(table.protocol, table.limit))
+        elif table.protocol == "ipv4":
+            yield ok("neighbour table", text)
 
 
 def _clock(facts: HostFacts) -> Iterator[Finding]:

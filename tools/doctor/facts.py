@@ -14,6 +14,7 @@ from covey.discovery.nearby import NearbyNode
 from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.system.advice import HAS_LINUX_COMMANDS
 from covey.system.interface import Interface
+from covey.system.neighbours import NeighbourTable
 from covey.values import Value
 
 from .rules import BlockingChain
@@ -178,6 +179,7 @@ class HostFacts(Value):
     """Unix time."""
     file_limit: int | None = None
     """How many files a process may open; None if there is no limit."""
+    neighbour_tables: tuple[NeighbourTable, ...] = ()
     tipc: str = ""
     tipc_available: bool = False
 

@@ -18,7 +18,9 @@ from covey.errors import InterfaceError, ResourceError
 from covey.system.datagrams import join_group
 from covey.system.interface import Flag, Interface
 from covey.system.interfaces import list_interfaces, zone_of
+from covey.system.ip_state import configured_broadcasts
 from covey.system.limits import file_limit
+from covey.system.neighbours import neighbour_tables
 from covey.transports.lookup import lookup
 from covey.transports.tipc.availability import probe as probe_tipc
 
@@ -58,7 +60,7 @@ def inspect_host(pins: Sequence[str], needs: PortNeeds = PortNeeds()) -> HostFac
         has_multicast_route=bool(source_towards((socket.AF_INET, (MULTICAST_V4, PORT)))),
         multicast_interface=egress_interface(MULTICAST_V4) or "",
         arp_ignore=_arp_ignore(used),
-        broadcasts=_broadcasts(used),
+        broadcasts=configured_broadcasts(),
         host_name=socket.gethostname(),
         has_loopback=any(row.has(Flag.LOOPBACK) and row.has(Flag.UP) for row in rows),
         has_local_address=any(row.address == "127.0.0.1" for row in rows),
@@ -66,6 +68,7 @@ def inspect_host(pins: Sequence[str], needs: PortNeeds = PortNeeds()) -> HostFac
         snooping_bridges=_snooping_bridges(),
         now=time.time(),
         file_limit=file_limit(),  # The command line has raised it as far as a node could.
+        neighbour_tables=tuple(neighbour_tables()),
         tipc=tipc.describe(),
         tipc_available=tipc.available,
     )
@@ -130,22 +133,6 @@ def _arp_ignore(interfaces: Sequence[Interface]) -> dict[str, int]:
         if value:
             found[name] = value
     return found
-
-
-def _broadcasts(interfaces: Sequence[Interface]) -> dict[str, str]:
-    """Return the configured broadcast addresses, which Zyre uses."""
-    import netifaces
-
-    try:
-        known = {*netifaces.interfaces()}  # Windows uses other names
-    except OSError:
-        return {}  # a sandbox that forbids netlink
-    return {
-        row["addr"]: row["broadcast"]
-        for name in known.intersection(interface.name for interface in interfaces)
-        for row in netifaces.ifaddresses(name).get(socket.AF_INET, ())
-        if "addr" in row and "broadcast" in row
-    }
 
 
 def _snooping_bridges() -> tuple[str, ...]:

@@ -34,7 +34,7 @@ _HIGH_WATER: Final = 0.75
 """The fraction of a limit that covey's sockets may use before covey raises the limit or moves them up."""
 
 _log = logging.getLogger(__name__)
-_reported: set[int] = set()
+_reported: set[int | None] = set()
 
 
 class _Closable(Protocol):
@@ -112,19 +112,19 @@ def _move_above_fd_setsize(sock: socket.socket) -> socket.socket:
     return sock
 
 
+def descriptor_shortage(error: OSError) -> str:
+    """Return which limit of open files caused an error, and its remedy; empty for other errors."""
+    if error.errno == errno.ENFILE:
+        return "the system has too many open files; raise its limit (on Linux, sysctl fs.file-max)"
+    if error.errno != errno.EMFILE:
+        return ""
+    remedy = "use an event loop that is not based on select()" if _loop_uses_select() else FILE_LIMIT_REMEDY
+    return f"this process has reached its limit of {file_limit()} open files; {remedy}"
+
+
 def _report(error: OSError) -> None:
     """Log a lack of descriptors with its remedy, once per process."""
-    if error.errno not in (errno.EMFILE, errno.ENFILE) or error.errno in _reported:
-        return
-    _reported.add(error.errno)
-    if error.errno == errno.ENFILE:
-        reason, remedy = (
-            "the system has too many open files",
-            "raise its limit (on Linux, sysctl fs.file-max)",
-        )
-    else:
-        reason = f"this process has reached its limit of {file_limit()} open files"
-        remedy = (
-            "use an event loop that is not based on select()" if _loop_uses_select() else FILE_LIMIT_REMEDY
-        )
-    _log.error("%s, so covey cannot open or accept connections; %s", reason, remedy)
+    shortage = descriptor_shortage(error)
+    if shortage and error.errno not in _reported:
+        _reported.add(error.errno)
+        _log.error("covey cannot open or accept connections, because %s", shortage)

@@ -9,7 +9,8 @@ from covey.errors import ProtocolError
 
 from . import netlink
 
-_ADDRESS_HEAD_SIZE, _IFA_ADDRESS = 8, 1
+_ADDRESS_HEAD_SIZE = 8
+_IFA_ADDRESS, _IFA_LOCAL, _IFA_BROADCAST = 1, 2, 4
 _TEMPORARY, _OPTIMISTIC, _DEPRECATED, _TENTATIVE = 0x01, 0x04, 0x20, 0x40
 """IFA_F_* in linux/if_addr.h."""
 
@@ -27,6 +28,17 @@ def unsettled_addresses() -> tuple[set[str], set[str]]:
                 if flags & (_TEMPORARY | _DEPRECATED):
                     temporary.add(address)
     return tentative, temporary
+
+
+def configured_broadcasts() -> dict[str, str]:
+    """Return the broadcast address that was configured with each IPv4 address, and that Zyre uses."""
+    found = {}
+    with suppress(OSError, ProtocolError):
+        for body in netlink.dump(netlink.RTM_GETADDR):
+            fields = netlink.attributes(body[_ADDRESS_HEAD_SIZE:])
+            if body[0] == socket.AF_INET and _IFA_BROADCAST in fields:
+                found[socket.inet_ntoa(fields[_IFA_LOCAL])] = socket.inet_ntoa(fields[_IFA_BROADCAST])
+    return found
 
 
 def forwards_packets() -> bool:

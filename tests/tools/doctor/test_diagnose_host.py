@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from covey.discovery.interfaces import Candidate
 from covey.discovery.nearby import NearbyNode
 from covey.system.interface import Flag, Hardware, Interface
+from covey.system.neighbours import NeighbourTable
 from covey.tools.doctor import diagnose_lan as diagnose_lan_module
 from covey.tools.doctor import facts, firewall
 from covey.tools.doctor.diagnose_host import diagnose_host
@@ -222,3 +223,19 @@ def test_os_network_permissions_replace_firewall_advice(monkeypatch: pytest.Monk
     assert of("firewall", diagnose_host(HEALTHY)) == note("firewall", "macOS asks you", "allow it")
     refused = LanFacts(refused={("en0", "broadcast"): "No route to host"}, listened=3.0)
     assert of("beacon", diagnose_lan(refused)).remedy == "allow it"
+
+
+@pytest.mark.parametrize(
+    ("entries", "limit", "overflows", "verdict"),
+    [
+        (10, 1024, 0, Verdict.OK),
+        (10, 8192, 5, Verdict.OK),
+        (10, 1024, 5, Verdict.WARNING),
+        (900, 1024, 0, Verdict.WARNING),
+        (10, 128, 0, Verdict.WARNING),
+    ],
+)
+def test_the_neighbour_table_must_have_room(entries, limit, overflows, verdict):
+    facts = HostFacts((), neighbour_tables=(NeighbourTable("ipv4", entries, limit, overflows),))
+    found = of("neighbour table", diagnose_host(facts))
+    assert (found.verdict, "gc_thresh3=" in found.remedy) == (verdict, verdict is Verdict.WARNING)
