@@ -97,6 +97,8 @@ def pytest_configure(config: pytest.Config) -> None:
         )  # Under nohup, programs would inherit that it is ignored.
     usual_profile = "covey-quick" if _runs_unit_tier(config) else "covey"
     settings.load_profile(config.getoption("hypothesis_profile") or usual_profile)
+    # From Python 3.14 on, Hypothesis does not find the references of objects that `pytest_collection` has frozen.
+    config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed")
     guard = config.stash[_guard] = NetworkGuard()
     guard.install()
     try:
@@ -150,12 +152,35 @@ def _runs_unit_tier(config: pytest.Config) -> bool:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Leave out modules that this system cannot import, because one of them would abort the whole run."""
-    if sys.platform != "linux" and collection_path.suffix == ".py":
-        source = collection_path.read_text("utf-8")
-        needs_posix = sys.platform == "win32" and _POSIX_IMPORT.search(source)
-        return bool(needs_posix or _LINUX_IMPORT.search(source)) or None
-    return (collection_path in _INTEGRATION_FOLDERS and _runs_unit_tier(config)) or None
+    """Leave out the folders that hold no unit tests, and on other systems those that need Linux."""
+    is_left_out = sys.platform != "linux" or _runs_unit_tier(config)
+    return (collection_path in _INTEGRATION_FOLDERS and is_left_out) or None
+
+
+class _SkippedModule(pytest.Module):
+    """A module that this system cannot import, which would abort the whole run."""
+
+    def collect(self) -> list[pytest.Item]:
+        pytest.skip(_why_not_importable(self.path), allow_module_level=True)
+
+
+def pytest_pycollect_makemodule(module_path: Path, parent: pytest.Collector) -> pytest.Module | None:
+    if _why_not_importable(module_path):
+        return _SkippedModule.from_parent(parent, path=module_path)
+    return None
+
+
+def _why_not_importable(path: Path) -> str:
+    if sys.platform == "linux":
+        return ""
+    source = path.read_text("utf-8")
+    if path.is_relative_to(_TESTS / "simulation") or "tests.simulation" in source:
+        return "the simulator imitates Linux's socket calls"
+    if _LINUX_IMPORT.search(source):
+        return "tests a module for Linux"
+    if sys.platform == "win32" and (found := _POSIX_IMPORT.search(source)):
+        return f"Windows has no module {found[1]}"
+    return ""
 
 
 @pytest.hookimpl(wrapper=True)

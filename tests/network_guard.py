@@ -78,7 +78,7 @@ class NetworkGuard:
     def replace_namespace(self) -> None:
         """Do what a namespace would: show covey only the loopback interface. Also forbid child processes."""
         module_name, name = _INTERFACE_SOURCES.get(
-            sys.platform, ("covey.system.interfaces", "_query_netifaces")
+            sys.platform, ("covey.system.interfaces", "_query_getifaddrs")
         )
         module = importlib.import_module(module_name)
         list_all = getattr(module, name)

@@ -31,7 +31,7 @@ MUTATORS = {"add", "append", "clear", "discard", "extend", "insert", "pop", "rem
 def sources():
     """Return the syntax trees of the modules that can get hold of a record."""
     users = ("covey.mesh.", "covey.tools.simulate.")
-    texts = {name: path.read_text() for name, path in modules().items() if name.startswith(users)}
+    texts = {name: path.read_text("utf-8") for name, path in modules().items() if name.startswith(users)}
     return {
         name.removeprefix("covey.mesh."): ast.parse(text)
         for name, text in texts.items()

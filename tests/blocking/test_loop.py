@@ -15,6 +15,7 @@ import pytest
 import covey
 from covey.blocking.loop import Loop
 from tests.blocking.test_blocking import run
+from tests.marks import not_on_windows
 from tests.waiting import blocking_until
 
 
@@ -55,6 +56,7 @@ def test_an_error_reaches_the_waiting_thread(loop: Loop) -> None:
         loop.run(fail)
 
 
+@not_on_windows("`os.kill` ends the process there; tests/platforms/windows presses Ctrl-C in a console")
 def test_ctrl_c_ends_a_wait_and_leaves_the_loop_usable(loop: Loop) -> None:
     async def forever() -> None:
         threading.Timer(0.05, os.kill, (os.getpid(), signal.SIGINT)).start()

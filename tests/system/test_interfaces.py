@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable, Iterable
 
+import ifaddr  # noqa: F401 - On Linux, this import runs a program, which would block the loop of a test.
 import pytest
 
 from covey.system import interfaces, linux_interfaces
@@ -30,7 +31,7 @@ def test_a_link_local_address_names_its_interface() -> None:
     assert (row.scoped, zone_of(index), zone_number("lo"), zone_number("7")) == ("fe80::1%lo", "lo", index, 7)
     assert Interface("lo", index, Flag.UP, 772, 6, "fd00::1", 64).scoped == "fd00::1"
     assert zone_of(12345) == "12345"
-    with pytest.raises(OSError, match="no interface"):
+    with pytest.raises(OSError, match=r"no interface|No such device|not configured"):
         zone_number("nowhere0")
 
 
@@ -49,7 +50,7 @@ async def test_kinds_and_masters_are_reported(lan: LanFactory) -> None:
 
 
 @pytest.mark.lan
-@pytest.mark.parametrize("ask", [linux_interfaces._query_ioctls, interfaces._query_netifaces])
+@pytest.mark.parametrize("ask", [linux_interfaces._query_ioctls, interfaces._query_getifaddrs])
 async def test_other_methods_find_the_same_addresses(
     lan: LanFactory, ask: Callable[[], Iterable[Interface]]
 ) -> None:

@@ -41,7 +41,7 @@ def list_interfaces() -> list[Interface]:
         from .linux_interfaces import list_links
 
         return list_links()
-    return list(_query_netifaces())
+    return list(_query_getifaddrs())
 
 
 def is_wireless(interface: Interface) -> bool | None:
@@ -85,16 +85,14 @@ def zone_number(zone: str) -> int:
         raise
 
 
-def _query_netifaces() -> Iterator[Interface]:
+def _query_getifaddrs() -> Iterator[Interface]:
     """Yield the addresses on macOS and BSD."""
-    import netifaces
+    import ifaddr
 
-    for index, name in socket.if_nameindex():
-        found = netifaces.ifaddresses(name)
-        for version, family in ((4, socket.AF_INET), (6, socket.AF_INET6)):
-            for entry in found.get(family, ()):
-                address = entry["addr"].partition("%")[0]
-                yield _interface(name, index, version, address, _prefix_length(entry.get("netmask", "")))
+    for adapter in sorted(ifaddr.get_adapters(), key=lambda adapter: adapter.index or 0):
+        for entry in sorted(adapter.ips, key=lambda entry: entry.is_IPv6):
+            version, address = (4, entry.ip) if isinstance(entry.ip, str) else (6, entry.ip[0])
+            yield _interface(adapter.name, adapter.index or 0, version, address, entry.network_prefix)
 
 
 def _interface(name: str, index: int, family: int, address: str, prefix_length: int) -> Interface:
@@ -108,12 +106,6 @@ def _interface(name: str, index: int, family: int, address: str, prefix_length: 
         hardware = Hardware.TUNNEL
     flags |= Flag.UP | Flag.RUNNING
     return Interface(name, index, flags, hardware, family, address, prefix_length, label=label)
-
-
-def _prefix_length(netmask: str) -> int:
-    """Return the prefix length of `255.255.255.0` or `ffff:ffff:ffff:ffff::/64`."""
-    mask, _, length = netmask.partition("/")
-    return int(length) if length else int(ip_address(mask or "255.255.255.255")).bit_count()
 
 
 def route_source(host: str) -> str | None:

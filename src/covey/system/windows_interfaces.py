@@ -1,6 +1,6 @@
 """Lists Windows network interfaces (GetAdaptersAddresses, iphlpapi.h).
 
-netifaces knows only the adapters' identifiers, not the names that Windows shows to users.
+ifaddr reports neither the state nor the type of an adapter.
 """
 
 from __future__ import annotations

@@ -7,6 +7,7 @@ their options.
 from __future__ import annotations
 
 import dataclasses
+import enum
 import importlib
 import inspect
 import json
@@ -31,6 +32,8 @@ Arguments = list[tuple[str, str, bool]]
 
 def arguments(what: Any) -> Arguments | None:
     """Return the parameters of a callable, or None if it has no signature."""
+    if isinstance(what, enum.EnumType):  # Its signature depends on the version of Python.
+        return None
     if dataclasses.is_dataclass(what):
         missing = dataclasses.MISSING
         return [

@@ -217,6 +217,8 @@ async def test_the_last_bytes_arrive_although_the_receiver_writes_after_the_send
 
 @pytest.mark.parametrize("cause", ["revoked", "dead"])
 async def test_a_pair_is_closed_when_its_member_is_revoked_or_an_end_is_dead(hub, cause, monkeypatch):
+    if cause == "dead" and not hasattr(socket, "TCP_INFO"):
+        pytest.skip("this system does not report unacknowledged data")
     monkeypatch.setattr(hub_module, "_CHECK_INTERVAL", 0.01)
     ends = await joined(hub)
     hub.sealing.is_revoked = cause == "revoked"
