@@ -18,7 +18,7 @@ import covey
 from . import programs
 from .faults import PATIENT_TIMEOUTS, Harm
 from .requests import DRAIN_TIME
-from .streams import number_of
+from .streams import SHARED_TOPIC, Stream, number_of
 
 DRILLS = {}
 """The methods of `Drills` that are drills, by name."""
@@ -133,6 +133,54 @@ class Drills:
         message = await reader.do(anext(subscription))
         self._expect("the message", number_of(message), count - 1)
         self._expect("skipped and missed", (subscription.skipped, subscription.missed), (count - 1, 0))
+
+    @_drill
+    async def max_age(self):
+        """After an outage, a subscription with `max_age` gets only fresh messages, and counts the others."""
+        reader, publisher = await self._start([], [])
+        topic, max_age = (
+            f"s/{publisher.member.name}/drive",
+            self._random.choice((0.3, 1)) + self._invariants.slack,
+        )
+        subscription = await reader.enter(reader.node.subscribe, topic, max_age=max_age)
+        stream = Stream(reader, subscription, max_age=max_age)
+        reader.do(programs.read(reader, stream, subscription))
+        await self._settle()
+        publishing = publisher.do(programs.publish_steadily(publisher, topic, 0.4))
+        await asyncio.sleep(2)
+        await self._faults.apply(
+            self._random.choice(("silence", "stop")), reader.member, self._random.uniform(2, 15)
+        )
+        await self._settle()
+        publishing.cancel()
+        await asyncio.sleep(max_age)
+        count = len(publisher.published[topic])
+        self._expect_at_most(
+            "the greatest age", stream.longest_delay, max_age + self._scenario.layout.round_trip
+        )
+        self._expect("the last message", stream.last.get((publisher, topic)), count - 1)
+        self._expect("received and expired", stream.received[publisher, topic] + subscription.expired, count)
+
+    @_drill
+    async def current_value(self):
+        """A kept value that an outage has held up does not replace the newer one of another publisher."""
+        readers = [programs.subscribe("k/**"), programs.subscribe("k/**", latest=True)]
+        reader, older, newer = await self._start(readers, [], [])
+        pause = 0.1 + 2 * self._invariants.clock_error
+        seconds = 2 * pause + self._random.choice((1, 8))
+        for run in (older, newer):
+            await run.do(run.publish(SHARED_TOPIC, 8, keep=True))
+        await self._settle()
+        outage = asyncio.create_task(self._faults.apply("silence", older.member, seconds))
+        for run in (older, newer):
+            await asyncio.sleep(pause)
+            await run.do(run.publish(SHARED_TOPIC, 8, keep=True))
+        await outage
+        await self._settle()
+        reader.add(programs.subscribe("k/"))
+        await self._settle()
+        for stream in reader.streams:
+            self._invariants.check_current(stream, [older, newer])
 
     @_drill
     async def flush(self):

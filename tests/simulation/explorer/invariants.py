@@ -3,6 +3,9 @@
 | name | promise | page |
 | --- | --- | --- |
 | order | a subscription gets the messages of a topic and publisher in order, and at most once | topics |
+| order | without `latest`, that order also holds across the topics of a publisher | topics |
+| age | no message is older than `max_age` | topics |
+| current | the last kept value of a topic is the newest of all publishers, also from a keeper | topics |
 | values | a message or answer is what was sent | topics, services |
 | count | the gap before a message is its `missed`, which the counters of its subscription include | topics |
 | delivery | soon after healing, subscriptions and `get` have the newest values, and `wait=True` loses none | topics |
@@ -40,7 +43,7 @@ from covey.mesh.peers.departures import FINAL_REASONS
 
 from .layouts import KEY_POLL_INTERVAL
 from .leaks import leftovers, references_to, retried_port_checks
-from .streams import number_of
+from .streams import SHARED_TOPIC, number_of
 
 
 class Invariants:
@@ -63,6 +66,8 @@ class Invariants:
         """Seconds by which news may be late on a working connection."""
         self.connecting_time = 1.0 + 12 * round_trip
         """Seconds that two peers may need for a connection, perhaps on request through a seed."""
+        self.clock_error = round_trip + 2.0 * scenario.layout.has_clock_offsets
+        """Seconds by which a node may misjudge a time. If clocks differ, a fault may have slowed their comparison."""
         self._checked_at = inf
         self._expulsions = {}
         """By pair of runs, when the first has expelled the second."""
@@ -294,6 +299,8 @@ class Invariants:
             for stream in run.streams:
                 self._check_delivery(run, stream)
                 stream.check_skipped()
+                if stream.matches(SHARED_TOPIC):
+                    self.check_current(stream, [other for other in runs if other is not run])
                 self._missed_before[stream] = stream.subscription.missed
 
     def _check_rotation(self, runs):
@@ -401,6 +408,8 @@ class Invariants:
         for (publisher, topic), number in self._due.items():
             if publisher is run or not stream.matches(topic):
                 continue
+            if topic == SHARED_TOPIC and stream.subscription.latest:
+                continue  # It skips all but the newest, which `check_current` expects.
             last, sent_at = stream.last.get((publisher, topic), -1), publisher.published[topic][number][0]
             # An earlier message may have been lost, with no later one on its topic to report that.
             is_due = topic.startswith("k/") or sent_at > self._checked_at - 5
@@ -408,10 +417,29 @@ class Invariants:
                 what = f"{topic} of {publisher.name} up to {last}, not {number}"
                 self._fail("delivery", f"{stream} has {what}")
             online = f"k/{publisher.member.name}/online"
-            if stream.matches(online) and (state := stream.states.get(online)) != "online":
+            has_status = topic != SHARED_TOPIC and stream.matches(online)
+            if has_status and (state := stream.states.get(online)) != "online":
                 self._fail("delivery", f"{stream} has {publisher.name} as {state}")
 
+    def check_current(self, stream, publishers):
+        """A subscription ends with the newest value that it has got, and none of these publishers has a newer one."""
+        if any(member.revoked_at < inf for member in self._scenario.members):
+            return  # "None of its values is repeated."
+        if stream.current is not stream.newest:
+            self._fail("current", f"{stream} ends with an older value of {stream.current.publisher.name}")
+        self._check_newest(str(stream), [stream.current] if stream.current else [], publishers)
+
+    def _check_newest(self, reader, messages, publishers):
+        runs = self._scenario.runs
+        times = [runs[one.publisher.name].published[SHARED_TOPIC][number_of(one)][0] for one in messages]
+        for run in publishers:
+            log = run.published.get(SHARED_TOPIC)
+            if log and log[-1][0] > max(times, default=-inf) + 2 * self.clock_error:
+                self._fail("current", f"{reader} lacks the newest value, which is that of {run.name}")
+
     async def _check_keeper(self, reader):
+        publishers = [run for run, topic in self._due if topic == SHARED_TOPIC and run is not reader]
+        self._check_newest(reader.name, await reader.node.get(SHARED_TOPIC, timeout=10), publishers)
         self._check_stored(reader, await reader.node.get("k/*/state", timeout=10))
         received = []
         async with reader.node.subscribe("k/*/state", own=True).on_message(received.append):

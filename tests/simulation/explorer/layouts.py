@@ -37,7 +37,8 @@ class Layout:
             self._build_sites(size, min_members=3 if for_drills else 2)
         if random.random() < 0.15 and not for_drills:
             self.hosts[-1] = self.hosts[0]
-        if random.random() < 0.3:
+        self.has_clock_offsets = random.random() < 0.3
+        if self.has_clock_offsets:
             for host in self.hosts:
                 host.clock_offset = random.choice(_CLOCK_OFFSETS)
 

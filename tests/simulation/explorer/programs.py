@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import covey
 
-from .streams import PROPERTIES, Stream, payload
+from .streams import PROPERTIES, SHARED_TOPIC, Stream, payload
 
 _PATTERNS = ("s/", "k/**", "s/*/mixed", "s/*/left", "")
 
@@ -143,7 +143,7 @@ async def trickle(run):
         await asyncio.sleep(0.1)
 
 
-async def _read(run, stream, subscription, delay=0.0):
+async def read(run, stream, subscription, delay=0.0):
     while True:
         for message in await subscription.next_many() if delay else [await anext(subscription)]:
             stream.check(message)
@@ -161,6 +161,20 @@ async def keep_and_forget(run):
         await run.pause(8)
 
 
+async def configure(run):
+    """Keep a value on the topic that other members keep too."""
+    while not run.scenario.is_healed:
+        await run.publish(SHARED_TOPIC, 8, keep=True)
+        await run.pause(8)
+
+
+async def subscribe_fresh(run):
+    max_age = run.random.choice((0.2, 1, 5))
+    pattern, latest = run.random.choice(("k/**", "s/*/left", "s/*/mixed")), run.random.random() < 0.2
+    async with run.node.subscribe(pattern, latest=latest, max_age=max_age) as subscription:
+        await read(run, Stream(run, subscription, max_age=max_age), subscription, run.random.choice((0, 2)))
+
+
 def subscribe(pattern, *, latest=False, delay=0.0, is_late=False):
     async def program(run):
         if is_late:
@@ -168,7 +182,7 @@ def subscribe(pattern, *, latest=False, delay=0.0, is_late=False):
             await call_publisher(run)  # The HELLO of this connection says that nothing is subscribed.
         async with run.node.subscribe(pattern, latest=latest) as subscription:
             run.streams.append(stream := Stream(run, subscription, is_slow=delay > 0))
-            await _read(run, stream, subscription, delay)
+            await read(run, stream, subscription, delay)
 
     program.__name__ = f"subscribe({pattern!r}{', latest' * latest})"
     return program
@@ -181,7 +195,7 @@ async def subscribe_briefly(run):
             run.scenario.signal("subscribed", run)
             with suppress(TimeoutError):
                 async with asyncio.timeout(run.random.uniform(0.1, 10)):
-                    await _read(run, stream, subscription)
+                    await read(run, stream, subscription)
         run.scenario.signal("unsubscribed", run)
         if run.random.random() < 0.5:
             await run.pause(4)
@@ -308,6 +322,10 @@ def choose_programs(random, count):
                 programs.append(subscribe(pattern, latest=latest, delay=delay, is_late=is_late))
         optional = subscribe_briefly, call, whisper, shout, change_groups
         programs += [program for program in optional if random.random() < 0.3]
+        programs += [subscribe_fresh] * (random.random() < 0.2)
+    if random.random() < 0.3:
+        for programs in random.sample(chosen, min(count, 3)):
+            programs.append(configure)
     if random.random() < 0.3:
         random.choice(chosen).append(keep)
     if random.random() < 0.3:

@@ -7,6 +7,8 @@ from math import inf
 
 PROPERTIES = {"unit": "m"}
 """What accompanies the messages on the topics that keep three values."""
+SHARED_TOPIC = "k/all/config"
+"""The topic on which several members keep a value."""
 
 
 def payload(number, size):
@@ -20,8 +22,8 @@ def number_of(message):
 class Stream:
     """Checks the messages of one subscription."""
 
-    def __init__(self, run, subscription, *, is_slow=False):
-        self.subscription, self.is_slow = subscription, is_slow
+    def __init__(self, run, subscription, *, is_slow=False, max_age=None):
+        self.subscription, self.is_slow, self._max_age = subscription, is_slow, max_age
         self.received = Counter()
         """The number of messages, by publisher and topic."""
         self.last = {}
@@ -32,7 +34,10 @@ class Stream:
         """The publisher of each `online` topic whose last words are still to come."""
         self.last_words = Counter()
         """How often each publisher's last words have arrived, other than from a keeper."""
-        self._skipped = 0
+        self.current = self.newest = None
+        """The last message on the shared topic, and the newest one by `sent`."""
+        self.longest_delay = 0.0
+        self._skipped, self._timestamps = 0, {}
         self._run, self._scenario = run, run.scenario
         self._label = f"{run.name} {subscription.pattern!r}{' latest' * subscription.latest}"
         self._reported, self._total_reported = Counter(), 0
@@ -87,6 +92,10 @@ class Stream:
             self._run, publisher, topic, sent_at, is_stored=message.stored
         ):
             self._fail("permissions", message, number, last)
+        self._check_age(message, publisher, sent_at)
+        self._check_order_across_topics(message, publisher)
+        if topic == SHARED_TOPIC and self._is_repeated_current(message):
+            return
         self.received[key] += 1
         self._reported[key] += message.missed
         self._total_reported += message.missed
@@ -97,6 +106,37 @@ class Stream:
             self.last[key] = number
         elif not (message.kept and not message.stored and self._may_repeat(publisher, topic, number)):
             self._fail("order", message, number, last)
+
+    def _check_age(self, message, publisher, sent_at):
+        age = self._scenario.now - sent_at
+        self.longest_delay = max(self.longest_delay, age)
+        if self._max_age is not None and age > self._max_age + self._scenario.invariants.clock_error:
+            what = f"{message.topic} of {publisher.name}{_flags(message)}"
+            self._scenario.timeline.violation(
+                "age", f"{self} got {what} after {age:.2f} s, not {self._max_age:g}"
+            )
+
+    def _check_order_across_topics(self, message, publisher):
+        if self.subscription.latest or message.kept or message.stored:
+            return
+        if message.published <= self._timestamps.get(publisher, 0):
+            what = f"{message.topic} {number_of(message)} of {publisher.name}"
+            self._scenario.timeline.violation("order", f"{self} got {what} after a later message")
+        self._timestamps[publisher] = message.published
+
+    def _is_repeated_current(self, message):
+        """Track the values of the shared topic. Return whether this one repeats the newest after an older one."""
+        previous, newest = self.current, self.newest
+        self.current = message
+        is_update = newest is None or message.publisher == newest.publisher
+        if is_update or message.sent >= newest.sent:
+            self.newest = message
+        elif self.subscription.latest:
+            self._scenario.timeline.violation(
+                "current", f"{self} got an older value of {message.publisher.name}"
+            )
+        is_same = newest is not None and is_update and message.published == newest.published
+        return is_same and message.kept and previous is not newest
 
     def _check_last_words(self, message, publisher):
         run, invariants = self._run, self._scenario.invariants
@@ -127,7 +167,8 @@ class Stream:
         is_continuous = key[0].name not in self._run.exits and key in self._counting and not message.stored
         if self.subscription.latest and is_continuous and not message.kept:
             self._skipped += number - self.last[key] - 1
-        if key in self._counting and not (self.subscription.latest or message.stored):
+        skips = self.subscription.latest or self._max_age is not None
+        if key in self._counting and not (skips or message.stored):
             gap = number - self.last[key] - 1
             if is_mixed and message.keep and reported > gap:  # A kept value also reports the losses after it.
                 self._reported[key] = reported - gap
