@@ -34,7 +34,7 @@ async def brokers(serve):
 
 def retained_at(serve, node, topic):
     """Return the payload that a broker retains."""
-    known = serve.brokers[node].exchange.retained.get(topic)
+    known = serve.brokers[node].exchange.retention.messages.get(topic)
     return known and known.batch.payloads[0]
 
 
@@ -328,7 +328,7 @@ async def test_a_subscriber_of_a_new_broker_gets_each_retained_message_of_the_ot
     await reader.subscribe("config/#")
     assert len({(await reader.message())[0] for _ in range(300)}) == 300
     await meet(serve, one, other)
-    await until(lambda: len(serve.brokers[other].exchange.retained) == 300)
+    await until(lambda: len(serve.brokers[other].exchange.retention.messages) == 300)
     await one.wait_subscribed("config/end")
     writer.publish("config/end", b"")
     assert (await reader.message())[0] == "config/end"
@@ -378,7 +378,7 @@ async def test_a_broker_without_the_update_service_takes_part_through_the_topic(
         await old.publish(wire.TOPIC, encode([message | {"topic": "bad"} | fields for fields in invalid]))
         await old.publish(wire.TOPIC, encode([message | {"topic": "old/2"}]))
         await until(lambda: retained_at(serve, node, "old/2"))
-        assert len(serve.brokers[node].exchange.retained) == 2
+        assert len(serve.brokers[node].exchange.retention.messages) == 2
         client = await connect(port, "c", clean=False)
         assert await client.message() == ("q", b"waited", False)
         await client.ack("new", b"x", retain=True)

@@ -60,7 +60,7 @@ def test_a_full_table_takes_no_more_memory_than_its_limit(monkeypatch, table, na
         accounts = Accounts()
         store, index, client = (
             retained.RetainedMessages(),
-            router.Router(accounts),
+            router.Router(accounts, lambda *_: True),
             ClientSession("c", Guest(""), accounts),
         )
         for number in range(1500 if len(name(0)) < 100 else 300):
@@ -154,7 +154,7 @@ async def test_refusals_are_counted_and_mqtt_5_learns_why(serve, connect, monkey
     client, broker = await connect(port, "c", version=version), serve.brokers[node]
     assert await client.ack("t", b"small", retain=True) == 0
     assert await client.ack("t", bytes(10_000), retain=True) == (0x97 if version == 5 else 0)
-    assert broker.exchange.retained.get("t").batch.payloads == [b"small"]
+    assert broker.exchange.retention.messages.get("t").batch.payloads == [b"small"]
     assert broker.status.values()["publish/messages/dropped"] == 1
     assert "no room for more retained messages" in caplog.text
 

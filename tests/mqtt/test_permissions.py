@@ -279,10 +279,10 @@ async def test_a_member_gains_nothing_by_acting_as_a_broker(serve, connect, loop
             with pytest.raises(covey.ServiceError, match="only MQTT brokers"):
                 await lamp.call(service, request, peer=node.uuid)
         await client.sync()
-        await until(lambda: len(serve.brokers[other].exchange.retained))
-        assert [retained.batch.topic for retained in serve.brokers[node].exchange.retained.all()] == [
-            "safe/code"
-        ]
+        await until(lambda: len(serve.brokers[other].exchange.retention.messages))
+        assert [
+            retained.batch.topic for retained in serve.brokers[node].exchange.retention.messages.all()
+        ] == ["safe/code"]
         assert (asked, overheard.take_all()) == ([], [])
 
 

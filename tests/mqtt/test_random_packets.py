@@ -126,7 +126,10 @@ async def test_random_clients_at_two_brokers_cause_no_error_and_leave_nothing_be
     brokers = [serve.brokers[node] for node in (one, other)]
 
     def retained(broker):
-        return {retained.batch.topic: retained.batch.payloads for retained in broker.exchange.retained.all()}
+        return {
+            retained.batch.topic: retained.batch.payloads
+            for retained in broker.exchange.retention.messages.all()
+        }
 
     await until(
         lambda: not any(broker.accounts.state_bytes or broker.accounts.queue_bytes for broker in brokers)

@@ -10,6 +10,7 @@ import pytest
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.messages import Batch
 from covey.mqtt.retained import RetainedMessages
+from covey.mqtt.statements import LastWill
 from tests.waiting import until
 
 HERE = UUID(int=1)
@@ -27,10 +28,10 @@ def test_an_update_wins_over_its_predecessor_even_with_a_wrong_clock():
 @pytest.mark.integration
 async def test_the_will_of_a_client_whose_broker_died_stays_as_long_as_other_messages(serve):
     _, node = await serve(limits=ClientLimits(retain_for=100.0))
-    exchange = serve.brokers[node].exchange
-    exchange.presume_will(Batch("state", [b"offline"], retain=True), UUID(int=2), time.time())
-    exchange.adopt_orphans()
-    assert [retained.batch.payloads for retained in exchange.retained.within("#")] == [[b"offline"]]
+    retention = serve.brokers[node].exchange.retention
+    will = LastWill.of("state", Batch("state", [b"offline"], retain=True)).message
+    retention.broker_lost(UUID(int=2), [will], time.time())
+    assert [retained.batch.payloads for retained in retention.messages.within("#")] == [[b"offline"]]
     assert [message.data for message in await node.get("state")] == [b"offline"]
 
 

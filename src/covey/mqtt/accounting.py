@@ -11,6 +11,7 @@ from .packets import QUOTA, PacketRefused
 _log = logging.getLogger(__name__)
 MAX_STATE_BYTES = 768 << 20
 """Memory limit for the sessions, subscriptions and wills of all clients."""
+MAX_SESSIONS = 100_000
 MAX_QUEUE_BYTES = 512 << 20
 """Memory limit for all queued messages. A message that is queued for several clients counts once."""
 _WARNING_INTERVAL = 60.0

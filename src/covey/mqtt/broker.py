@@ -18,6 +18,7 @@ from covey.values import Value
 from .access import Access, Guest
 from .accounting import MAX_QUEUE_BYTES, Accounts
 from .admission import ClientAdmission, Report
+from .brokers import OtherBrokers
 from .buffers import BufferBudget, Buffered
 from .cluster import Cluster
 from .exchange import Exchange
@@ -27,6 +28,7 @@ from .handover import Handover
 from .messages import Batch
 from .packets import GRANTED, NO_SUBSCRIBERS, NOT_AUTHORIZED, PacketRefused
 from .requests import WINDOW
+from .router import Router
 from .session import ClientSession, Subscription
 from .sessions import Sessions
 from .status import StatusTopics
@@ -103,9 +105,20 @@ class Broker:
         self.accounts = Accounts()
         self.admission = ClientAdmission(access, report)
         self.gate = Gate(limits.largest, self.admission.denied)
-        self.exchange = Exchange(node, self.gate, self.accounts, limits.retain_for, limits.drain, self.write)
+        others = OtherBrokers(node.uuid)
+        router = Router(self.accounts, others.serves)
+        self.exchange = Exchange(
+            node,
+            others,
+            router,
+            self.gate,
+            self.accounts,
+            retain_for=limits.retain_for,
+            drain=limits.drain,
+            write=self.write,
+        )
         self.sessions = Sessions(self.exchange, access, self.gate, self.admission)
-        self.cluster = Cluster(node, self.exchange, self.sessions)
+        self.cluster = Cluster(node, others, self.exchange, self.sessions)
         self.handover = Handover(node, self.cluster, self.exchange, self.sessions)
         self.status = StatusTopics(self.exchange, self.sessions)
         self.connections: set[Connection] = set()
@@ -186,7 +199,7 @@ class Broker:
         if subscription.filter.startswith(STATUS):
             self.status.replay(subscription)
         else:
-            self.exchange.replay(subscription)
+            self.exchange.retention.replay(subscription)
 
     # -- HTTP; each of these raises PacketRefused if the gate refuses
 
@@ -247,7 +260,7 @@ class Broker:
                 for connection in list(self.connections):
                     connection.check_timeout(now)
             self.buffers.check()
-            self.exchange.expire_retained()
+            self.exchange.retention.expire()
             self.write()
 
     def _update_own_permissions(self) -> None:

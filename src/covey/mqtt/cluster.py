@@ -5,9 +5,6 @@ then on receives its changes: what clients retain, their wills, who connects, an
 members. Each such change is called a statement. If two statements conflict, the newer one wins, so brokers
 converge after a network partition.
 
-Each retained message has a *keeper*, the broker that tells the others about it and keeps it in the mesh. A broker that
-holds a message whose keeper is gone adopts it. If several do, the one with the smallest uuid stays its keeper.
-
 This state includes the messages of all topics. In a mesh with an authority it is therefore exchanged only among
 members that may publish and subscribe to everything anyway. A broker with a narrower certificate works on its own.
 """
@@ -18,7 +15,6 @@ import asyncio
 import logging
 import math
 import time
-from collections import deque
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -32,14 +28,13 @@ from covey.mesh.events import Exited, Offered
 from covey.unexpected import contained, keep_running, run_until_one_ends
 
 from . import wire
+from .brokers import PAGE_BYTES, OtherBroker, OtherBrokers
 from .exchange import Exchange
-from .filters import RESERVED
-from .messages import Batch
 from .properties import is_well_formed
-from .router import Groups
-from .session import ClientSession, session_tag
-from .sessions import MAX_SESSIONS, Sessions
-from .wire import ClientConnected, LastWill, Retained, Shares, Statement, statement_size
+from .session import ClientSession
+from .sessions import Sessions
+from .statements import LastWill, Retained
+from .wire import ClientConnected, Shares, Statement, statement_size
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -48,83 +43,12 @@ if TYPE_CHECKING:
     from covey.security.trust.certificate import Certificate
 
 _log = logging.getLogger(__name__)
-_PAGE_BYTES = 4 << 20
 _STATEMENTS_PER_STEP = 500
 """Maximum number of statements applied before yielding to clients."""
-_MAX_BACKLOG_BYTES = 64 << 20
-"""Maximum bytes of changes queued for one broker. Beyond that they are dropped, and the broker requests the whole
-state."""
-_MAX_WILL_BYTES = 64 << 20
-"""Memory limit for the wills of one other broker."""
 _SCAN_INTERVAL = 0.2
 _RETRY_INTERVAL = 1.0
 _CLAIM_GRACE = 15.0
 """Seconds for which a session is kept after its client connects elsewhere, as a claim may still be in flight."""
-_ADOPTION_DELAY = 1.0
-"""Seconds for which brokers leave the messages of a departed one to the broker with the smallest uuid, so that they do
-not all adopt and announce them."""
-_LAST_WORDS_DELAY = 0.2
-"""Seconds within which subscribers get the last words of a broker that was lost."""
-
-
-class OtherBroker:
-    """Another broker, and the changes queued for it.
-
-    Attributes:
-        peer: its node.
-        groups: the shared subscriptions for which it has clients, with what those clients may read.
-        connected: the same for its connected clients; None if it does not say.
-        wills: the wills to retain if it dies, keyed by topic.
-        shift: seconds to add to its clock. The estimate errs on the early side, so that a client's connection there
-            never seems newer than a later one here.
-        lock: held while its whole state is read, so that changes are applied afterwards.
-        snapshot: this broker's state, while the other one reads it page by page.
-    """
-
-    def __init__(self, peer: Peer) -> None:
-        self.peer = peer
-        self.groups: Groups = {}
-        self.connected: Groups | None = None
-        self.wills: dict[str, Retained] = {}
-        self.shift = 0.0
-        self.lock = asyncio.Lock()
-        self.snapshot: list[Statement] = []
-        self.needs_catch_up = asyncio.Event()
-        self.has_news = asyncio.Event()
-        self.is_up_to_date = asyncio.Event()
-        self.has_gap = self.groups_changed = False
-        self.tasks: list[asyncio.Task[None]] = []
-        self._backlog: deque[Statement] = deque()
-        self._backlog_bytes = self._will_bytes = 0
-
-    def enqueue(self, *statements: Statement) -> None:
-        """Queue changes, and wake the task that sends them."""
-        if self._backlog_bytes > _MAX_BACKLOG_BYTES:
-            self._backlog.clear()
-            self._backlog_bytes, self.has_gap = 0, True
-        self._backlog += statements
-        self._backlog_bytes += sum(map(statement_size, statements))
-        self.has_news.set()
-        self.is_up_to_date.clear()
-
-    def next_page(self) -> list[Statement]:
-        """Remove and return the oldest queued changes."""
-        page, size = [], 0
-        while self._backlog and size < _PAGE_BYTES:
-            page.append(self._backlog.popleft())
-            size += statement_size(page[-1])
-        self._backlog_bytes -= size
-        if not self._backlog:
-            self.has_news.clear()
-        return page
-
-    def set_will(self, topic: str, will: Retained | None) -> None:
-        """Store or remove a will."""
-        former = self.wills.pop(topic, None)
-        self._will_bytes -= statement_size(former) if former else 0
-        if will is not None and self._will_bytes < _MAX_WILL_BYTES:
-            self.wills[topic] = will
-            self._will_bytes += statement_size(will)
 
 
 class Cluster:
@@ -132,32 +56,24 @@ class Cluster:
 
     Args:
         node: a running member of the mesh.
+        others: the table of the other brokers, which this class fills.
         exchange: this broker's exchange.
         sessions: this broker's sessions.
 
     Attributes:
-        others: the other brokers.
         may_join: whether the node's certificate permits it to work with other brokers.
     """
 
-    def __init__(self, node: Node, exchange: Exchange, sessions: Sessions) -> None:
+    def __init__(self, node: Node, others: OtherBrokers, exchange: Exchange, sessions: Sessions) -> None:
         certificate = node.certificate_of()
-        self.others: dict[UUID, OtherBroker] = {}
+        self.others = others
         self.may_join = certificate is None or _permits_cluster(certificate)
         self._has_authority = certificate is not None
         self._node = node
         self._exchange = exchange
+        self._retention = exchange.retention
         self._sessions = sessions
         self._lost: BoundedTable[UUID, bool] = BoundedTable(1000)
-        self._locations: BoundedTable[str, tuple[UUID, float]] = BoundedTable(MAX_SESSIONS)
-        """For each session tag, the broker that the client last connected to, and the Unix time."""
-        self._adoption_due = math.inf
-        exchange.on_retained = self._broadcast
-        exchange.on_will = self._will_changed
-        exchange.on_groups_changed = self._groups_changed
-        exchange.router.serves = self._serves
-        exchange.feed.is_broker = self.others.__contains__
-        exchange.feed.is_outdated_will = self._has_moved_from
 
     async def run(self) -> None:
         """Work with the other brokers, until cancelled."""
@@ -219,9 +135,7 @@ class Cluster:
     async def _scan_regularly(self) -> None:
         while True:
             self._scan()
-            if time.monotonic() >= self._adoption_due:
-                self._adoption_due = math.inf
-                self._exchange.adopt_orphans()
+            self._retention.adopt_if_due()
             await asyncio.sleep(_SCAN_INTERVAL)
 
     async def _watch_events(self) -> None:
@@ -252,60 +166,15 @@ class Cluster:
         other.is_up_to_date.set()
         for task in other.tasks:
             task.cancel()
-        last_seen = last_seen or time.time()
-        for will in other.wills.values() if self._trusts(other.peer) else ():
-            known = self._exchange.retained.get(will.topic)
-            if will.will_of:
-                if not self._has_moved_from(will.will_of, uuid):
-                    self._exchange.presume_will(will.batch(), uuid, last_seen)
-            elif known is None or known.keeper == uuid:
-                self._exchange.presume_will(will.batch(), uuid, last_seen)
-            else:  # Without a tag, the feed cannot hold the last words back.
-                asyncio.get_running_loop().call_later(_LAST_WORDS_DELAY, self._route_retained, will.topic)
-        self._expect_orphans()
-
-    def _expect_orphans(self) -> None:
-        if all(self._node.uuid < other_id for other_id in self.others):
-            self._exchange.adopt_orphans()
-        else:
-            self._adoption_due = min(self._adoption_due, time.monotonic() + _ADOPTION_DELAY)
-
-    def _route_retained(self, topic: str) -> None:
-        known = self._exchange.retained.get(topic)
-        if known is not None:
-            self._exchange.router.route(known.batch.with_payloads(known.batch.payloads))
-            self._exchange.write()
-
-    # -- where clients are
-
-    def client_connected(self, session: ClientSession) -> None:
-        """Announce a connection. It ends an older one at a broker that did not answer the claim."""
-        self.note_location(session.key, self._node.uuid, session.connected_at)
-        self._broadcast(ClientConnected(session.key, session.connected_at))
-
-    def note_location(self, key: str, broker: UUID, at: float) -> None:
-        """Record that a client connected to a broker at a Unix time, unless a later connection is known."""
-        tag = session_tag(key)
-        if at >= self._locations.get(tag, (broker, 0.0))[1]:
-            self._locations[tag] = broker, at
-
-    def _has_moved_from(self, tag: str, broker: UUID) -> bool:
-        return self._locations.get(tag, (broker, 0.0))[0] != broker
+        wills = other.wills.values() if self._trusts(other.peer) else ()
+        self._retention.broker_lost(uuid, wills, last_seen or time.time())
 
     # -- sending
 
-    def _broadcast(self, statement: Statement) -> None:
-        for other in self.others.values():
-            other.enqueue(statement)
-
-    def _will_changed(self, topic: str, will: Batch | None) -> None:
-        if self.others:
-            self._broadcast(LastWill.of(topic, will))
-
-    def _groups_changed(self) -> None:
-        for other in self.others.values():
-            other.groups_changed = True
-            other.enqueue()
+    def client_connected(self, session: ClientSession) -> None:
+        """Announce a connection. It ends an older one at a broker that did not answer the claim."""
+        self._retention.note_location(session.key, self._node.uuid, session.connected_at)
+        self.others.broadcast(ClientConnected(session.key, session.connected_at))
 
     async def _send_changes(self, other: OtherBroker) -> None:
         while True:
@@ -340,7 +209,7 @@ class Cluster:
         if not start:
             other.snapshot = self._state()
         size = 0
-        while end < len(other.snapshot) and size < _PAGE_BYTES:
+        while end < len(other.snapshot) and size < PAGE_BYTES:
             size += statement_size(other.snapshot[end])
             end += 1
         statements = other.snapshot[start:end]
@@ -353,18 +222,12 @@ class Cluster:
         return Shares.of(router.groups(), router.groups(only_connected=True))
 
     def _state(self) -> list[Statement]:
-        retained = self._exchange.retained
-        return [
-            self._shares(),
-            *(
-                ClientConnected(session.key, session.connected_at)
-                for session in self._sessions
-                if session.outlet is not None
-            ),
-            *(LastWill.of(will.topic, will) for will in self._exchange.retained_wills()),
-            *(Retained.repeating(message) for message in retained.all() if message.keeper == self._node.uuid),
-            *(Retained.tombstone(topic, at) for topic, at in retained.cleared.items()),
+        connected = [
+            ClientConnected(session.key, session.connected_at)
+            for session in self._sessions
+            if session.outlet is not None
         ]
+        return [self._shares(), *connected, *self._retention.statements()]
 
     # -- receiving
 
@@ -421,7 +284,7 @@ class Cluster:
             if page.next <= position:
                 break
             position = page.next
-        self._exchange.withdraw_wills(other.peer.uuid)
+        self._retention.withdraw_wills(other.peer.uuid)
         self._exchange.write()
 
     async def _apply(self, other: OtherBroker, statements: Iterable[Statement], *, is_news: bool) -> None:
@@ -438,76 +301,39 @@ class Cluster:
                 elif isinstance(statement, Shares):
                     other.groups = statement.by_group()
                     other.connected = statement.connected.by_group() if statement.connected else None
-                elif statement.message is None or (
-                    statement.message.topic == statement.topic and is_well_formed(statement.message.batch())
-                ):
+                elif _is_valid(statement):
                     other.set_will(statement.topic, statement.message)
         if other.peer.uuid not in self.others:  # It has left in the meantime.
-            self._expect_orphans()
+            self._retention.expect_orphans()
         self._exchange.write()
 
     def _apply_retained(self, other: OtherBroker, statement: Retained, *, is_news: bool) -> None:
-        batch, own = statement.batch(), self._node.uuid
-        dead = statement.presumed_dead
-        if not is_well_formed(batch) or dead == own or dead in self.others:
+        if not self._retention.is_acceptable(statement):
             return
-        if statement.will_of:
-            # A broker that was stalled or cut off publishes the will of a client that reconnected here long ago.
-            known = self._exchange.retained.get(batch.topic)
-            broker, since = self._locations.get(statement.will_of, (None, 0.0))
-            if (
-                broker == own
-                and known is not None
-                and known.keeper == own
-                and since <= known.at < statement.at
-            ):
-                self._exchange.repeat_retained(batch.topic, statement.at)
-                return
+        if (newer := self._retention.outrank_late_will(statement)) is not None:
+            self._exchange.publish(newer)
+            return
         age = time.time() - statement.at - other.shift
         published = time.perf_counter() - age if is_news and not statement.is_repeated else -math.inf
-        is_outranked = not self._exchange.merge_retained(statement, other.peer.uuid, published)
+        is_outranked = not self._retention.merge(statement, other.peer.uuid, published)
         # A broker that adopts a message may have missed a later change, or that this one has adopted it too.
         needs_correction = is_outranked and is_news and statement.is_repeated
-        if needs_correction and (correction := self._exchange.own_statement(batch.topic)):
+        if needs_correction and (correction := self._retention.own_statement(statement.topic)):
             other.enqueue(correction)
 
     def _apply_connected(self, other: OtherBroker, key: str, at: float) -> None:
-        self.note_location(key, other.peer.uuid, at)
+        self._retention.note_location(key, other.peer.uuid, at)
         session = self._sessions.get(key)
         if session is not None and session.connected_at < at:
             self._sessions.suspend(session)
             if session.is_persistent:
                 self._sessions.end_later(session, min(session.expiry, _CLAIM_GRACE))
 
-    # -- shared subscriptions
 
-    def _serves(self, key: tuple[str, str], batch: Batch, is_connected: bool) -> bool:  # noqa: FBT001
-        """Whether this broker gives a message to its members of a shared subscription.
-
-        Brokers with connected members come first. Among equals, a client's message is served by its own broker, which
-        marks it as served. Otherwise the choice is derived from the publisher and the publication time, which all
-        brokers know.
-        """
-        own, topic = self._node.uuid, batch.topic
-        rivals = {uuid: other for uuid, other in self.others.items() if _has_reader(other.groups, key, topic)}
-        if not rivals or topic.startswith(RESERVED):
-            return True
-        # Older brokers ignore presence, and all brokers must apply the same rule.
-        ignores_presence = any(other.connected is None for other in rivals.values())
-        source = None if batch.origin is None else rivals.pop(batch.origin[0], None)
-        if source is not None and source.connected is None:  # It serves its members, and does not say so.
-            return False
-        connected = [uuid for uuid, other in rivals.items() if _has_reader(other.connected or {}, key, topic)]
-        connected += [own] * is_connected
-        candidates = sorted(connected if connected and not ignores_presence else [*rivals, own])
-        if batch.origin is None:
-            return own in candidates
-        publisher, published = batch.origin
-        return candidates[(publisher.int ^ published) % len(candidates)] == own
-
-
-def _has_reader(groups: Groups, key: tuple[str, str], topic: str) -> bool:
-    return any(patterns.allows(topic) for patterns in groups.get(key, ()))
+def _is_valid(will: LastWill) -> bool:
+    if will.message is None:
+        return True
+    return will.message.topic == will.topic and is_well_formed(will.message.batch())
 
 
 def _permits_cluster(certificate: Certificate) -> bool:

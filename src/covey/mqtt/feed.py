@@ -22,7 +22,6 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from covey.bounded import BoundedTable
 from covey.errors import PermissionDenied
 from covey.mesh.internal import ping_publishers
 from covey.mesh.topics.json_values import to_payload
@@ -42,10 +41,9 @@ from .filters import (
     includes,
     pattern_of,
 )
-from .messages import Batch
 from .packets import PacketRefused
 from .properties import batch_from_mesh
-from .retained import RetainedMessages
+from .retention import Brokers, Retention
 from .router import Router
 
 if TYPE_CHECKING:
@@ -63,15 +61,12 @@ _MAX_REASSIGNED = 1000
 _FEW_FILTERS = 4
 _MAX_BATCH, _MAX_BATCH_BYTES = 1000, 1 << 20
 _MAX_CACHED_OWNERS, _MAX_CACHED_TOPIC = 10_000, 256
-_MAX_LAST_WORDS = 100_000
 _MAX_LOOKUPS = 200
 """If more filters than this are added at once, their covers are looked up instead."""
 _LOOKUP_TIMEOUT = 2.0
 """Seconds to wait for the kept values of other members."""
 _LOOKUP_PAUSE = 0.02
 """Seconds between lookups, so that clients that subscribe at about the same time share one."""
-_CORRECTION_DELAY = 1.0
-"""Seconds within which another broker's statement about a retained message follows the message."""
 _SYNC_TIMEOUT = 0.8
 """Seconds for which a migrating session waits for a publisher that may be dead."""
 NO_TOPIC = f"{INTERNAL}mqtt/none"
@@ -102,28 +97,25 @@ class BrokerFeed:
     Args:
         node: a running member of the mesh.
         router: receives the messages.
-        retained: the retained messages, which take precedence over older kept values.
+        retention: decides which kept values and last words the clients need.
+        brokers: the other brokers.
         accounts: the broker's counters, for lost messages.
         write: sends the packets that routing has produced.
-
-    Attributes:
-        is_broker: returns whether a member is a broker that shares its retained messages with this one.
-        is_outdated_will: given the tag of a session and a broker, returns whether the client has since moved on.
     """
 
     def __init__(
         self,
         node: Node,
         router: Router,
-        retained: RetainedMessages,
+        retention: Retention,
+        brokers: Brokers,
         accounts: Accounts,
         write: Callable[[], None],
     ) -> None:
-        self.is_broker: Callable[[UUID], bool] = lambda _uuid: False
-        self.is_outdated_will: Callable[[str, UUID], bool] = lambda _tag, _broker: False
         self._node = node
         self._router = router
-        self._retained = retained
+        self._retention = retention
+        self._brokers = brokers
         self._accounts = accounts
         self._write = write
         self._open: list[_Cover] = []
@@ -138,12 +130,8 @@ class BrokerFeed:
         self._is_awaited = asyncio.Event()
         self._next_lookup = asyncio.Event()
         """Set when the lookup that has not begun yet is complete."""
-        self._overtaken: set[str] = set()
-        """Topics whose subscribers may have received retained messages out of order."""
         self._lost: set[UUID] = set()
         """Publishers that have died since the covers were last drained."""
-        self._last_words: BoundedTable[int, UUID] = BoundedTable(_MAX_LAST_WORDS)
-        """The publishers whose last words are the latest value of a topic, by the hash of that topic."""
 
     # -- filters
 
@@ -337,40 +325,14 @@ class BrokerFeed:
         if not (self._router.has_subscribers(head.topic) and _is_for_clients(head.topic)):
             return
         batch = batch_from_mesh(head, [to_payload(message.encoding, message.data) for message in run])
-        if batch.will_of and self.is_outdated_will(batch.will_of, head.sender.uuid):
+        publisher = head.sender.uuid
+        if batch.will_of and self._retention.has_moved_from(batch.will_of, publisher):
             return
         self._router.route(batch)
         if batch.retain:
-            self._router.mark_seen(batch, head.sent)
-            self._check_order(head)
-            self._last_words.pop(hash(head.topic), None)
-        elif self._lost and head.sender.uuid in self._lost and not batch.will_of:
-            self._router.mark_seen(batch, 0.0)
-            self._last_words[hash(head.topic)] = head.sender.uuid
-
-    def _check_order(self, message: _Message) -> None:
-        """Notice a retained message that arrives after a newer one from elsewhere, such as after a partition."""
-        topic, known = message.topic, self._retained.get(message.topic)
-        if self._retained.known_at(topic) <= message.sent or (known and known.keeper == message.sender.uuid):
-            return
-        if not self._overtaken:
-            asyncio.get_running_loop().call_later(_CORRECTION_DELAY, self._correct_order)
-        self._overtaken.add(topic)
-
-    def _correct_order(self) -> None:
-        """Repeat the newest retained messages where subscribers would otherwise be left with older ones."""
-        overtaken, self._overtaken = self._overtaken, set()
-        for topic in overtaken:
-            known, at = self._retained.get(topic), self._retained.known_at(topic)
-            batch = (
-                known.batch.with_payloads(known.batch.payloads)
-                if known
-                else Batch(topic, [b""], 1, retain=True)
-            )
-            if self._router.is_behind(topic, batch.payloads[0], at):
-                self._router.route(batch)
-                self._router.mark_seen(batch, at)
-        self._write()
+            self._retention.note_published(batch, publisher, head.sent)
+        elif self._lost and publisher in self._lost and not batch.will_of:
+            self._retention.note_last_words(batch, publisher)
 
     # -- kept values
 
@@ -382,7 +344,7 @@ class BrokerFeed:
 
     def has_programs(self) -> bool:
         """Whether the mesh has members whose kept values are not among the retained messages."""
-        return not all(self.is_broker(peer.uuid) for peer in self._node.peers())
+        return any(peer.uuid not in self._brokers for peer in self._node.peers())
 
     async def wait_for_kept(self) -> None:
         """Wait, for a short time at most, until new subscriptions have received what other members keep."""
@@ -423,29 +385,14 @@ class BrokerFeed:
             if message.topic not in newest or message.sent > newest[message.topic].sent:
                 newest[message.topic] = message
         for topic, value in newest.items():
-            if self._is_superseded(value) or not (
-                self._router.has_subscribers(topic) and _is_for_clients(topic)
-            ):
+            if self._retention.supersedes(value):
+                continue
+            if not (self._router.has_subscribers(topic) and _is_for_clients(topic)):
                 continue
             with contained("a kept value for MQTT clients"):
                 batch = batch_from_mesh(value, [to_payload(value.encoding, value.data)])
-                if batch.has_expired():
-                    continue
-                if self._last_words.get(hash(topic)) == value.sender.uuid and not value.stored:
-                    # Its publisher is back, so all who got its last words need the value again.
-                    del self._last_words[hash(topic)]
-                    self._router.route(batch)
-                    self._router.mark_seen(batch, value.sent)
-                else:
-                    self._router.offer(batch, value.sent)
-
-    def _is_superseded(self, message: _Message) -> bool:
-        ours, sender = self._retained.get(message.topic), message.sender.uuid
-        if ours is None:
-            return self.is_broker(sender) and self._retained.known_at(message.topic) >= message.sent
-        # An older broker dates a presumed will by itself, and keeps it without telling the others.
-        is_copy = self.is_broker(sender) and ours.batch.payloads[0] == message.data
-        return ours.at >= message.sent or ours.keeper == sender or is_copy
+                if not batch.has_expired():
+                    self._retention.offer_kept(batch, value)
 
 
 def _shortened(name: str) -> Levels:

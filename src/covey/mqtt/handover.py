@@ -30,7 +30,8 @@ from covey.unexpected import run_until_one_ends
 from . import wire
 from .access import Guest
 from .accounting import Accounts
-from .cluster import Cluster, OtherBroker
+from .brokers import OtherBroker
+from .cluster import Cluster
 from .exchange import Exchange
 from .filters import RESERVED, check_filter, split_share
 from .messages import Batch
@@ -187,7 +188,7 @@ class Handover:
     def _suspend(self, call: Call) -> ClientSession | None:
         """End the connection of the client that a call names; return its session if it is persistent."""
         other, key = self._cluster.caller_of(call), call.data.decode(errors="replace")
-        self._cluster.note_location(key, other.peer.uuid, time.time())
+        self._exchange.retention.note_location(key, other.peer.uuid, time.time())
         session = self._sessions.get(key)
         if session is not None:
             self._sessions.suspend(session)

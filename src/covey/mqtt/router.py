@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import math
-import time
 import zlib
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from covey.bounded import BoundedTable
 from covey.security.trust.patterns import Patterns
 
 from .accounting import Accounts
@@ -26,8 +23,6 @@ _CACHE_BYTES = 32 << 20
 """Memory limit for the route cache."""
 _MAX_CACHED_TOPIC = 1024
 _CACHED_TOPIC_OVERHEAD, _ROUTE_OVERHEAD = 300, 100
-_MAX_OFFERS = 200_000
-"""Maximum number of topics whose last delivered retained value is tracked. Beyond that, a value may be sent twice."""
 
 _Subscribers = dict[tuple[ClientSession, str], Subscription]
 """The subscriptions to one filter, keyed by session and share group, oldest first."""
@@ -40,16 +35,6 @@ class _Routes(NamedTuple):
     """Sessions that get every message."""
     shared: dict[tuple[str, str], list[Route]]
     """The member sessions for each group and filter; only one of them gets each message."""
-
-
-class _Offer(NamedTuple):
-    """A topic's retained value, which all subscriptions made before `until` have received."""
-
-    payload_hash: int
-    sent: float
-    """Unix time of its publication."""
-    until: float
-    """A `time.perf_counter` value."""
 
 
 class _Group:
@@ -70,21 +55,20 @@ class _Group:
 class Router:
     """The subscriptions of all sessions.
 
-    Attributes:
+    Args:
+        accounts: the broker's counters.
         serves: returns whether this broker delivers a message to a shared subscription, which may have members at
             other brokers too. It gets the group and filter, the message, and whether a member is connected here.
     """
 
-    def __init__(self, accounts: Accounts) -> None:
-        self.serves: Callable[[tuple[str, str], Batch, bool], bool] = lambda _key, _batch, _is_connected: True
+    def __init__(self, accounts: Accounts, serves: Callable[[tuple[str, str], Batch, bool], bool]) -> None:
+        self._serves = serves
         self._accounts = accounts
         self._tree: LevelTree[_Subscribers] = LevelTree()
         self._groups: dict[tuple[str, str], _Group] = {}
         self._group_bytes = 0
         self._cache: dict[str, _Routes] = {}
         self._cache_bytes = 0
-        self._offers: BoundedTable[int, _Offer] = BoundedTable(_MAX_OFFERS)
-        """Keyed by the hash of the topic, so that long names take no memory."""
 
     # -- subscriptions
 
@@ -186,11 +170,32 @@ class Router:
         if matching:
             session.deliver(batch, Route.of(matching))
 
+    def replay(self, batch: Batch, made_after: float) -> bool:
+        """Deliver a retained value to new subscriptions; return whether its topic has any subscribers.
+
+        Args:
+            batch: one message.
+            made_after: subscriptions that are older, by `time.perf_counter`, do not get it.
+        """
+        by_session: dict[ClientSession, list[Subscription]] = {}
+        has_subscribers = False
+        for subscribers in self._tree.matching(batch.topic):
+            has_subscribers = True
+            for subscriber in reversed(subscribers.values()):
+                if subscriber.since <= made_after:
+                    break
+                if subscriber.wants_retained:
+                    by_session.setdefault(subscriber.session, []).append(subscriber)
+        for session, matching in by_session.items():
+            session.deliver(batch, Route.of(matching), is_replay=True)
+        batch.clear_cache()
+        return has_subscribers
+
     def _share(self, key: tuple[str, str], routes: list[Route], batch: Batch) -> None:
         """Distribute messages round-robin within a group; to offline members only if none is connected."""
         group = self._groups.get(key)  # An earlier delivery may have ended its last member's connection.
         connected = [member for member in routes if member.session.outlet is not None]
-        if group is None or group.tag in batch.served or not self.serves(key, batch, bool(connected)):
+        if group is None or group.tag in batch.served or not self._serves(key, batch, bool(connected)):
             return
         batch.served += (group.tag,)
         candidates = connected or routes
@@ -226,50 +231,6 @@ class Router:
     def _clear_cache(self) -> None:
         self._cache.clear()
         self._cache_bytes = 0
-
-    # -- retained values that arrive after the subscription
-
-    def offer(self, batch: Batch, sent: float, made_after: float = -math.inf) -> None:
-        """Deliver a retained value from another member to the subscriptions that have not received it yet.
-
-        The same value can arrive several times and by several paths.
-
-        Args:
-            batch: one message.
-            sent: Unix time of its publication.
-            made_after: subscriptions that are older, by `time.perf_counter`, get it as a new message instead.
-        """
-        known = self._offers.get(hash(batch.topic))
-        if known is not None and (known.payload_hash == hash(batch.payloads[0]) or sent < known.sent):
-            made_after = max(made_after, known.until)
-        by_session: dict[ClientSession, list[Subscription]] = {}
-        has_subscribers = False
-        for subscribers in self._tree.matching(batch.topic):
-            has_subscribers = True
-            for subscriber in reversed(subscribers.values()):
-                if subscriber.since <= made_after:
-                    break
-                if subscriber.wants_retained:
-                    by_session.setdefault(subscriber.session, []).append(subscriber)
-        for session, matching in by_session.items():
-            session.deliver(batch, Route.of(matching), is_replay=True)
-        batch.clear_cache()
-        if has_subscribers:
-            self.mark_seen(batch, sent)
-
-    def mark_seen(self, batch: Batch, sent: float) -> None:
-        """Record that all current subscribers have received a retained value."""
-        self._offers[hash(batch.topic)] = _Offer(hash(batch.payloads[-1]), sent, time.perf_counter())
-
-    def is_behind(self, topic: str, payload: bytes, sent: float) -> bool:
-        """Whether the last retained value that subscribers have received is older than this one, and differs."""
-        known = self._offers.get(hash(topic))
-        return known is not None and known.sent < sent and known.payload_hash != hash(payload)
-
-    def has_seen(self, subscription: Subscription, topic: str, sent: float) -> bool:
-        """Whether a subscription has received a retained value of a topic that is at least this new."""
-        known = self._offers.get(hash(topic))
-        return known is not None and known.until > subscription.since and known.sent >= sent
 
 
 def _group_size(name: str) -> int:

@@ -49,7 +49,7 @@ class MqttServer:
     def __init__(self, node: Node, access: Access, limits: ClientLimits, store: str = "") -> None:
         # Refusals of clients belong in the same counters and events as those at the node's own ports.
         self.broker = Broker(node, access, limits, refusal_reporter(node))
-        self._file = RetainedFile(store, self.broker.exchange.retained) if store else None
+        self._file = RetainedFile(store, self.broker.exchange.retention.messages) if store else None
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
@@ -68,7 +68,7 @@ class MqttServer:
             if self._file is not None:
                 stored = await self._file.open()
                 stack.push_async_callback(self._file.close)
-                exchange.restore(stored)
+                exchange.retention.restore(stored)
                 start(self._file.run, "store of retained MQTT messages")
             stack.push_async_callback(exchange.feed.close)
             stack.push_async_callback(exchange.services.close)

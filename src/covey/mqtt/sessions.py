@@ -4,26 +4,50 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import Protocol
 
 from covey.bounded import BoundedTable
 
 from .access import Access, Guest
-from .accounting import MAX_QUEUE_BYTES
+from .accounting import MAX_QUEUE_BYTES, MAX_SESSIONS, Accounts
 from .admission import ClientAdmission
-from .exchange import Exchange
 from .gate import Gate
-from .messages import deadline, text_size
+from .messages import Batch, deadline, text_size
 from .packets import NOT_AUTHORIZED, QUOTA, SHUTTING_DOWN, TAKEN_OVER, PacketRefused
 from .requests import ConnectRequest, Will
 from .session import ClientSession, Outlet, session_key, session_tag
 
-MAX_SESSIONS = 100_000
 _SESSION_OVERHEAD = 3000
 _WILL_COPIES = 4
 """The broker and its node hold a will several times."""
 _TAKEOVERS_BEFORE_WARNING, _TAKEOVER_PERIOD = 3, 60.0
 """This many takeovers within this many seconds suggest that two devices share a client identifier."""
+
+
+class SessionHost(Protocol):
+    """The broker's `Exchange`, as its sessions see it."""
+
+    accounts: Accounts
+    write: Callable[[], None]
+
+    def presence_changed(self, session: ClientSession) -> None:
+        """Handle the start or end of a connection."""
+
+    def unsubscribe(self, session: ClientSession, name: str) -> bool:
+        """Remove a subscription."""
+
+    def cancel_calls(self, session: ClientSession) -> None:
+        """Cancel a client's pending calls."""
+
+    def publish(self, batch: Batch) -> bool:
+        """Deliver messages to clients and to the mesh."""
+
+    def add_will(self, will: Batch) -> None:
+        """Register a will with the other members, in case this broker dies."""
+
+    def remove_will(self, will: Batch) -> None:
+        """Withdraw a will."""
 
 
 class Sessions:
@@ -36,7 +60,7 @@ class Sessions:
         admission: logs problems.
     """
 
-    def __init__(self, exchange: Exchange, access: Access, gate: Gate, admission: ClientAdmission) -> None:
+    def __init__(self, exchange: SessionHost, access: Access, gate: Gate, admission: ClientAdmission) -> None:
         self._exchange = exchange
         self._accounts = exchange.accounts
         self._access = access
@@ -214,7 +238,7 @@ class Sessions:
     def _revoke(self, session: ClientSession) -> None:
         self.finish_will(session, publishes=False)
         self._disconnect(session, NOT_AUTHORIZED)
-        self._exchange.services.cancel_calls(session)
+        self._exchange.cancel_calls(session)
         self.end(session)
 
     def end_revoked(self) -> None:

@@ -28,7 +28,9 @@ class StatusTopics:
 
     def values(self) -> dict[str, object]:
         """Return the current value of each topic, without the prefix `$SYS/broker/`."""
-        accounts, sessions, retained = self._exchange.accounts, self._sessions, len(self._exchange.retained)
+        accounts = self._exchange.accounts
+        sessions = self._sessions
+        retained = len(self._exchange.retention.messages)
         connected = sum(session.outlet is not None for session in sessions)
         self._max_connected = max(self._max_connected, connected)
         return {

@@ -6,11 +6,9 @@ Unknown fields are ignored and new ones have defaults, so brokers of different v
 from __future__ import annotations
 
 from typing import Annotated, Final
-from uuid import UUID
 
 from msgspec import Meta, field
 from msgspec.msgpack import Decoder
-from msgspec.structs import replace
 
 from covey.security.trust.patterns import EVERYTHING, MAX_PATTERNS, Patterns
 from covey.values import Value
@@ -20,9 +18,9 @@ from .messages import SERVICE, Batch, deadline
 from .packets import NEVER, PUBLISH
 from .properties import is_well_formed
 from .requests import MAX_SUBSCRIPTION_ID, Options
-from .retained import RetainedMessage
 from .router import Groups
 from .session import ClientSession, Pending
+from .statements import LastWill, Lifetime, Retained, UnixTime
 
 UPDATE: Final = "$covey/mqtt/update"
 """Service that takes an `Update`, and answers with the Unix time."""
@@ -35,57 +33,8 @@ TELL: Final = "$covey/mqtt/tell"
 TOPIC: Final = "$covey/mqtt"
 """Carries lists of statements to and from brokers that do not offer `UPDATE`."""
 
-_Time = Annotated[float, Meta(ge=0, le=8e9)]
-_Lifetime = Annotated[float, Meta(ge=0, le=NEVER)]
 _Identifier = Annotated[int, Meta(ge=1, le=65535)]
 _STATEMENT_OVERHEAD = 300
-
-
-class Retained(Value, tag="retained"):
-    """A client retains a message; without a payload, it clears the topic."""
-
-    topic: str
-    payload: bytes
-    qos: int
-    properties: bytes
-    at: _Time
-    """From `RetainedMessages.now`."""
-    expires_in: _Lifetime = 0.0
-    will_of: str = ""
-    """For a will, the tag of its client's session."""
-    is_repeated: bool = False
-    """Whether it restates an earlier change. Otherwise, its message is also being published in the mesh."""
-    presumed_dead: UUID | None = None
-    """See `RetainedMessage`."""
-
-    @classmethod
-    def of(cls, batch: Batch, at: float) -> Retained:
-        """Return the statement for the last message of a batch."""
-        lifetime = min(batch.expires_in, NEVER)
-        return cls(batch.topic, batch.payloads[-1], batch.qos, batch.properties, at, lifetime, batch.will_of)
-
-    @classmethod
-    def repeating(cls, message: RetainedMessage) -> Retained:
-        """Return the statement for a message that was retained earlier."""
-        statement = cls.of(message.batch, message.at)
-        return replace(statement, is_repeated=True, presumed_dead=message.presumed_dead)
-
-    @classmethod
-    def tombstone(cls, topic: str, at: float) -> Retained:
-        """Return the statement for a topic that was cleared earlier."""
-        return cls(topic, b"", 0, b"", at, is_repeated=True)
-
-    def batch(self) -> Batch:
-        """Return the message."""
-        return Batch(
-            self.topic,
-            [self.payload],
-            self.qos,
-            retain=True,
-            properties=self.properties,
-            expires=deadline(self.expires_in),
-            will_of=self.will_of,
-        )
 
 
 class ClientConnected(Value, tag="connected"):
@@ -93,25 +42,8 @@ class ClientConnected(Value, tag="connected"):
 
     client: str
     """The key of its session."""
-    at: _Time
+    at: UnixTime
     """Unix time at the sender."""
-
-
-class LastWill(Value, tag="will"):
-    """A message to retain if the sender dies; `message` is None to withdraw it."""
-
-    topic: str
-    message: Retained | None
-
-    @classmethod
-    def of(cls, topic: str, will: Batch | None) -> LastWill:
-        """Return the statement for a will, whose `expires` is in seconds from publication."""
-        if will is None:
-            return cls(topic, None)
-        return cls(
-            topic,
-            Retained(topic, will.payloads[0], will.qos, will.properties, 0.0, will.expires, will.will_of),
-        )
 
 
 class Shares(Value, tag="shares"):
@@ -155,7 +87,7 @@ Statement = Retained | ClientConnected | LastWill | Shares
 class StatementPage(Value):
     """One page of a broker's full state."""
 
-    now: _Time
+    now: UnixTime
     """Unix time at the sender."""
     statements: list[Statement]
     next: int
@@ -188,7 +120,7 @@ class MessageState(Value):
     qos: int
     """As published."""
     properties: bytes
-    expires_in: _Lifetime
+    expires_in: Lifetime
     first: int
     """The first byte of its packet."""
     ids: tuple[Annotated[int, Meta(ge=1, le=MAX_SUBSCRIPTION_ID)], ...]
@@ -224,7 +156,7 @@ class SessionState(Value):
     queue: list[MessageState]
     dropped: int = 0
     """Unused, but required by brokers that do not offer `HOLD`."""
-    connected_at: _Time = 0.0
+    connected_at: UnixTime = 0.0
 
     @classmethod
     def of(cls, session: ClientSession, *, with_messages: bool) -> SessionState:
@@ -258,4 +190,4 @@ decode_statements = Decoder(list[Statement]).decode
 decode_page = Decoder(StatementPage).decode
 decode_update = Decoder(Update).decode
 decode_session = Decoder(SessionState | None).decode
-decode_time = Decoder(_Time).decode
+decode_time = Decoder(UnixTime).decode
