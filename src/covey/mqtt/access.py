@@ -137,7 +137,8 @@ class SecretPasswords:
         return not isinstance(guest, _PasswordHolder) or guest.secret_id in self._accepted_secrets()
 
     def _accepted_secrets(self) -> dict[bytes, Secret]:
-        in_use, successor = self._secret.in_use, self._secret.successor
+        in_use = self._secret.in_use
+        successor = self._secret.successor
         has_grace = successor is not None and time.time() < successor.ends + self._grace
         if self._state != (state := (in_use, successor, has_grace)):
             self._state = state

@@ -25,12 +25,14 @@ class TopicAliases:
 
     def shorten(self, batch: Batch, payload: bytes) -> Batch:
         """Return one message with its topic alias applied; call `was_sent` after sending it."""
-        topic, self._introduced = batch.topic, ""
+        topic = batch.topic
+        self._introduced = ""
         number = self._numbers.get(topic)
         if number is None:
             if len(self._numbers) >= self._limit or len(topic) > _MAX_TOPIC:
                 return batch.with_payloads([payload])
-            number, self._introduced = len(self._numbers) + 1, topic
+            number = len(self._numbers) + 1
+            self._introduced = topic
         else:
             topic = ""
         properties = encode_property(ALIAS, number) + batch.properties

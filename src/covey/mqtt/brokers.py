@@ -58,7 +58,8 @@ class OtherBroker:
         """Queue changes, and wake the task that sends them."""
         if self._backlog_bytes > _MAX_BACKLOG_BYTES:
             self._backlog.clear()
-            self._backlog_bytes, self.has_gap = 0, True
+            self._backlog_bytes = 0
+            self.has_gap = True
         self._backlog += statements
         self._backlog_bytes += sum(map(statement_size, statements))
         self.has_news.set()
@@ -66,7 +67,8 @@ class OtherBroker:
 
     def next_page(self) -> list[Statement]:
         """Remove and return the oldest queued changes."""
-        page, size = [], 0
+        page = []
+        size = 0
         while self._backlog and size < PAGE_BYTES:
             page.append(self._backlog.popleft())
             size += statement_size(page[-1])

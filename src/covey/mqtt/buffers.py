@@ -105,7 +105,9 @@ class BufferBudget:
             connection.resume_sending()
 
     def _evict_stalled(self) -> None:
-        now, before, self._unchanged = time.monotonic(), self._unchanged, {}
+        now = time.monotonic()
+        before = self._unchanged
+        self._unchanged = {}
         for connection in list(self._connections):
             size = connection.unwritten()
             former, since = before.get(connection, (0, now))

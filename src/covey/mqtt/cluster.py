@@ -179,7 +179,8 @@ class Cluster:
     async def _send_changes(self, other: OtherBroker) -> None:
         while True:
             await other.has_news.wait()
-            statements, has_gap = other.next_page(), other.has_gap
+            statements = other.next_page()
+            has_gap = other.has_gap
             if other.groups_changed:
                 statements.append(self._shares())
             other.has_gap = other.groups_changed = False
@@ -214,7 +215,8 @@ class Cluster:
             end += 1
         statements = other.snapshot[start:end]
         if end >= len(other.snapshot):
-            other.snapshot, end = [], 0
+            other.snapshot = []
+            end = 0
         return encode(wire.StatementPage(time.time(), statements, end))
 
     def _shares(self) -> Shares:

@@ -182,7 +182,8 @@ class ClientConnection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         """Resume reading and sending."""
-        self.is_congested, self._unread_replies = False, 0
+        self.is_congested = False
+        self._unread_replies = 0
         self._update_reading()
         self.resume_sending()
 
@@ -194,7 +195,8 @@ class ClientConnection(asyncio.Protocol):
 
     def mesh_drained(self) -> None:
         """Resume reading, because the mesh has caught up."""
-        self._is_throttled, self._heard_at = False, time.monotonic()
+        self._is_throttled = False
+        self._heard_at = time.monotonic()
         self._update_reading()
 
     def _update_reading(self) -> None:
@@ -269,7 +271,9 @@ class ClientConnection(asyncio.Protocol):
 
     def write_now(self) -> None:
         """Write the buffered packets to the transport."""
-        output, self._output, self._output_size = self._output, [], 0
+        output = self._output
+        self._output = []
+        self._output_size = 0
         if not output or self._transport.is_closing():
             return
         data = output[0] if len(output) == 1 else b"".join(output)
@@ -311,7 +315,8 @@ class ClientConnection(asyncio.Protocol):
         self._input.clear()
         self._replays.clear()
         self._deferred.clear()
-        self._reader, self._packets = PacketReader(), iter(())
+        self._reader = PacketReader()
+        self._packets = iter(())
         self._broker.throttled.discard(self)
         if self._task is not None:
             self._task.cancel()
@@ -438,7 +443,8 @@ class ClientConnection(asyncio.Protocol):
         self._update_reading()
 
     def _continue(self) -> None:
-        self._task, self._heard_at = None, time.monotonic()
+        self._task = None
+        self._heard_at = time.monotonic()
         self._process()
         self._update_reading()
 
@@ -500,7 +506,8 @@ class ClientConnection(asyncio.Protocol):
         broker.admission.end(self)  # `authenticate` counts a failure itself.
         guest = broker.admission.authenticate(request.name, request.password, self.address)
         self.is_authenticated = True
-        if not request.client and (request.version == 3 or (request.version == 4 and not request.is_clean)):
+        may_be_anonymous = request.version == 5 or (request.version == 4 and request.is_clean)
+        if not request.client and not may_be_anonymous:
             raise PacketRefused(BAD_CLIENT, "it has no client identifier")
         if request.will is not None and request.will.message.topic.startswith(BRIDGE_STATE):
             request = replace(request, will=None)
@@ -527,13 +534,15 @@ class ClientConnection(asyncio.Protocol):
 
     def _accept(self, request: ConnectRequest, guest: Guest, moved: ClientSession | None) -> None:
         """Open the session, and send CONNACK."""
-        broker, limits = self._broker, self._broker.limits
+        broker = self._broker
+        limits = self._broker.limits
         granted: dict[int, Any] = {
             ALIAS_MAX: limits.aliases,
             PACKET_MAX: limits.largest,
             RECEIVE_MAX: limits.window,
         }
-        client, keep_alive = request.client, request.keep_alive
+        client = request.client
+        keep_alive = request.keep_alive
         if not client:
             client = granted[ASSIGNED_ID] = f"covey-{os.urandom(8).hex()}"
         if request.asks_for_node:
@@ -541,13 +550,12 @@ class ClientConnection(asyncio.Protocol):
         if request.version == 5 and limits.keep_alive and not 0 < keep_alive <= limits.keep_alive:
             keep_alive = granted[SERVER_KEEP_ALIVE] = limits.keep_alive
         self.session, existed = broker.sessions.open(request, client, guest, moved)
-        self.max_packet, self._max_silence, self._is_bridge = (
-            request.max_packet,
-            1.5 * keep_alive,
-            request.is_bridge,
-        )
+        self.max_packet = request.max_packet
+        self._max_silence = 1.5 * keep_alive
+        self._is_bridge = request.is_bridge
         self.aliases = TopicAliases(request.aliases) if request.aliases else None
-        self._reader.version, self._reader.max_packet = request.version, limits.largest
+        self._reader.version = request.version
+        self._reader.max_packet = limits.largest
         self._reader.max_aliases = limits.aliases
         properties = encode_properties(granted) if request.version == 5 else b""
         self.send(packet(CONNACK << 4, bytes((existed and request.version > 3, GRANTED)) + properties))
@@ -570,7 +578,8 @@ class ClientConnection(asyncio.Protocol):
     # -- PUBLISH and SUBSCRIBE
 
     def _handle_publish(self, session: ClientSession, published: Published) -> None:
-        batch, identifiers = published.batch, published.identifiers
+        batch = published.batch
+        identifiers = published.identifiers
         if batch.qos == 2:
             for payload, identifier in zip(batch.payloads, identifiers, strict=True):
                 self._publish_once(session, batch.with_payloads([payload]), int.from_bytes(identifier))
@@ -581,12 +590,14 @@ class ClientConnection(asyncio.Protocol):
         if not reason or session.version < 5:
             self._reply(_PUBACK + _PUBACK.join(identifiers))
         else:
-            head, tail = bytes((PUBACK << 4, 3)), bytes((reason,))
+            head = bytes((PUBACK << 4, 3))
+            tail = bytes((reason,))
             self._reply(head + (tail + head).join(identifiers) + tail)
 
     def _publish_once(self, session: ClientSession, batch: Batch, identifier: int) -> None:
         """Publish a message with QoS 2 unless it is a duplicate."""
-        reason, window = GRANTED, self._broker.limits.window
+        reason = GRANTED
+        window = self._broker.limits.window
         if identifier not in session.received:
             if len(session.received) >= window:
                 raise PacketRefused(TOO_MANY, f"more than {window} messages are in flight")

@@ -68,19 +68,23 @@ class Exchange:
         Raises:
             PacketRefused: it is not permitted, or there is no room.
         """
-        name, options = request.filter, request.options
+        name = request.filter
+        options = request.options
         self._gate.check_subscription(session.guest, name)
         self.services.check_room(name)
-        handling, is_new = request.retain_handling, request.name not in session.subscriptions
-        wants_retained = not options.group and (handling == 0 or (handling == 1 and is_new))
+        is_new = request.name not in session.subscriptions
+        asks_for_retained = request.retain_handling == 0 or (request.retain_handling == 1 and is_new)
+        wants_retained = asks_for_retained and not options.group
         subscription = Subscription(session, name, options, wants_retained=wants_retained)
         is_new_filter = self.router.add(request.name, subscription)
         if options.group and is_new:
             self._brokers.groups_changed()
         if name.startswith(RESERVED):
             self.services.subscribers_changed(name)
-        elif not (is_new_filter and self.feed.add(name)) and wants_retained:
-            self.feed.look_up(name)
+        else:
+            gets_kept_values = is_new_filter and self.feed.add(name)
+            if wants_retained and not gets_kept_values:
+                self.feed.look_up(name)
         return subscription if wants_retained else None
 
     def may_be_superseded(self, subscription: Subscription) -> bool:

@@ -309,7 +309,8 @@ class BrokerFeed:
         """Route messages, batching consecutive ones that differ only in their payload."""
         start = 0
         while start < len(messages):
-            head, end = messages[start], start + 1
+            head = messages[start]
+            end = start + 1
             # The brokers decide for each individual message which of them serves a shared subscription.
             if not (head.keep or self._router.is_shared(head.topic)):
                 end = _end_of_run(messages, start)
@@ -418,18 +419,17 @@ def _is_for_clients(topic: str) -> bool:
 def _end_of_run(messages: list[_Message], start: int) -> int:
     """Return the end index of the run of messages from `start` that can form one batch."""
     head = messages[start]
-    topic, properties = head.topic, all_properties(head)
+    topic = head.topic
+    properties = all_properties(head)
     overhead = len(topic) + sum(len(name) + len(value) for name, value in properties.items())
-    size, stop = len(head.data), min(len(messages), start + _MAX_BATCH)
+    size = len(head.data)
+    stop = min(len(messages), start + _MAX_BATCH)
     for end in range(start + 1, stop):
         message = messages[end]
         size += overhead + len(message.data)
-        if (
-            message.topic != topic
-            or message.keep
-            or size > _MAX_BATCH_BYTES
-            or all_properties(message) != properties
-        ):
+        if message.topic != topic or message.keep:
+            return end
+        if size > _MAX_BATCH_BYTES or all_properties(message) != properties:
             return end
     return stop
 

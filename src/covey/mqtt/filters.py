@@ -54,8 +54,9 @@ def check_topic(name: str) -> None:
 def check_filter(name: str) -> None:
     """Raise PacketRefused unless a filter is valid."""
     levels = name.split("/")
-    wrong = any(len(level) > 1 and ("+" in level or "#" in level) for level in levels)
-    if not name or wrong or "#" in levels[:-1] or len(levels) > MAX_LEVELS:
+    has_partial_wildcard = any(len(level) > 1 and ("+" in level or "#" in level) for level in levels)
+    has_misplaced_wildcard = has_partial_wildcard or "#" in levels[:-1]
+    if not name or has_misplaced_wildcard or len(levels) > MAX_LEVELS:
         raise PacketRefused(
             BAD_FILTER, f"{name[:80]!r} is not a topic filter, or has more than {MAX_LEVELS} levels"
         )
@@ -87,17 +88,18 @@ def pattern_of(name: str) -> str:
     """
     if name == "#":
         return ""
-    levels = [
-        "**" if level == "#" else "*" if level == "+" or "*" in level else level for level in name.split("/")
-    ]
+    levels = name.split("/")
+    for index, level in enumerate(levels):
+        if level == "#":
+            levels[index] = "**"
+        elif level == "+" or "*" in level:
+            levels[index] = "*"
     if "*" not in "".join(levels):
         levels.append("**")  # matches the topic itself, too
     pattern = "/".join(levels)
-    return (
-        pattern
-        if len(pattern.encode()) <= _MAX_PATTERN
-        else name[: name.rfind("/", 0, _first_wildcard(name)) + 1]
-    )
+    if len(pattern.encode()) <= _MAX_PATTERN:
+        return pattern
+    return name[: name.rfind("/", 0, _first_wildcard(name)) + 1]
 
 
 def _first_wildcard(name: str) -> int:
@@ -156,7 +158,8 @@ class LevelTree(Generic[T]):
 
     def growth(self, name: str) -> int:
         """Return the memory, in bytes, needed for the new levels that adding a name would create."""
-        level, parts = self._root, name.split("/")
+        level = self._root
+        parts = name.split("/")
         for depth, part in enumerate(parts):
             if part not in level:
                 return sum(map(_level_size, parts[depth:]))
@@ -172,11 +175,13 @@ class LevelTree(Generic[T]):
 
     def remove(self, name: str) -> int:
         """Remove a name that is in the tree; return the number of bytes that this frees."""
-        path, level, freed = [], self._root, 0
+        path = []
+        level = self._root
         for part in name.split("/"):
             path.append((level, part))
             level = level[part]
         del level[None]
+        freed = 0
         for parent, part in reversed(path):
             if parent[part]:
                 break
@@ -212,7 +217,8 @@ class LevelTree(Generic[T]):
             if wanted in (None, "#") and None in level:
                 yield level[None]
             if wanted in ("#", "+"):
-                is_root, following = level is self._root, depth + (wanted == "+")
+                is_root = level is self._root
+                following = depth + (wanted == "+")
                 stack += [
                     (below, following)
                     for part, below in level.items()

@@ -187,7 +187,8 @@ class Handover:
 
     def _suspend(self, call: Call) -> ClientSession | None:
         """End the connection of the client that a call names; return its session if it is persistent."""
-        other, key = self._cluster.caller_of(call), call.data.decode(errors="replace")
+        other = self._cluster.caller_of(call)
+        key = call.data.decode(errors="replace")
         self._exchange.retention.note_location(key, other.peer.uuid, time.time())
         session = self._sessions.get(key)
         if session is not None:

@@ -44,9 +44,12 @@ class MeshLink:
 
     def publish(self, batch: Batch) -> bool:
         """Publish messages; return False if it is certain that no member subscribes to them."""
-        outbox, memory, count = self.outbox, batch.memory, len(batch.payloads)
+        outbox = self.outbox
+        memory = batch.memory
+        count = len(batch.payloads)
         if batch.qos and outbox.may_wait:
-            work, fallback = self._publish(batch, wait=True), partial(self._publish, batch)
+            work = self._publish(batch, wait=True)
+            fallback = partial(self._publish, batch)
             return outbox.submit(work, fallback, memory, count) != 0
         return outbox.submit(self._publish(batch), None, memory, count) != 0
 
@@ -66,7 +69,8 @@ class MeshLink:
         return await result
 
     async def _publish(self, batch: Batch, *, wait: bool = False, encoding: EncodingName = "any") -> int:
-        topic, payloads = batch.topic, batch.payloads
+        topic = batch.topic
+        payloads = batch.payloads
         properties = for_brokers(batch) if self.has_other_brokers else to_mesh(batch)
         if len(payloads) > 1:  # Retained messages are never batched.
             return await self._node.publish_many(

@@ -136,7 +136,8 @@ class Batch:
         key = version == 5, first, ids, size
         if key in self._heads:
             return self._heads[key]
-        topic, middle = self.topic.encode(), b""
+        topic = self.topic.encode()
+        middle = b""
         if version == 5:
             middle = self.properties + b"".join(
                 [encode_property(SUBSCRIPTION_ID, identifier) for identifier in ids]
@@ -171,7 +172,9 @@ class Batch:
     ) -> bytes:
         """Return the packets of consecutive messages with QoS 1 or 2, one for each packet identifier."""
         parts: list[bytes] = []
-        size, before, middle = -1, b"", b""
+        size = -1
+        before = b""
+        middle = b""
         for payload, identifier in zip(
             self.payloads[start : start + len(identifiers)], identifiers, strict=True
         ):

@@ -215,7 +215,8 @@ def read_properties(
     found: dict[int, Any] = {}
     forwarded = []
     while at < end:
-        begin, number = at, data[at]
+        begin = at
+        number = data[at]
         value, at = _read_value(data, at + 1, end, number)
         if number not in allowed:
             raise PacketRefused(wrong, f"property {number:#x} does not belong to this packet")
@@ -239,7 +240,8 @@ def _read_value(data: bytes, at: int, end: int, number: int) -> tuple[Any, int]:
         until = at + _FIXED[kind]
         if until > end:
             raise PacketRefused(MALFORMED, "a property is truncated")
-        value, at = int.from_bytes(data[at:until]), until
+        value = int.from_bytes(data[at:until])
+        at = until
         if kind == "b" and value > 1:
             raise PacketRefused(PROTOCOL_ERROR, f"property {number:#x} must be 0 or 1, not {value}")
     elif kind == "v":

@@ -44,7 +44,10 @@ _EXPIRY: Final = "message-expiry"
 """Seconds after publication."""
 _ENCODED: Final = "mqtt"
 """All properties in MQTT's encoding, as base64, if a name is repeated or means something else here."""
-_QOS, _UID, _WILL_OF, _SERVED = "$covey/qos", "$covey/id", "$covey/will", "$covey/served"
+_QOS = "$covey/qos"
+_UID = "$covey/id"
+_WILL_OF = "$covey/will"
+_SERVED = "$covey/served"
 """Properties that brokers add for each other: a QoS other than 1, `Batch.uid`, `Batch.will_of` and `Batch.served`. Only
 brokers see them."""
 _RETAIN = "$covey/retain"
@@ -109,7 +112,8 @@ def for_brokers(batch: Batch) -> dict[str, str]:
 
 def batch_from_mesh(message: TopicMessage[Any], payloads: list[bytes]) -> Batch:
     """Return a batch with the topic and properties of a message from the mesh."""
-    origin, texts = (message.sender.uuid, message.published), all_properties(message)
+    origin = (message.sender.uuid, message.published)
+    texts = all_properties(message)
     if not texts:
         return Batch(message.topic, payloads, 1, retain=message.keep, origin=origin)
     properties, expires = from_mesh(texts, message.sent)

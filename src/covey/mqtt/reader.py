@@ -93,9 +93,11 @@ class PacketReader:
         """
         if self._partial:
             data = self._complete(data)
-        at, end = 0, len(data)
+        at = 0
+        end = len(data)
         while end - at >= 2:
-            size, begin = data[at + 1], at + 2
+            size = data[at + 1]
+            begin = at + 2
             if size > 127:
                 size, begin = read_varint(data, at + 1)
                 if size < 0:
@@ -104,7 +106,8 @@ class PacketReader:
                 raise PacketRefused(TOO_LARGE, f"a packet of {size} bytes is larger than {self.max_packet}")
             stop = begin + size
             if stop > end:
-                self._partial, self._missing = [bytearray(data[at:])], stop - end
+                self._partial = [bytearray(data[at:])]
+                self._missing = stop - end
                 return
             if data[at] >> 4 == PUBLISH and self.version:
                 published, at = self._published(data, at, begin, stop, end)
@@ -113,7 +116,8 @@ class PacketReader:
                 identifiers, at = _acknowledged(data, at, end)
                 yield Acknowledged(identifiers)
             else:
-                first, at = data[at], stop
+                first = data[at]
+                at = stop
                 yield OtherPacket(first, data[begin:stop])
         if at < end:
             self._partial = [bytearray(data[at:])]
@@ -127,7 +131,9 @@ class PacketReader:
         self._missing -= len(data)
         if self._missing > 0:
             return b""
-        data, self._partial, self._missing = b"".join(self._partial), [], 0
+        data = b"".join(self._partial)
+        self._partial = []
+        self._missing = 0
         return data
 
     def _published(self, data: bytes, at: int, begin: int, stop: int, end: int) -> tuple[Published, int]:
@@ -141,10 +147,12 @@ class PacketReader:
             end: the end of the data.
         """
         first = data[at]
-        qos, topic_end = first >> 1 & 3, begin + 2 + int.from_bytes(data[begin : begin + 2])
+        qos = first >> 1 & 3
+        topic_end = begin + 2 + int.from_bytes(data[begin : begin + 2])
         identifier_end = topic_end + (2 if qos else 0)
         body = identifier_end + (self.version == 5)
-        if qos == 3 or body > stop or (first & DUPLICATE and not qos):
+        has_invalid_flags = qos == 3 or (first & DUPLICATE and not qos)
+        if has_invalid_flags or body > stop:
             raise PacketRefused(MALFORMED, "a PUBLISH has invalid flags or lengths")
         if qos and data[topic_end:identifier_end] == b"\0\0":
             raise PacketRefused(PROTOCOL_ERROR, "a PUBLISH has the identifier 0")
@@ -154,14 +162,17 @@ class PacketReader:
         if stop == end or first & (RETAIN | DUPLICATE):
             batch = Batch(topic, [data[body:stop]], qos, retain=bool(first & RETAIN))
             return Published(batch, [data[topic_end:identifier_end]] if qos else []), stop
-        same, size, until = data[at:topic_end], stop - at, stop
+        same = data[at:topic_end]
+        size = stop - at
+        until = stop
         while until + size <= end and data.startswith(same, until):
             until += size
         if self.version == 5:  # The run ends before the first message with properties.
             lengths = data[identifier_end:until:size]
             until = at + size * (len(lengths) - len(lengths.lstrip(b"\0")))
         starts = range(at, until, size)
-        skip, named = body - at, topic_end - at
+        skip = body - at
+        named = topic_end - at
         payloads = [data[start + skip : start + size] for start in starts]
         identifiers = [data[start + named : start + named + 2] for start in starts] if qos else []
         until = self._extend_run(data, until, end, first, data[begin:topic_end], payloads, identifiers)
@@ -182,11 +193,14 @@ class PacketReader:
         """Append subsequent messages with the same topic and QoS but different sizes; return where they end."""
         min_length = len(topic) + (2 if identifiers else 0) + (self.version == 5)
         while at + 4 < end and data[at] == first:
-            size, begin = data[at + 1], at + 2
+            size = data[at + 1]
+            begin = at + 2
             if size > 127:
                 size, begin = read_varint(data, at + 1)
             stop = begin + size
-            if size < min_length or stop > end or size > self.max_packet or not data.startswith(topic, begin):
+            if stop > end or not min_length <= size <= self.max_packet:
+                break  # The general path waits for the rest of this packet, or refuses it.
+            if not data.startswith(topic, begin):
                 break
             body = begin + min_length
             if self.version == 5 and data[body - 1]:
@@ -201,12 +215,14 @@ class PacketReader:
     def _with_properties(self, data: bytes, first: int, begin: int, stop: int) -> Published:
         """Read an MQTT 5 PUBLISH that has properties."""
         packet = data[begin:stop]
-        qos, topic_end = first >> 1 & 3, 2 + int.from_bytes(packet[:2])
+        qos = first >> 1 & 3
+        topic_end = 2 + int.from_bytes(packet[:2])
         body = topic_end + (2 if qos else 0)
         found, forwarded, payload = read_properties(packet, body, OF_PUBLISH)
         if RESPONSE_TOPIC in found:
             check_topic(found[RESPONSE_TOPIC])
-        topic, alias = packet[2:topic_end], found.get(ALIAS)
+        topic = packet[2:topic_end]
+        alias = found.get(ALIAS)
         name = _topic(topic) if topic else ""
         if alias is not None:
             if not 0 < alias <= self.max_aliases:

@@ -51,8 +51,14 @@ NEVER_RETAINED = 2
 _BRIDGE = 0x80
 """The bit that mosquitto bridges set in the protocol version."""
 _VERSIONS = {(b"MQTT", 5), (b"MQTT", 4), (b"MQIsdp", 3)}
-_CLEAN, _HAS_WILL, _WILL_QOS, _WILL_RETAIN, _HAS_PASSWORD, _HAS_NAME = 2, 4, 24, 32, 64, 128
-"""CONNECT flags (3.1.2.3)."""
+# CONNECT flags (3.1.2.3).
+_RESERVED = 0x01
+_CLEAN = 0x02
+_HAS_WILL = 0x04
+_WILL_QOS = 0x18
+_WILL_RETAIN = 0x20
+_HAS_PASSWORD = 0x40
+_HAS_NAME = 0x80
 
 
 class Will(Value):
@@ -116,14 +122,13 @@ def read_connect(content: bytes, default_expiry: float) -> ConnectRequest:
     version = read_version(content)
     _, at = read_field(content, 0)
     is_bridge = bool(content[at] & _BRIDGE)
-    flags, keep_alive = content[at + 1], int.from_bytes(content[at + 2 : at + 4])
+    flags = content[at + 1]
+    keep_alive = int.from_bytes(content[at + 2 : at + 4])
     at += 4
-    has_will_flags = flags & (_WILL_QOS | _WILL_RETAIN)
-    if (
-        (flags & 1 and version > 3)
-        or flags & _WILL_QOS == _WILL_QOS
-        or (has_will_flags and not flags & _HAS_WILL)
-    ):
+    has_reserved_flag = flags & _RESERVED and version > 3
+    has_invalid_qos = flags & _WILL_QOS == _WILL_QOS
+    has_stray_will_flags = flags & (_WILL_QOS | _WILL_RETAIN) and not flags & _HAS_WILL
+    if has_reserved_flag or has_invalid_qos or has_stray_will_flags:
         raise PacketRefused(MALFORMED, "CONNECT has invalid flags")
     found: dict[int, Any] = {}
     if version == 5:
@@ -135,21 +140,29 @@ def read_connect(content: bytes, default_expiry: float) -> ConnectRequest:
     will = None
     if flags & _HAS_WILL:
         will, at = _read_will(content, at, flags, version)
-    name, password = "", b""
+    name = ""
+    password = b""
     if flags & _HAS_NAME:
         raw, at = read_field(content, at)
         name = read_text(raw)
     if flags & _HAS_PASSWORD:
         password, at = read_field(content, at)
-    if at != len(content) or (flags & _HAS_PASSWORD and not flags & _HAS_NAME and version < 5):
+    lacks_name = flags & _HAS_PASSWORD and not flags & _HAS_NAME and version < 5
+    if at != len(content) or lacks_name:
         raise PacketRefused(MALFORMED, "CONNECT has trailing bytes, or a password without a name")
     is_clean = bool(flags & _CLEAN)
+    if version == 5:
+        expiry = float(found.get(SESSION_EXPIRY, 0))
+    elif is_clean:
+        expiry = 0.0
+    else:
+        expiry = default_expiry
     return ConnectRequest(
         version,
         client,
         is_clean,
         keep_alive,
-        float(found.get(SESSION_EXPIRY, 0)) if version == 5 else 0.0 if is_clean else default_expiry,
+        expiry,
         found.get(RECEIVE_MAX, 65535 if version == 5 else WINDOW),
         found.get(PACKET_MAX, 0),
         found.get(ALIAS_MAX, 0),
@@ -213,7 +226,8 @@ def read_subscribe(content: bytes, version: int) -> tuple[bytes, list[FilterRequ
     Raises:
         PacketRefused: the packet is not valid.
     """
-    at, identifier = 2, 0
+    at = 2
+    identifier = 0
     wanted: list[FilterRequest | int] = []
     if version == 5:
         found, _, at = read_properties(content, 2, OF_SUBSCRIBE, MALFORMED)
@@ -225,9 +239,13 @@ def read_subscribe(content: bytes, version: int) -> tuple[bytes, list[FilterRequ
         raw, at = read_field(content, at)
         if at == len(content):
             raise PacketRefused(MALFORMED, "SUBSCRIBE ends before its options")
-        name, options = read_text(raw), content[at]
+        name = read_text(raw)
+        options = content[at]
         at += 1
-        if options & 3 == 3 or options & (0xC0 if version == 5 else 0xFC) or options >> 4 & 3 == 3:
+        qos = options & 3
+        retain_handling = options >> 4 & 3
+        reserved_bits = 0xC0 if version == 5 else 0xFC
+        if qos == 3 or retain_handling == 3 or options & reserved_bits:
             raise PacketRefused(MALFORMED, "SUBSCRIBE has invalid options")
         group, inner = split_share(name)
         no_local = bool(options & 4)
@@ -254,7 +272,8 @@ def _check_count(count: int) -> None:
 
 def read_unsubscribe(content: bytes, version: int) -> tuple[bytes, list[str]]:
     """Return the packet's identifier and the filters of an UNSUBSCRIBE. Raises PacketRefused if it is invalid."""
-    at, names = 2, list[str]()
+    at = 2
+    names = list[str]()
     if version == 5:
         _, _, at = read_properties(content, 2, OF_UNSUBSCRIBE, MALFORMED)
     if at >= len(content) or content[:2] == b"\0\0":

@@ -134,12 +134,14 @@ class RetainedMessages:
             is_own: whether the keeper is this broker.
             presumed_dead: see `RetainedMessage`.
         """
-        topic, ends = batch.topic, batch.expires or math.inf
+        topic = batch.topic
+        ends = batch.expires or math.inf
         if is_own:
             age = max(0.0, time.time() - at)
             ends = min(ends, time.monotonic() + self._lifetime - age)
         stored = batch.with_payloads(batch.payloads[-1:])
-        stored.sender, stored.uid = None, 0
+        stored.sender = None
+        stored.uid = 0
         former = self._by_topic.get(topic)
         displaced = None
         if presumed_dead and former:

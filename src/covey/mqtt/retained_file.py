@@ -139,7 +139,8 @@ class RetainedFile:
         message = self._retained.get(topic)
         if message is None:
             return topic, b"", 0, b"", self._retained.cleared.get(topic, 0.0), None
-        batch, expires = message.batch, message.batch.expires
+        batch = message.batch
+        expires = message.batch.expires
         ends = expires + time.time() - time.monotonic() if expires else None
         return topic, batch.payloads[0], batch.qos, batch.properties, message.at, ends
 

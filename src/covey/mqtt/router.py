@@ -78,8 +78,10 @@ class Router:
         Raises:
             PacketRefused: there is no room.
         """
-        session, group = subscription.session, subscription.options.group
-        former, subscribers = session.subscriptions.get(name), self._tree.get(subscription.filter)
+        session = subscription.session
+        group = subscription.options.group
+        former = session.subscriptions.get(name)
+        subscribers = self._tree.get(subscription.filter)
         if former is not None:
             subscription.memory = former.memory
         else:
@@ -110,7 +112,8 @@ class Router:
 
     def remove(self, name: str, subscription: Subscription) -> bool:
         """Remove a subscription; return whether it was the last one with its filter."""
-        session, group = subscription.session, subscription.options.group
+        session = subscription.session
+        group = subscription.options.group
         subscribers = self._tree.get(subscription.filter)
         assert subscribers is not None
         del session.subscriptions[name], subscribers[session, group]

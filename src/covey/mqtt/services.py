@@ -233,11 +233,13 @@ class Services:
 
     async def _ask(self, service: str, data: bytes) -> Any:
         """Let one of the providers answer a call. Without a content type, its answer is bytes, like a program's."""
-        providers, label = self._providers(service), os.urandom(8).hex()
+        providers = self._providers(service)
+        label = os.urandom(8).hex()
         if not providers:
             raise ServiceError("the MQTT client that offers this service is offline")
         provider = providers[int(label, 16) % len(providers)]
-        session, asked = provider.session, self._asked.setdefault(provider.session, {})
+        session = provider.session
+        asked = self._asked.setdefault(provider.session, {})
         answer = asked[label] = asyncio.Future[Batch]()
         try:
             session.deliver(Batch(f"{SERVE}{service}/{label}", [data], 1), Route.of([provider]))
@@ -291,7 +293,8 @@ async def _wait_received(session: ClientSession) -> None:
 
 def _content_of(message: Batch, default: EncodingName) -> tuple[EncodingName, bytes]:
     """Return the encoding and the data of a request or an answer. Raises InvalidValue if its content type is wrong."""
-    content_type, payload = decode_properties(message.properties).get(CONTENT_TYPE), message.payloads[0]
+    content_type = decode_properties(message.properties).get(CONTENT_TYPE)
+    payload = message.payloads[0]
     return decode_content(content_type, payload) if content_type else (default, payload)
 
 

@@ -96,7 +96,10 @@ class Route(NamedTuple):
     @classmethod
     def of(cls, matching: Sequence[Subscription]) -> Route:
         """Combine subscriptions of one session."""
-        qos, no_local, as_published, ids = 0, True, False, []
+        qos = 0
+        no_local = True
+        as_published = False
+        ids = []
         for subscription in matching:
             options = subscription.options
             qos = max(qos, options.qos)
@@ -247,20 +250,17 @@ class ClientSession:
         """
         if not self.accepts(batch.topic) or batch.uid in self._inherited:
             return
-        qos, outlet = min(route.qos, batch.qos), self.outlet
+        qos = min(route.qos, batch.qos)
+        outlet = self.outlet
         if not qos and outlet is None:
             return  # Only QoS 1 and 2 are queued for offline clients.
-        first = (
-            PUBLISH << 4 | qos << 1 | (RETAIN if is_replay or (batch.retain and route.as_published) else 0)
-        )
-        if (
-            not qos
-            and outlet is not None
-            and not (self._queued_qos0 or self._replay.count or self.awaits_replay)
-            and outlet.has_room(batch.payload_size)
-        ):
-            self._send_qos0(outlet, batch, first, route.ids)
-            return
+        has_retain_flag = is_replay or (batch.retain and route.as_published)
+        first = PUBLISH << 4 | qos << 1 | (RETAIN if has_retain_flag else 0)
+        if not qos and outlet is not None:
+            would_overtake = self._queued_qos0 or self._replay.count or self.awaits_replay
+            if not would_overtake and outlet.has_room(batch.payload_size):
+                self._send_qos0(outlet, batch, first, route.ids)
+                return
         if is_replay:
             has_room = self._replay.memory + batch.memory <= _MAX_REPLAY_BYTES
         else:  # Messages with QoS 0 do not evict others.
@@ -354,7 +354,8 @@ class ClientSession:
             if not queue.count:
                 return
             delivery = queue.deliveries[0]
-            batch, count = delivery.batch, delivery.remaining
+            batch = delivery.batch
+            count = delivery.remaining
             if not outlet.has_room(batch.payload_size):
                 return
             if batch.has_expired():
@@ -382,7 +383,10 @@ class ClientSession:
 
     def _send_acknowledged(self, outlet: Outlet, delivery: _Delivery, count: int) -> None:
         """Send the next messages of a delivery with QoS 1 or 2 under new packet identifiers."""
-        batch, sent, identifier, identifiers = delivery.batch, self._sent, self._identifier, []
+        batch = delivery.batch
+        sent = self._sent
+        identifier = self._identifier
+        identifiers = []
         for index in range(delivery.next, delivery.next + count):
             identifier = identifier % 65535 + 1
             while identifier in sent:
@@ -405,7 +409,8 @@ class ClientSession:
         self, outlet: Outlet, batch: Batch, index: int, first: int, ids: tuple[int, ...], identifier: int
     ) -> bool:
         """Send a message, with a topic alias if possible; return False if it is too large (3.1.2.11.4)."""
-        payload, aliases = batch.payloads[index], outlet.aliases
+        payload = batch.payloads[index]
+        aliases = outlet.aliases
         single = batch.with_payloads([payload]) if aliases is None else aliases.shorten(batch, payload)
         if identifier:
             data = single.encoded_range(0, [identifier], self.version, first, ids)

@@ -117,9 +117,12 @@ class Sessions:
         if session is None:
             session = moved or ClientSession(client, guest, self._accounts)
             self._register(session)
-        session.version, session.window, session.expiry = request.version, request.window, request.expiry
+        session.version = request.version
+        session.window = request.window
+        session.expiry = request.expiry
         self._accounts.state_bytes += _memory(client, guest) - _memory(client, session.guest)
-        session.guest, session.connected_at = guest, time.time()
+        session.guest = guest
+        session.connected_at = time.time()
         if request.will is not None:
             try:
                 self._set_will(session, request.will)
@@ -140,7 +143,8 @@ class Sessions:
 
     def attach(self, session: ClientSession, outlet: Outlet) -> None:
         """Give a session its connection, after CONNACK has been sent."""
-        session.outlet, session.awaits_replay = outlet, False
+        session.outlet = outlet
+        session.awaits_replay = False
         self._unpark(session)
         self._exchange.presence_changed(session)
         session.resume()
@@ -273,7 +277,8 @@ class Sessions:
 
     def _set_will(self, session: ClientSession, will: Will) -> None:
         self._accounts.reserve(_WILL_COPIES * will.message.memory)
-        session.will, will.message.will_of = will, session_tag(session.key)
+        session.will = will
+        will.message.will_of = session_tag(session.key)
         self._exchange.add_will(will.message)
 
     def finish_will(self, session: ClientSession, *, publishes: bool = True) -> None:

@@ -174,7 +174,8 @@ def _subject_names(hosts: Sequence[str]) -> list[x509.GeneralName]:
 def _generate(hosts: Sequence[str]) -> tuple[str, str]:
     """Return a new self-signed certificate for this machine, and its key."""
     key = rsa.generate_private_key(65537, _RSA_BITS)
-    host, now = socket.gethostname(), datetime.now(UTC)
+    host = socket.gethostname()
+    now = datetime.now(UTC)
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host.encode()[:64].decode(errors="ignore"))])
     names = _subject_names([host, f"{host.partition('.')[0]}.local", "localhost", "127.0.0.1", "::1", *hosts])
     certificate = (

@@ -45,7 +45,8 @@ class _HandshakeLimits:
     def feed(self, data: bytes) -> None:
         """Track the records that the client sends."""
         self._size += len(data)
-        data, at = self._head + data, self._record_left
+        data = self._head + data
+        at = self._record_left
         while at + _HELLO_HEADERS.size <= len(data) and len(self._fits) < 2:
             kind, size, message = _HELLO_HEADERS.unpack_from(data, at)
             if kind == HANDSHAKE_RECORD:
@@ -54,7 +55,8 @@ class _HandshakeLimits:
                     self._message_left = _MESSAGE_HEADER_SIZE + (message & 0xFFFFFF)
                 self._message_left -= size
             at += _RECORD_HEADER_SIZE + size
-        self._head, self._record_left = data[at : at + _HELLO_HEADERS.size], max(0, at - len(data))
+        self._head = data[at : at + _HELLO_HEADERS.size]
+        self._record_left = max(0, at - len(data))
 
     @property
     def are_exceeded(self) -> bool:
@@ -85,7 +87,8 @@ class TlsLayer(asyncio.Protocol):
         self._inner = inner
         self._on_failure = on_failure
         self._charge = charge
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls: ssl.SSLObject | None = None
         self.is_established = False
         self._limits = _HandshakeLimits()
@@ -169,7 +172,8 @@ class TlsLayer(asyncio.Protocol):
         """Encrypt and send data."""
         if self._tls is None or self._transport.is_closing():
             return
-        view, records = memoryview(data), []
+        view = memoryview(data)
+        records = []
         try:
             for start in range(0, len(view), _WRITE_SIZE):
                 self._tls.write(view[start : start + _WRITE_SIZE])

@@ -188,7 +188,8 @@ class WebApi:
     def _open_token(self, token: str) -> tuple[str, bytes]:
         with suppress(ValueError):
             sealed = urlsafe_b64decode(token + "==")
-            nonce, sealed = sealed[:_NONCE_SIZE], sealed[_NONCE_SIZE:]
+            nonce = sealed[:_NONCE_SIZE]
+            sealed = sealed[_NONCE_SIZE:]
             if sealed and (content := self._token_key.open(sealed, b"", nonce)) is not None:
                 expires, name, password = msgspec.msgpack.decode(content, type=tuple[float, str, bytes])
                 if time.time() < expires:
@@ -221,7 +222,9 @@ class WebApi:
     @asynccontextmanager
     async def _body(self, request: web.Request) -> AsyncIterator[bytes]:
         """Read a request's body, which counts against `MAX_BODY_BYTES` inside the block."""
-        limit, size, parts = self._broker.limits.largest, 0, []
+        limit = self._broker.limits.largest
+        size = 0
+        parts = []
         too_large = PacketRefused(TOO_LARGE, f"a body must have at most {limit} bytes")
         if (request.content_length or 0) > limit:
             raise too_large
@@ -250,7 +253,8 @@ class WebApi:
     # -- reading
 
     async def _read(self, request: web.Request, guest: Guest) -> web.StreamResponse:
-        pattern, is_exact = request.match_info["topic"], _is_set(request, "exact")
+        pattern = request.match_info["topic"]
+        is_exact = _is_set(request, "exact")
         if "text/event-stream" in request.headers.get("Accept", ""):
             pattern = pattern if is_exact else explicit_prefix(pattern)
             return await self._follow(request, guest, self._node.subscribe(pattern, exact=is_exact, own=True))
@@ -299,7 +303,8 @@ class WebApi:
         """Send messages as server-sent events."""
         if self._stream_count >= MAX_STREAMS:
             raise _busy(f"There are {MAX_STREAMS} event streams already.")
-        output, reported = _Output(request, "text/event-stream"), 0
+        output = _Output(request, "text/event-stream")
+        reported = 0
 
         async def send(batch: list[TopicMessage[Any]], *, is_counted: bool = False) -> None:
             # A message's own count covers only its topic, which may never have another message.

@@ -31,7 +31,8 @@ class BrokerAddress(Value):
         """
         try:
             parts = urlsplit(url if "://" in url else f"mqtt://{url}")
-            port, host = parts.port, parts.hostname or ""
+            port = parts.port
+            host = parts.hostname or ""
             host.encode("idna")
             is_valid = bool(host) and parts.scheme in ("mqtt", "mqtts")
         except ValueError:

@@ -147,14 +147,16 @@ class Bridge:
             await asyncio.sleep(_POLL_INTERVAL)
 
     async def _stay_connected(self, state: BridgeState) -> None:
-        address, last_reason = self._route.address, ""
+        address = self._route.address
+        last_reason = ""
 
         def on_ready(session: Session) -> None:
             nonlocal last_reason
             if last_reason:
                 _log.warning("connected to the MQTT broker %s", address)
                 self._losses.report()
-            last_reason, self._session = "", session
+            last_reason = ""
+            self._session = session
             self._connected.set()
 
         while True:
@@ -169,7 +171,8 @@ class Bridge:
                 last_reason = reason
             finally:
                 if self._session is not None:
-                    self._session, self._disconnected_at = None, time.monotonic()
+                    self._session = None
+                    self._disconnected_at = time.monotonic()
                     self._connected.clear()
             await asyncio.sleep(_RETRY_DELAY)
 

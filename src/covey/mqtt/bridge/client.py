@@ -123,9 +123,14 @@ class BrokerClient:
         self.node = ""
         self.max_packet = _MAX_PACKET
         self.in_flight: dict[int, Outgoing] = {}
-        self._address, self._client_id, self._tls = address, client_id, tls
-        self._on_message, self._on_puback = on_message, on_puback
-        self._qos, self._window, self._has_wildcards = 1, _MAX_IN_FLIGHT, True
+        self._address = address
+        self._client_id = client_id
+        self._tls = tls
+        self._on_message = on_message
+        self._on_puback = on_puback
+        self._qos = 1
+        self._window = _MAX_IN_FLIGHT
+        self._has_wildcards = True
         self._bytes_in_flight = 0
         self._loop = asyncio.get_running_loop()
         self._paho: _Paho
@@ -207,7 +212,8 @@ class BrokerClient:
 
     def publish(self, message: Outgoing) -> None:
         """Send a message of at most `max_packet` bytes, directly after `wait_writable`."""
-        retain, properties = message.retain and self.can_retain, _EncodedProperties(message.properties)
+        retain = message.retain and self.can_retain
+        properties = _EncodedProperties(message.properties)
         sent = self._paho.publish(message.topic, message.payload, self._qos, retain, properties)
         self.in_flight[sent.mid] = message
         self._bytes_in_flight += len(message.payload)
@@ -224,7 +230,9 @@ class BrokerClient:
         await self._inbox_filled.wait()
         self._inbox_filled.clear()
         with self._inbox_changed:
-            inbox, self._inbox, self._inbox_bytes = self._inbox, [], 0
+            inbox = self._inbox
+            self._inbox = []
+            self._inbox_bytes = 0
             self._inbox_changed.notify()
         for handler, arguments in inbox:
             if (result := handler(*arguments)) is not None:

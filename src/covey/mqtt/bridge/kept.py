@@ -36,7 +36,8 @@ class KeptValues:
 
     def add(self, message: TopicMessage[Any]) -> bool:
         """Store a value, unless it is outdated; return False if there is no room for it."""
-        topic, node = message.topic, message.sender.uuid
+        topic = message.topic
+        node = message.sender.uuid
         known = self._by_topic.get(topic, {}).get(node)
         if message.published <= (known.published if known else self._forgotten.get(hash((topic, node)), -1)):
             return True

@@ -47,7 +47,8 @@ class LossLog:
 
     def _report(self, reason: str) -> None:
         self._reported_at = time.monotonic()
-        count, topic = self._unreported.pop(reason), self._examples[reason]
+        count = self._unreported.pop(reason)
+        topic = self._examples[reason]
         what = "1 message" if count == 1 else f"{count} messages"
         if topic:
             what += f" on {topic!r}" if count == 1 else f", the last on {topic!r}"

@@ -202,7 +202,8 @@ def _enclosing_filter(pattern: str) -> str:
 
 def _covers(wide: str, narrow: str) -> bool:
     """Whether the filter `wide` matches every topic that `narrow` matches."""
-    levels, parts = wide.split("/"), narrow.split("/")
+    levels = wide.split("/")
+    parts = narrow.split("/")
     for level, part in zip(levels, parts, strict=False):
         if level == "#":
             return True

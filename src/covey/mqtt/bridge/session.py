@@ -71,7 +71,10 @@ class BridgeState:
     """
 
     def __init__(self, node: Node, route: Route, site: str, losses: LossLog) -> None:
-        self.node, self.route, self.site, self.losses = node, route, site, losses
+        self.node = node
+        self.route = route
+        self.site = site
+        self.losses = losses
         self.kept = KeptValues()
         self.unflagged = UnflaggedValues(node, route)
         self.successors = Successors(node, route)
@@ -146,8 +149,9 @@ class Session:
     @property
     def is_synchronized(self) -> bool:
         """Whether the broker has acknowledged all pending changes to retained messages."""
-        state = self._state
-        return not (self._is_syncing or state.stale or state.successors.pending or self.client.in_flight)
+        has_changes = self._state.stale or self._state.successors.pending
+        is_sending = self._is_syncing or self.client.in_flight
+        return not (has_changes or is_sending)
 
     async def run(self) -> None:
         """Connect, and forward messages.
@@ -257,7 +261,8 @@ class Session:
 
     async def _settle(self) -> None:
         """Wait until the retained messages of new subscriptions have arrived."""
-        deadline, seen = time.monotonic() + _MAX_SETTLE_TIME, -1
+        deadline = time.monotonic() + _MAX_SETTLE_TIME
+        seen = -1
         while seen != self._arrivals and time.monotonic() < deadline:
             seen = self._arrivals
             await asyncio.sleep(_QUIET_TIME)
@@ -265,7 +270,8 @@ class Session:
 
     async def _round_trip(self, reply: Awaitable[Any]) -> Any:
         """Wait for a reply from the broker; return None if it sends neither the reply nor retained messages in time."""
-        future, seen = asyncio.ensure_future(reply), -1
+        future = asyncio.ensure_future(reply)
+        seen = -1
         while seen != self._arrivals and not future.done():
             seen = self._arrivals
             await asyncio.wait([future], timeout=_ROUND_TRIP_TIMEOUT)
@@ -275,7 +281,8 @@ class Session:
         """Send or clear the retained message of a topic, if it differs from the mesh and is ours to change."""
         if not await self.client.wait_writable():
             return
-        value, mark = self._state.kept.newest(topic), self._retained.get(topic)
+        value = self._state.kept.newest(topic)
+        mark = self._retained.get(topic)
         if value is not None:
             if mark is None or self._is_outdated(mark, value):
                 self.send(value, retain=True)
@@ -306,7 +313,9 @@ class Session:
 
     def send(self, message: TopicMessage[Any], *, retain: bool) -> None:
         """Send a message from the mesh, directly after `client.wait_writable`."""
-        state, topic, mark = self._state, message.topic, self._mark(message)
+        state = self._state
+        topic = message.topic
+        mark = self._mark(message)
         if not message.data and mark.is_relayed and self._retained.get(topic, _FOREIGN).node == mark.node:
             # A client of the other bridge's broker has cleared it there.
             self._withdrawn.add(topic)
@@ -348,7 +357,8 @@ class Session:
     # -- from the broker
 
     async def _handle_message(self, message: MQTTMessage) -> None:
-        state, topic = self._state, ""
+        state = self._state
+        topic = ""
         try:
             topic = message.topic
             marks = read_marks(getattr(message.properties, "UserProperty", ()))
@@ -391,7 +401,8 @@ class Session:
             self._retained[topic] = mark
 
     async def _import(self, message: MQTTMessage) -> None:
-        state, topic = self._state, message.topic
+        state = self._state
+        topic = message.topic
         is_kept = bool(message.retain and message.payload)
         if message.retain and not is_kept:
             await state.forget_imported([topic])

@@ -40,7 +40,8 @@ class Successors:
 
     def __init__(self, node: Node, route: Route) -> None:
         self.pending: dict[str, float] = {}
-        self._node, self._route = node, route
+        self._node = node
+        self._route = route
         self._brokers: BoundedTable[UUID, None] = BoundedTable(_MAX_BROKERS)
         self._present: set[UUID] = set()
         self._has_pending = asyncio.Event()
@@ -63,7 +64,8 @@ class Successors:
         """Call `found` with the successors' values, and `settled` with topics that are no longer pending."""
         while True:
             await self._has_pending.wait()
-            started, asked = time.monotonic(), dict(self.pending)
+            started = time.monotonic()
+            asked = dict(self.pending)
             kept: set[str] = set()
             for message in await self._look_up(asked):
                 if message.topic in asked and not message.stored:

@@ -26,7 +26,8 @@ class UnflaggedValues:
     """Asks the mesh once for each topic whether it is kept, unless its publisher is known to set the flag."""
 
     def __init__(self, node: Node, route: Route) -> None:
-        self._node, self._route = node, route
+        self._node = node
+        self._route = route
         self._flagging: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)
         self._is_kept: BoundedTable[int, bool] = BoundedTable(_MAX_TOPICS)
         """Keyed by the hash of topic and publisher."""
