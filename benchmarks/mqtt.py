@@ -26,7 +26,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from covey.mqtt.packets import field, packet
+from covey.mqtt.protocol.packets import field, packet
 
 __all__ = ["main"]
 

@@ -15,7 +15,7 @@ from uuid import UUID
 from covey.discovery.mdns import advertise
 from covey.errors import CoveyError, KeyFileError, OptionError, ResourceError
 from covey.mesh.peer import Peer
-from covey.mqtt.access import OLD_PASSWORD_GRACE, CertifiedGuests, OpenAccess, SecretPasswords
+from covey.mqtt.sessions.access import OLD_PASSWORD_GRACE, CertifiedGuests, OpenAccess, SecretPasswords
 from covey.security.key_file import STATE_VARIABLE, state_path
 from covey.security.member_files import member_folder, user_store
 
@@ -25,8 +25,8 @@ from .nodes import secret_of
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
-    from covey.mqtt.access import Access
     from covey.mqtt.server import MqttServer
+    from covey.mqtt.sessions.access import Access
     from covey.security.trust.permissions import Permissions
     from covey.tools.options import MeshOptions
 

@@ -13,12 +13,12 @@ import pytest
 from aiohttp import ClientSession, web
 
 import covey
-from covey.mqtt.access import OpenAccess
 from covey.mqtt.broker import ClientLimits
-from covey.mqtt.http_listener import HttpListener
-from covey.mqtt.packets import CONTENT_TYPE
+from covey.mqtt.http.api import WebApi
+from covey.mqtt.http.listener import HttpListener
+from covey.mqtt.protocol.packets import CONTENT_TYPE
 from covey.mqtt.server import MqttServer
-from covey.mqtt.web import WebApi
+from covey.mqtt.sessions.access import OpenAccess
 from covey.tools.commands.serve import program_handler
 from tests.mqtt.helpers import Client
 from tests.tools.cli import covey_command, covey_environment

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 import covey
-from covey.mqtt.access import OpenAccess
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
+from covey.mqtt.sessions.access import OpenAccess
 from tests.conftest import missing
 
 pytestmark = pytest.mark.interop

@@ -7,10 +7,11 @@ from contextlib import AsyncExitStack
 import pytest
 
 import covey
-from covey.mqtt import feed, handover
-from covey.mqtt.access import OpenAccess
 from covey.mqtt.broker import ClientLimits
+from covey.mqtt.cluster import handover
+from covey.mqtt.exchange import feed
 from covey.mqtt.server import MqttServer
+from covey.mqtt.sessions.access import OpenAccess
 
 from .helpers import Client
 

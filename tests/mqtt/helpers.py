@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from covey.mqtt.packets import (
+from covey.mqtt.protocol.packets import (
     CONNACK,
     OF_DELIVERY,
     PUBLISH,

@@ -14,16 +14,28 @@ import pytest
 
 import covey
 from covey.messaging.admission import BURST
-from covey.mqtt import accounting, admission, buffers, connection, retained, router, session, sessions
 from covey.mqtt import broker as broker_module
-from covey.mqtt.access import Guest, SecretPasswords, password_of
-from covey.mqtt.accounting import Accounts
+from covey.mqtt import buffers, connection
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.connection import CONNECT_TIMEOUT
-from covey.mqtt.messages import Batch
-from covey.mqtt.packets import ALIAS, PUBACK, PUBCOMP, PUBREC, USER, PacketRefused, field, packet, varint
-from covey.mqtt.requests import Options
-from covey.mqtt.session import ClientSession, Route, Subscription
+from covey.mqtt.exchange import retained
+from covey.mqtt.protocol.messages import Batch
+from covey.mqtt.protocol.packets import (
+    ALIAS,
+    PUBACK,
+    PUBCOMP,
+    PUBREC,
+    USER,
+    PacketRefused,
+    field,
+    packet,
+    varint,
+)
+from covey.mqtt.protocol.requests import Options
+from covey.mqtt.sessions import accounting, admission, router, session, sessions
+from covey.mqtt.sessions.access import Guest, SecretPasswords, password_of
+from covey.mqtt.sessions.accounting import Accounts
+from covey.mqtt.sessions.session import ClientSession, Route, Subscription
 from tests.waiting import until
 
 NAMES = {

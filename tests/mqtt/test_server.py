@@ -8,10 +8,10 @@ import time
 import pytest
 
 import covey
-from covey.mqtt import sessions
-from covey.mqtt.access import SecretPasswords, password_of
 from covey.mqtt.broker import ClientLimits
-from covey.mqtt.packets import field, packet
+from covey.mqtt.protocol.packets import field, packet
+from covey.mqtt.sessions import sessions
+from covey.mqtt.sessions.access import SecretPasswords, password_of
 from tests.waiting import until
 
 

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from covey.mesh.environment import read_options
-from covey.mqtt.access import SecretPasswords, password_of
+from covey.mqtt.sessions.access import SecretPasswords, password_of
 from covey.security.secret import Secret, Successor
 from covey.tools.commands import agent, mqtt
 from tests.conftest import LanFactory

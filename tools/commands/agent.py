@@ -292,7 +292,7 @@ async def _start_broker(
         ports = mqtt_ports(server, options, port=PORT, tls_port=TLS_PORT, tls=tls, plain=servers.plain)
         write_notice(await stack.enter_async_context(ports))
     if servers.api and page is not None:
-        from covey.mqtt.web import WebApi
+        from covey.mqtt.http.api import WebApi
 
         require_tls = is_protected(options) and not servers.plain
         api = WebApi(node, server.broker, servers.origins, require_tls=require_tls)

@@ -179,7 +179,7 @@ def admit(
     """
     password = ""
     if client is not None and file is None:
-        from covey.mqtt.access import key_of, new_password
+        from covey.mqtt.sessions.access import key_of, new_password
         from covey.security.sodium import public_key_of
 
         password, name = new_password(), client

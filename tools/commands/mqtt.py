@@ -303,7 +303,7 @@ class _Subcommand(MeshCommand):
 @mesh_options
 def password(client: str, options: MeshOptions) -> None:
     """Print the password of the client named CLIENT, which every member of the mesh accepts."""
-    from covey.mqtt.access import password_of
+    from covey.mqtt.sessions.access import password_of
     from covey.security.secret import Secret
 
     if options.trust.chosen_mode() == "open":

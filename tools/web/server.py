@@ -17,7 +17,7 @@ from prometheus_client.exposition import choose_encoder
 from covey.endpoint import TcpAddress
 from covey.errors import OptionError
 from covey.mesh.node import Node
-from covey.mqtt.http_listener import HttpListener, admit
+from covey.mqtt.http.listener import HttpListener, admit
 from covey.tools.catalog.formats import prometheus_targets
 from covey.tools.listening import listening
 
@@ -27,8 +27,8 @@ from .page_connections import Handler, PageConnections
 from .status import Status
 
 if TYPE_CHECKING:
-    from covey.mqtt.admission import ClientAdmission
-    from covey.mqtt.web import WebApi
+    from covey.mqtt.http.api import WebApi
+    from covey.mqtt.sessions.admission import ClientAdmission
 
 _FILES = {
     path.name: path.read_text("utf-8") for path in resources.files(__package__).joinpath("page").iterdir()

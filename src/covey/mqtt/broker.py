@@ -15,22 +15,22 @@ from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import Permissions
 from covey.values import Value
 
-from .access import Access, Guest
-from .accounting import MAX_QUEUE_BYTES, Accounts
-from .admission import ClientAdmission, Report
-from .brokers import OtherBrokers
 from .buffers import BufferBudget, Buffered
-from .cluster import Cluster
-from .exchange import Exchange
-from .filters import CALL, RESERVED, STATUS
-from .gate import Gate
-from .handover import Handover
-from .messages import Batch
-from .packets import GRANTED, NO_SUBSCRIBERS, NOT_AUTHORIZED, PacketRefused
-from .requests import WINDOW
-from .router import Router
-from .session import ClientSession, Subscription
-from .sessions import Sessions
+from .cluster.brokers import OtherBrokers
+from .cluster.cluster import Cluster
+from .cluster.handover import Handover
+from .exchange.exchange import Exchange
+from .protocol.filters import CALL, RESERVED, STATUS
+from .protocol.messages import Batch
+from .protocol.packets import GRANTED, NO_SUBSCRIBERS, NOT_AUTHORIZED, PacketRefused
+from .protocol.requests import WINDOW
+from .sessions.access import Access, Guest
+from .sessions.accounting import MAX_QUEUE_BYTES, Accounts
+from .sessions.admission import ClientAdmission, Report
+from .sessions.gate import Gate
+from .sessions.router import Router
+from .sessions.session import ClientSession, Subscription
+from .sessions.sessions import Sessions
 from .status import StatusTopics
 
 if TYPE_CHECKING:

@@ -16,12 +16,11 @@ from msgspec.structs import replace
 
 from covey.unexpected import contained, note
 
-from .access import Guest
-from .aliases import TopicAliases
 from .broker import Broker
-from .filters import BRIDGE_STATE
-from .messages import DUPLICATE, Batch
-from .packets import (
+from .protocol.aliases import TopicAliases
+from .protocol.filters import BRIDGE_STATE
+from .protocol.messages import DUPLICATE, Batch
+from .protocol.packets import (
     ALIAS_MAX,
     ASSIGNED_ID,
     BAD_CLIENT,
@@ -61,8 +60,8 @@ from .packets import (
     packet,
     read_ack,
 )
-from .reader import Acknowledged, OtherPacket, PacketReader, Published
-from .requests import (
+from .protocol.reader import Acknowledged, OtherPacket, PacketReader, Published
+from .protocol.requests import (
     NODE_PROPERTY,
     ConnectRequest,
     read_connect,
@@ -71,7 +70,8 @@ from .requests import (
     read_unsubscribe,
     read_version,
 )
-from .session import ClientSession, Subscription
+from .sessions.access import Guest
+from .sessions.session import ClientSession, Subscription
 
 _log = logging.getLogger(__name__)
 CONNECT_TIMEOUT = 10.0

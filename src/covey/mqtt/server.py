@@ -16,11 +16,11 @@ from covey.system.servers import start_server
 from covey.transports.memory import keep_freed_memory
 from covey.unexpected import keep_running, stop_task
 
-from .access import Access
 from .broker import Broker, ClientLimits
 from .connection import ClientConnection
-from .packets import SHUTTING_DOWN
-from .retained_file import RetainedFile
+from .exchange.retained_file import RetainedFile
+from .protocol.packets import SHUTTING_DOWN
+from .sessions.access import Access
 from .tls_layer import TlsLayer
 
 if TYPE_CHECKING:

@@ -6,11 +6,11 @@ import asyncio
 import time
 from importlib.metadata import version
 
-from .exchange import Exchange
-from .filters import STATUS, matches
-from .messages import Batch
-from .session import Route, Subscription
-from .sessions import Sessions
+from .exchange.exchange import Exchange
+from .protocol.filters import STATUS, matches
+from .protocol.messages import Batch
+from .sessions.session import Route, Subscription
+from .sessions.sessions import Sessions
 
 _VERSION = f"covey version {version('covey')}"
 _PERIOD = 10.0

@@ -6,9 +6,9 @@ import asyncio
 import sys
 
 import covey
-from covey.mqtt.access import Guest, OpenAccess
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
+from covey.mqtt.sessions.access import Guest, OpenAccess
 
 
 class _Visitor(Guest):

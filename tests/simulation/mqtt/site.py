@@ -5,10 +5,17 @@ from __future__ import annotations
 import asyncio
 from contextlib import closing, suppress
 
-from covey.mqtt.access import OpenAccess
 from covey.mqtt.broker import ClientLimits
-from covey.mqtt.packets import OF_DELIVERY, SUBSCRIPTION_ID, encode_properties, field, packet, read_properties
+from covey.mqtt.protocol.packets import (
+    OF_DELIVERY,
+    SUBSCRIPTION_ID,
+    encode_properties,
+    field,
+    packet,
+    read_properties,
+)
 from covey.mqtt.server import MqttServer
+from covey.mqtt.sessions.access import OpenAccess
 from tests.mqtt.helpers import Client
 
 from .model import Message

@@ -569,7 +569,7 @@ def test_members_whose_certificates_expire_soon_are_flagged(
 
 
 def test_the_authority_admits_an_mqtt_client_by_a_password(covey: Covey, lab: Path) -> None:
-    from covey.mqtt.access import key_of
+    from covey.mqtt.sessions.access import key_of
 
     fields = covey("authority", "admit", "--mqtt", "lamp", "--publish", "lamp/**", "--json").fields
     assert (fields["name"], fields["permissions"]["publish"]) == ("lamp", ["lamp/**"])

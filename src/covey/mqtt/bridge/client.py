@@ -18,8 +18,8 @@ from paho.mqtt.subscribeoptions import SubscribeOptions
 
 from covey.system.descriptors import closing_on_error
 
-from ..packets import varint
-from ..requests import NODE_PROPERTY
+from ..protocol.packets import varint
+from ..protocol.requests import NODE_PROPERTY
 from .address import BrokerAddress
 
 _KEEP_ALIVE = 30

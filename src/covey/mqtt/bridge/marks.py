@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ..packets import USER, encode_property
+from ..protocol.packets import USER, encode_property
 
 _MESH = "covey-mesh"
 _MARK = "covey-bridge"

@@ -24,8 +24,8 @@ from covey.mesh.topics.pattern import TopicPattern, without_mqtt
 from covey.system.interfaces import interface_addresses
 from covey.values import Value
 
-from ..filters import check_filter, matches
-from ..packets import FORBIDDEN_CHARACTERS, PacketRefused
+from ..protocol.filters import check_filter, matches
+from ..protocol.packets import FORBIDDEN_CHARACTERS, PacketRefused
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node

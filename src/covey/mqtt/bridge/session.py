@@ -18,9 +18,9 @@ from covey.errors import CoveyError, OptionError, PermissionDenied
 from covey.mesh.topics.json_values import to_payload
 from covey.unexpected import run_until_one_ends
 
-from ..filters import check_topic, matches
-from ..messages import Batch
-from ..packets import (
+from ..protocol.filters import check_topic, matches
+from ..protocol.messages import Batch
+from ..protocol.packets import (
     EXPIRY,
     OF_DELIVERY,
     USER,
@@ -29,7 +29,7 @@ from ..packets import (
     read_properties,
     read_text,
 )
-from ..properties import decode_properties, from_mesh, to_mesh
+from ..protocol.properties import decode_properties, from_mesh, to_mesh
 from .client import BrokerClient, Outgoing
 from .kept import KeptValues
 from .marks import RELAYED, Mark, read_marks

@@ -14,7 +14,7 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 
-from ..wire import TELL
+from ..cluster.wire import TELL
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node

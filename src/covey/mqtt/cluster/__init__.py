@@ -1,0 +1,1 @@
+"""The protocol that lets the brokers of a mesh act as one."""

@@ -1,0 +1,138 @@
+"""What this broker knows of the other brokers, and the changes that are queued for them. No I/O."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from ..exchange.statements import Retained
+from ..protocol.filters import RESERVED
+from ..protocol.messages import Batch
+from ..sessions.router import Groups
+from .wire import Statement, statement_size
+
+if TYPE_CHECKING:
+    from covey.mesh.peer import Peer
+
+PAGE_BYTES = 4 << 20
+_MAX_BACKLOG_BYTES = 64 << 20
+"""Maximum bytes of changes queued for one broker. Beyond that they are dropped, and the broker requests the whole
+state."""
+_MAX_WILL_BYTES = 64 << 20
+"""Memory limit for the wills of one other broker."""
+
+
+class OtherBroker:
+    """Another broker, and the changes queued for it.
+
+    Attributes:
+        peer: its node.
+        groups: the shared subscriptions for which it has clients, with what those clients may read.
+        connected: the same for its connected clients; None if it does not say.
+        wills: the wills to retain if it dies, keyed by topic.
+        shift: seconds to add to its clock. The estimate errs on the early side, so that a client's connection there
+            never seems newer than a later one here.
+        lock: held while its whole state is read, so that changes are applied afterwards.
+        snapshot: this broker's state, while the other one reads it page by page.
+    """
+
+    def __init__(self, peer: Peer) -> None:
+        self.peer = peer
+        self.groups: Groups = {}
+        self.connected: Groups | None = None
+        self.wills: dict[str, Retained] = {}
+        self.shift = 0.0
+        self.lock = asyncio.Lock()
+        self.snapshot: list[Statement] = []
+        self.needs_catch_up = asyncio.Event()
+        self.has_news = asyncio.Event()
+        self.is_up_to_date = asyncio.Event()
+        self.has_gap = self.groups_changed = False
+        self.tasks: list[asyncio.Task[None]] = []
+        self._backlog: deque[Statement] = deque()
+        self._backlog_bytes = self._will_bytes = 0
+
+    def enqueue(self, *statements: Statement) -> None:
+        """Queue changes, and wake the task that sends them."""
+        if self._backlog_bytes > _MAX_BACKLOG_BYTES:
+            self._backlog.clear()
+            self._backlog_bytes = 0
+            self.has_gap = True
+        self._backlog += statements
+        self._backlog_bytes += sum(map(statement_size, statements))
+        self.has_news.set()
+        self.is_up_to_date.clear()
+
+    def next_page(self) -> list[Statement]:
+        """Remove and return the oldest queued changes."""
+        page = []
+        size = 0
+        while self._backlog and size < PAGE_BYTES:
+            page.append(self._backlog.popleft())
+            size += statement_size(page[-1])
+        self._backlog_bytes -= size
+        if not self._backlog:
+            self.has_news.clear()
+        return page
+
+    def set_will(self, topic: str, will: Retained | None) -> None:
+        """Store or remove a will."""
+        former = self.wills.pop(topic, None)
+        self._will_bytes -= statement_size(former) if former else 0
+        if will is not None and self._will_bytes < _MAX_WILL_BYTES:
+            self.wills[topic] = will
+            self._will_bytes += statement_size(will)
+
+
+class OtherBrokers(dict[UUID, OtherBroker]):
+    """The other brokers by uuid. `Cluster` adds and removes them.
+
+    Args:
+        own: the uuid of this broker.
+    """
+
+    def __init__(self, own: UUID) -> None:
+        super().__init__()
+        self._own = own
+
+    def broadcast(self, statement: Statement) -> None:
+        """Queue a change for all of them."""
+        for other in self.values():
+            other.enqueue(statement)
+
+    def groups_changed(self) -> None:
+        """Let the next update to each of them list this broker's shared subscriptions."""
+        for other in self.values():
+            other.groups_changed = True
+            other.enqueue()
+
+    def serves(self, key: tuple[str, str], batch: Batch, is_connected: bool) -> bool:  # noqa: FBT001
+        """Whether this broker gives a message to its members of a shared subscription.
+
+        Brokers with connected members come first. Among equals, a client's message is served by its own broker, which
+        marks it as served. Otherwise the choice is derived from the publisher and the publication time, which all
+        brokers know.
+        """
+        own = self._own
+        topic = batch.topic
+        rivals = {uuid: other for uuid, other in self.items() if _has_reader(other.groups, key, topic)}
+        if not rivals or topic.startswith(RESERVED):
+            return True
+        # Older brokers ignore presence, and all brokers must apply the same rule.
+        ignores_presence = any(other.connected is None for other in rivals.values())
+        source = None if batch.origin is None else rivals.pop(batch.origin[0], None)
+        if source is not None and source.connected is None:  # It serves its members, and does not say so.
+            return False
+        connected = [uuid for uuid, other in rivals.items() if _has_reader(other.connected or {}, key, topic)]
+        connected += [own] * is_connected
+        candidates = sorted(connected if connected and not ignores_presence else [*rivals, own])
+        if batch.origin is None:
+            return own in candidates
+        publisher, published = batch.origin
+        return candidates[(publisher.int ^ published) % len(candidates)] == own
+
+
+def _has_reader(groups: Groups, key: tuple[str, str], topic: str) -> bool:
+    return any(patterns.allows(topic) for patterns in groups.get(key, ()))

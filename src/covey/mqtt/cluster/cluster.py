@@ -1,0 +1,350 @@
+"""Lets the brokers of a mesh act as one.
+
+Brokers find each other by a service that they offer. A new one asks each other broker for its whole state, and from
+then on receives its changes: what clients retain, their wills, who connects, and which shared subscriptions have
+members. Each such change is called a statement. If two statements conflict, the newer one wins, so brokers
+converge after a network partition.
+
+This state includes the messages of all topics. In a mesh with an authority it is therefore exchanged only among
+members that may publish and subscribe to everything anyway. A broker with a narrower certificate works on its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+import msgspec
+from msgspec.msgpack import encode
+
+from covey.bounded import BoundedTable
+from covey.errors import CoveyError, ServiceError
+from covey.mesh.events import Exited, Offered
+from covey.unexpected import contained, keep_running, run_until_one_ends
+
+from ..exchange.exchange import Exchange
+from ..exchange.statements import LastWill, Retained
+from ..protocol.properties import is_well_formed
+from ..sessions.session import ClientSession
+from ..sessions.sessions import Sessions
+from . import wire
+from .brokers import PAGE_BYTES, OtherBroker, OtherBrokers
+from .wire import ClientConnected, Shares, Statement, statement_size
+
+if TYPE_CHECKING:
+    from covey.mesh.node import Node
+    from covey.mesh.peer import Peer
+    from covey.mesh.services.server import Call
+    from covey.security.trust.certificate import Certificate
+
+_log = logging.getLogger(__name__)
+_STATEMENTS_PER_STEP = 500
+"""Maximum number of statements applied before yielding to clients."""
+_SCAN_INTERVAL = 0.2
+_RETRY_INTERVAL = 1.0
+_CLAIM_GRACE = 15.0
+"""Seconds for which a session is kept after its client connects elsewhere, as a claim may still be in flight."""
+
+
+class Cluster:
+    """Shares retained messages, wills and shared subscriptions with the other brokers.
+
+    Args:
+        node: a running member of the mesh.
+        others: the table of the other brokers, which this class fills.
+        exchange: this broker's exchange.
+        sessions: this broker's sessions.
+
+    Attributes:
+        may_join: whether the node's certificate permits it to work with other brokers.
+    """
+
+    def __init__(self, node: Node, others: OtherBrokers, exchange: Exchange, sessions: Sessions) -> None:
+        certificate = node.certificate_of()
+        self.others = others
+        self.may_join = certificate is None or _permits_cluster(certificate)
+        self._has_authority = certificate is not None
+        self._node = node
+        self._exchange = exchange
+        self._retention = exchange.retention
+        self._sessions = sessions
+        self._lost: BoundedTable[UUID, bool] = BoundedTable(1000)
+
+    async def run(self) -> None:
+        """Work with the other brokers, until cancelled."""
+        try:
+            # TELL is offered last, so a peer that sees it also sees this broker's other services.
+            async with (
+                self._node.serve(wire.UPDATE, self._handle_update),
+                self._node.serve(wire.TELL, self._handle_tell),
+            ):
+                await run_until_one_ends(self._scan_regularly(), self._watch_events(), self._read_topic())
+        finally:
+            for other in self.others.values():
+                for task in other.tasks:
+                    task.cancel()
+            self.others.clear()
+
+    async def flush(self) -> None:
+        """Wait until the other brokers have all changes."""
+        for other in list(self.others.values()):
+            await other.is_up_to_date.wait()
+
+    # -- members
+
+    def caller_of(self, call: Call) -> OtherBroker:
+        """Return the broker that made a call.
+
+        Raises:
+            ServiceError: the caller is not a trusted broker.
+        """
+        if call.peer.uuid not in self.others:
+            self._scan()
+        other = self.others.get(call.peer.uuid)
+        if other is None or not self._trusts(call.peer):
+            raise ServiceError("only MQTT brokers that may use all topics can call this service")
+        return other
+
+    def _trusts(self, peer: Peer) -> bool:
+        if not self._has_authority:
+            return True
+        certificate = self._node.certificate_of(peer)
+        return certificate is not None and _permits_cluster(certificate)
+
+    def _scan(self) -> None:
+        present = {
+            peer.uuid: peer
+            for peer in self._node.peers()
+            if wire.TELL in peer.services and self._trusts(peer)
+        }
+        for uuid in self.others.keys() - present.keys():
+            self._remove_broker(uuid)
+        for peer in present.values():
+            if peer.uuid in self.others:
+                self.others[peer.uuid].peer = peer
+            else:
+                self._add_broker(peer)
+        # Brokers without UPDATE would pass the properties for brokers on to their clients.
+        self._exchange.mesh.has_other_brokers = any(wire.UPDATE in peer.services for peer in present.values())
+
+    async def _scan_regularly(self) -> None:
+        while True:
+            self._scan()
+            self._retention.adopt_if_due()
+            await asyncio.sleep(_SCAN_INTERVAL)
+
+    async def _watch_events(self) -> None:
+        """React at once to new brokers, as they may die soon, and to lost ones, as subscribers get their wills."""
+        async for event in self._node.events():
+            if isinstance(event, Offered) and event.service == wire.TELL:
+                self._scan()
+            elif isinstance(event, Exited):
+                self._remove_broker(event.peer.uuid, event.peer.last_seen)
+
+    def _add_broker(self, peer: Peer) -> None:
+        other = self.others[peer.uuid] = OtherBroker(peer)
+        other.needs_catch_up.set()
+        # A broker that returns may never have lost sight of this one, and would not ask for what it has missed.
+        other.has_gap = self._lost.pop(peer.uuid, False)
+        other.enqueue()
+        other.tasks = [
+            asyncio.create_task(keep_running("another MQTT broker", work), name="another MQTT broker")
+            for work in (lambda: self._send_changes(other), lambda: self._catch_up(other))
+        ]
+
+    def _remove_broker(self, uuid: UUID, last_seen: float = 0.0) -> None:
+        """Take over the wills and retained messages of a broker that is gone."""
+        other = self.others.pop(uuid, None)
+        if other is None:
+            return
+        self._lost[uuid] = True
+        other.is_up_to_date.set()
+        for task in other.tasks:
+            task.cancel()
+        wills = other.wills.values() if self._trusts(other.peer) else ()
+        self._retention.broker_lost(uuid, wills, last_seen or time.time())
+
+    # -- sending
+
+    def client_connected(self, session: ClientSession) -> None:
+        """Announce a connection. It ends an older one at a broker that did not answer the claim."""
+        self._retention.note_location(session.key, self._node.uuid, session.connected_at)
+        self.others.broadcast(ClientConnected(session.key, session.connected_at))
+
+    async def _send_changes(self, other: OtherBroker) -> None:
+        while True:
+            await other.has_news.wait()
+            statements = other.next_page()
+            has_gap = other.has_gap
+            if other.groups_changed:
+                statements.append(self._shares())
+            other.has_gap = other.groups_changed = False
+            try:
+                if wire.UPDATE in other.peer.services:
+                    asked = time.time()
+                    answer = await self._node.call(
+                        wire.UPDATE, encode(wire.Update(statements, has_gap)), peer=other.peer
+                    )
+                    other.shift = asked - wire.decode_time(answer)
+                elif statements:
+                    await self._node.publish(wire.TOPIC, encode(statements))
+            except (CoveyError, msgspec.DecodeError, TypeError) as error:
+                _log.info("the broker %s did not accept an update: %s", other.peer.name, error)
+                other.has_gap = True
+                other.enqueue()
+                await asyncio.sleep(_RETRY_INTERVAL)
+            if not other.has_news.is_set():
+                other.is_up_to_date.set()
+
+    def _handle_tell(self, call: Call) -> bytes:
+        """Return a page of this broker's whole state."""
+        other = self.caller_of(call)
+        if not (call.data.isdigit() and len(call.data) < 10):
+            raise ServiceError("the request must be a position")
+        start = end = int(call.data)
+        if not start:
+            other.snapshot = self._state()
+        size = 0
+        while end < len(other.snapshot) and size < PAGE_BYTES:
+            size += statement_size(other.snapshot[end])
+            end += 1
+        statements = other.snapshot[start:end]
+        if end >= len(other.snapshot):
+            other.snapshot = []
+            end = 0
+        return encode(wire.StatementPage(time.time(), statements, end))
+
+    def _shares(self) -> Shares:
+        router = self._exchange.router
+        return Shares.of(router.groups(), router.groups(only_connected=True))
+
+    def _state(self) -> list[Statement]:
+        connected = [
+            ClientConnected(session.key, session.connected_at)
+            for session in self._sessions
+            if session.outlet is not None
+        ]
+        return [self._shares(), *connected, *self._retention.statements()]
+
+    # -- receiving
+
+    async def _handle_update(self, call: Call) -> bytes:
+        other = self.caller_of(call)
+        try:
+            update = wire.decode_update(call.data)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise ServiceError(f"invalid update: {error}") from None
+        async with other.lock:
+            await self._apply(other, update.statements, is_news=True)
+        if update.has_gap:
+            other.needs_catch_up.set()
+        return encode(time.time())
+
+    async def _read_topic(self) -> None:
+        async with self._node.subscribe(wire.TOPIC, exact=True) as messages:
+            async for message in messages:
+                other = self.others.get(message.sender.uuid)
+                if other is None or wire.UPDATE in other.peer.services:
+                    continue
+                if message.missed:
+                    other.needs_catch_up.set()
+                try:
+                    statements = wire.decode_statements(message.data)
+                except (msgspec.DecodeError, UnicodeDecodeError):
+                    continue
+                other.shift = message.shift / 1e9
+                await self._apply(other, statements, is_news=True)
+
+    async def _catch_up(self, other: OtherBroker) -> None:
+        """Read the whole state of another broker whenever changes may have been missed."""
+        while True:
+            await other.needs_catch_up.wait()
+            other.needs_catch_up.clear()
+            try:
+                async with other.lock:
+                    await self._read_state(other)
+            except (CoveyError, msgspec.DecodeError, UnicodeDecodeError, TypeError) as error:
+                _log.info("the broker %s did not send its state: %s", other.peer.name, error)
+                other.needs_catch_up.set()
+                await asyncio.sleep(_RETRY_INTERVAL)
+
+    async def _read_state(self, other: OtherBroker) -> None:
+        position = 0
+        while True:
+            asked = time.time()
+            page = wire.decode_page(await self._node.call(wire.TELL, b"%d" % position, peer=other.peer))
+            if not position:
+                for topic in list(other.wills):
+                    other.set_will(topic, None)
+            other.shift = asked - page.now
+            await self._apply(other, page.statements, is_news=False)
+            if page.next <= position:
+                break
+            position = page.next
+        self._retention.withdraw_wills(other.peer.uuid)
+        self._exchange.write()
+
+    async def _apply(self, other: OtherBroker, statements: Iterable[Statement], *, is_news: bool) -> None:
+        """Apply statements. `is_news` means that they are changes, and not part of the whole state."""
+        for number, statement in enumerate(statements, 1):
+            if not number % _STATEMENTS_PER_STEP:
+                self._exchange.write()
+                await asyncio.sleep(0)
+            with contained("a statement from another MQTT broker"):
+                if isinstance(statement, Retained):
+                    self._apply_retained(other, statement, is_news=is_news)
+                elif isinstance(statement, ClientConnected):
+                    self._apply_connected(other, statement.client, statement.at + other.shift)
+                elif isinstance(statement, Shares):
+                    other.groups = statement.by_group()
+                    other.connected = statement.connected.by_group() if statement.connected else None
+                elif _is_valid(statement):
+                    other.set_will(statement.topic, statement.message)
+        if other.peer.uuid not in self.others:  # It has left in the meantime.
+            self._retention.expect_orphans()
+        self._exchange.write()
+
+    def _apply_retained(self, other: OtherBroker, statement: Retained, *, is_news: bool) -> None:
+        if not self._retention.is_acceptable(statement):
+            return
+        if (newer := self._retention.outrank_late_will(statement)) is not None:
+            self._exchange.publish(newer)
+            return
+        age = time.time() - statement.at - other.shift
+        published = time.perf_counter() - age if is_news and not statement.is_repeated else -math.inf
+        is_outranked = not self._retention.merge(statement, other.peer.uuid, published)
+        # A broker that adopts a message may have missed a later change, or that this one has adopted it too.
+        needs_correction = is_outranked and is_news and statement.is_repeated
+        if needs_correction and (correction := self._retention.own_statement(statement.topic)):
+            other.enqueue(correction)
+
+    def _apply_connected(self, other: OtherBroker, key: str, at: float) -> None:
+        self._retention.note_location(key, other.peer.uuid, at)
+        session = self._sessions.get(key)
+        if session is not None and session.connected_at < at:
+            self._sessions.suspend(session)
+            if session.is_persistent:
+                self._sessions.end_later(session, min(session.expiry, _CLAIM_GRACE))
+
+
+def _is_valid(will: LastWill) -> bool:
+    if will.message is None:
+        return True
+    return will.message.topic == will.topic and is_well_formed(will.message.batch())
+
+
+def _permits_cluster(certificate: Certificate) -> bool:
+    permissions = certificate.permissions
+    has_all_topics = all(
+        patterns.given is None or "**" in patterns.given
+        for patterns in (permissions.publish, permissions.subscribe)
+    )
+    services = (wire.UPDATE, wire.HOLD, wire.CLAIM, wire.TELL)
+    return has_all_topics and all(
+        permissions.call.allows(service) and permissions.offer.allows(service) for service in services
+    )

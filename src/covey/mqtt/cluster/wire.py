@@ -1,0 +1,193 @@
+"""The messages between brokers, encoded with MessagePack. No I/O.
+
+Unknown fields are ignored and new ones have defaults, so brokers of different versions understand each other.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from msgspec import Meta, field
+from msgspec.msgpack import Decoder
+
+from covey.security.trust.patterns import EVERYTHING, MAX_PATTERNS, Patterns
+from covey.values import Value
+
+from ..exchange.statements import LastWill, Lifetime, Retained, UnixTime
+from ..protocol.filters import RESERVED
+from ..protocol.messages import SERVICE, Batch, deadline
+from ..protocol.packets import NEVER, PUBLISH
+from ..protocol.properties import is_well_formed
+from ..protocol.requests import MAX_SUBSCRIPTION_ID, Options
+from ..sessions.router import Groups
+from ..sessions.session import ClientSession, Pending
+
+UPDATE: Final = "$covey/mqtt/update"
+"""Service that takes an `Update`, and answers with the Unix time."""
+HOLD: Final = "$covey/mqtt/hold"
+"""Service that takes a session key, ends that client's connection, and returns the session without its messages."""
+CLAIM: Final = "$covey/mqtt/claim"
+"""Service that takes a session key, and hands the whole session over."""
+TELL: Final = "$covey/mqtt/tell"
+"""Service that takes a position, and returns a `StatementPage`. Members that offer it are brokers."""
+TOPIC: Final = "$covey/mqtt"
+"""Carries lists of statements to and from brokers that do not offer `UPDATE`."""
+
+_Identifier = Annotated[int, Meta(ge=1, le=65535)]
+_STATEMENT_OVERHEAD = 300
+
+
+class ClientConnected(Value, tag="connected"):
+    """A client has connected."""
+
+    client: str
+    """The key of its session."""
+    at: UnixTime
+    """Unix time at the sender."""
+
+
+class Shares(Value, tag="shares"):
+    """The groups and filters of the shared subscriptions for which the sender has clients.
+
+    Attributes:
+        permissions: the distinct lists of patterns that members of these groups may read.
+        readers: maps the index of each group whose members are all restricted to indices into `permissions`.
+        connected: the same for only those clients that are connected. A broker that sends None does not prefer them,
+            and does not mark the messages that it has served.
+    """
+
+    groups: list[tuple[str, str]]
+    permissions: list[Annotated[tuple[str, ...], Meta(max_length=MAX_PATTERNS)]] = field(default_factory=list)
+    readers: dict[int, list[int]] = field(default_factory=dict)
+    connected: Shares | None = None
+
+    @classmethod
+    def of(cls, groups: Groups, connected: Groups | None = None) -> Shares:
+        """Return the statement for the results of `Router.groups`."""
+        positions: dict[tuple[str, ...], int] = {}
+        readers = {
+            at: [positions.setdefault(member.given or (), len(positions)) for member in members]
+            for at, members in enumerate(groups.values())
+            if EVERYTHING not in members
+        }
+        return cls(list(groups), list(positions), readers, None if connected is None else cls.of(connected))
+
+    def by_group(self) -> Groups:
+        """Reverse `of`. Raises IndexError if the statement is invalid."""
+        permissions = [Patterns(given) for given in self.permissions]
+        return {
+            key: [permissions[reader] for reader in self.readers[at]] if at in self.readers else [EVERYTHING]
+            for at, key in enumerate(self.groups)
+        }
+
+
+Statement = Retained | ClientConnected | LastWill | Shares
+
+
+class StatementPage(Value):
+    """One page of a broker's full state."""
+
+    now: UnixTime
+    """Unix time at the sender."""
+    statements: list[Statement]
+    next: int
+    """The position of the following page; 0 for none."""
+
+
+class Update(Value):
+    """The latest changes at a broker."""
+
+    statements: list[Statement]
+    has_gap: bool = False
+    """Whether earlier ones were lost, so that the receiver must ask for the whole state."""
+
+
+def statement_size(statement: Statement) -> int:
+    """Return the approximate memory usage of a statement, in bytes."""
+    if isinstance(statement, Retained):
+        return _STATEMENT_OVERHEAD + len(statement.topic) + len(statement.payload) + len(statement.properties)
+    if isinstance(statement, LastWill):
+        message = statement.message
+        return _STATEMENT_OVERHEAD + len(statement.topic) + (statement_size(message) if message else 0)
+    return _STATEMENT_OVERHEAD + (len(statement.client) if isinstance(statement, ClientConnected) else 0)
+
+
+class MessageState(Value):
+    """A message that is pending for a client."""
+
+    topic: str
+    payload: bytes
+    qos: int
+    """As published."""
+    properties: bytes
+    expires_in: Lifetime
+    first: int
+    """The first byte of its packet."""
+    ids: tuple[Annotated[int, Meta(ge=1, le=MAX_SUBSCRIPTION_ID)], ...]
+    uid: int = 0
+
+    @classmethod
+    def of(cls, pending: Pending) -> MessageState:
+        """Return the state of a message."""
+        batch, first, ids = pending
+        lifetime = min(batch.expires_in, NEVER)
+        return cls(
+            batch.topic, batch.payloads[0], batch.qos, batch.properties, lifetime, first, ids, batch.uid
+        )
+
+    def pending(self) -> Pending | None:
+        """Return the message; None if it is not valid."""
+        expires = deadline(self.expires_in)
+        batch = Batch(
+            self.topic, [self.payload], self.qos, properties=self.properties, expires=expires, uid=self.uid
+        )
+        is_valid = self.first >> 3 == PUBLISH << 1 and self.first & 6 in (2, 4) and is_well_formed(batch)
+        return Pending(batch, self.first, self.ids) if is_valid else None
+
+
+class SessionState(Value):
+    """A session, as it is transferred between brokers."""
+
+    client: str
+    wants: dict[str, Options]
+    """Its subscriptions."""
+    received: list[_Identifier]
+    sent: dict[_Identifier, MessageState | None]
+    queue: list[MessageState]
+    dropped: int = 0
+    """Unused, but required by brokers that do not offer `HOLD`."""
+    connected_at: UnixTime = 0.0
+
+    @classmethod
+    def of(cls, session: ClientSession, *, with_messages: bool) -> SessionState:
+        """Return the state of a session. Calls, their answers and messages with QoS 0 are not transferred."""
+        sent: dict[int, MessageState | None] = {}
+        queue: list[MessageState] = []
+        if with_messages:
+            unacknowledged = session.unacknowledged().items()
+            sent = {
+                key: message and MessageState.of(message)
+                for key, message in unacknowledged
+                if message is None or _moves(message)
+            }
+            queue = [MessageState.of(message) for message in session.queued() if _moves(message)]
+        wants = {name: subscription.options for name, subscription in session.subscriptions.items()}
+        return cls(session.client, wants, list(session.received), sent, queue, 0, session.connected_at)
+
+    @property
+    def message_count(self) -> int:
+        """Number of queued and unacknowledged messages."""
+        return len(self.queue) + sum(message is not None for message in self.sent.values())
+
+
+def _moves(pending: Pending) -> bool:
+    # The other broker may use all topics, but not necessarily all services.
+    batch = pending.batch
+    return bool(pending.first & 6) and batch.sender != SERVICE and not batch.topic.startswith(RESERVED)
+
+
+decode_statements = Decoder(list[Statement]).decode
+decode_page = Decoder(StatementPage).decode
+decode_update = Decoder(Update).decode
+decode_session = Decoder(SessionState | None).decode
+decode_time = Decoder(UnixTime).decode

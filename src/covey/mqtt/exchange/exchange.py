@@ -1,0 +1,154 @@
+"""Publishing and subscribing: the path of a message between clients and the mesh."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from ..protocol.filters import RESERVED
+from ..protocol.messages import Batch
+from ..protocol.requests import FilterRequest
+from ..sessions.accounting import Accounts
+from ..sessions.gate import Gate
+from ..sessions.router import Router
+from ..sessions.session import ClientSession, Subscription
+from .feed import BrokerFeed
+from .mesh import MeshLink
+from .retention import Brokers, Retention
+from .services import Services
+
+if TYPE_CHECKING:
+    from covey.mesh.node import Node
+
+
+class Exchange:
+    """Connects a broker's router and retained messages to the mesh.
+
+    Args:
+        node: a running member of the mesh.
+        brokers: the other brokers.
+        router: the subscriptions of the clients.
+        gate: checks subscriptions.
+        accounts: the broker's counters.
+        retain_for: seconds after which retained messages are deleted.
+        drain: seconds for which running calls may finish when the broker stops.
+        write: flushes the pending packets.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        brokers: Brokers,
+        router: Router,
+        gate: Gate,
+        accounts: Accounts,
+        *,
+        retain_for: float,
+        drain: float,
+        write: Callable[[], None],
+    ) -> None:
+        self.accounts = accounts
+        self.write = write
+        self.router = router
+        self.mesh = MeshLink(node, accounts)
+        self.retention = Retention(
+            node.uuid, brokers, router, self.mesh, accounts, lifetime=retain_for, write=write
+        )
+        self.feed = BrokerFeed(node, router, self.retention, brokers, accounts, write)
+        self.services = Services(node, router, drain, write)
+        self._brokers = brokers
+        self._gate = gate
+
+    # -- subscriptions
+
+    def subscribe(self, session: ClientSession, request: FilterRequest) -> Subscription | None:
+        """Add a subscription; return it if the client should get retained messages now.
+
+        Raises:
+            PacketRefused: it is not permitted, or there is no room.
+        """
+        name = request.filter
+        options = request.options
+        self._gate.check_subscription(session.guest, name)
+        self.services.check_room(name)
+        is_new = request.name not in session.subscriptions
+        asks_for_retained = request.retain_handling == 0 or (request.retain_handling == 1 and is_new)
+        wants_retained = asks_for_retained and not options.group
+        subscription = Subscription(session, name, options, wants_retained=wants_retained)
+        is_new_filter = self.router.add(request.name, subscription)
+        if options.group and is_new:
+            self._brokers.groups_changed()
+        if name.startswith(RESERVED):
+            self.services.subscribers_changed(name)
+        else:
+            gets_kept_values = is_new_filter and self.feed.add(name)
+            if wants_retained and not gets_kept_values:
+                self.feed.look_up(name)
+        return subscription if wants_retained else None
+
+    def may_be_superseded(self, subscription: Subscription) -> bool:
+        """Whether programs may keep newer values than the retained ones; `feed.wait_for_kept` delivers those."""
+        return self.retention.messages.has_any_within(subscription.filter) and self.feed.has_programs()
+
+    def unsubscribe(self, session: ClientSession, name: str) -> bool:
+        """Remove a subscription; return whether it existed."""
+        subscription = session.subscriptions.get(name)
+        if subscription is None:
+            return False
+        was_last = self.router.remove(name, subscription)
+        if subscription.filter.startswith(RESERVED):
+            self.services.subscribers_changed(subscription.filter)
+        elif was_last:
+            self.feed.remove(subscription.filter)
+        if subscription.options.group:
+            self._brokers.groups_changed()
+        return True
+
+    def presence_changed(self, session: ClientSession) -> None:
+        """Handle the start or end of a connection: only connected clients get calls, and groups prefer them."""
+        for subscription in session.subscriptions.values():
+            if subscription.filter.startswith(RESERVED):
+                self.services.subscribers_changed(subscription.filter)
+            if subscription.options.group:
+                self._brokers.groups_changed()
+        # This comes second, so that a service is withdrawn before failed calls make room for its queued ones.
+        if session.outlet is None:
+            self.services.client_left(session)
+
+    # -- messages that have passed the gate
+
+    def publish(self, batch: Batch) -> bool:
+        """Deliver messages to clients and to the mesh; return False if it is certain that nobody gets them.
+
+        Raises:
+            PacketRefused: there is no room to retain them.
+        """
+        if batch.qos == 2:
+            batch.uid = random.getrandbits(63)
+        self.publish_locally(batch)
+        return self.mesh.publish(batch) or batch.retain or self.router.has_subscribers(batch.topic)
+
+    def publish_locally(self, batch: Batch) -> None:
+        """Retain messages that have the retain flag, and deliver them to the clients of this broker.
+
+        Raises:
+            PacketRefused: there is no room to retain them.
+        """
+        if batch.retain:
+            self.retention.retain(batch)
+        self.router.route(batch)
+
+    # -- what `Sessions` needs from the other parts
+
+    def add_will(self, will: Batch) -> None:
+        """Register a will with the other members, in case this broker dies."""
+        self.retention.add_will(will)
+
+    def remove_will(self, will: Batch) -> None:
+        """Withdraw a will."""
+        self.retention.remove_will(will)
+
+    def cancel_calls(self, session: ClientSession) -> None:
+        """Cancel a client's pending calls."""
+        self.services.cancel_calls(session)

@@ -1,0 +1,115 @@
+"""Forwards clients' messages to the mesh; `feed.py` is the other direction."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from covey.errors import CoveyError
+from covey.mesh.topics.values import EncodingName
+
+from ..protocol.messages import Batch
+from ..protocol.properties import for_brokers, to_mesh
+from ..sessions.accounting import Accounts
+from .outbox import Outbox
+
+if TYPE_CHECKING:
+    from covey.mesh.node import Node
+
+_log = logging.getLogger(__name__)
+
+
+class MeshLink:
+    """Publishes, keeps and forgets on behalf of clients, in order.
+
+    Args:
+        node: a running member of the mesh.
+        accounts: the broker's counters, for messages that the mesh refuses.
+
+    Attributes:
+        has_other_brokers: whether messages need the properties that only brokers read.
+        drained: called when `outbox` is no longer congested.
+    """
+
+    def __init__(self, node: Node, accounts: Accounts) -> None:
+        self.has_other_brokers = False
+        self.drained: Callable[[], None] = lambda: None
+        self.outbox = Outbox(self._failed, lambda: self.drained())
+        self._node = node
+        self._accounts = accounts
+        self._has_warned_of_wills = False
+
+    def publish(self, batch: Batch) -> bool:
+        """Publish messages; return False if it is certain that no member subscribes to them."""
+        outbox = self.outbox
+        memory = batch.memory
+        count = len(batch.payloads)
+        if batch.qos and outbox.may_wait:
+            work = self._publish(batch, wait=True)
+            fallback = partial(self._publish, batch)
+            return outbox.submit(work, fallback, memory, count) != 0
+        return outbox.submit(self._publish(batch), None, memory, count) != 0
+
+    async def publish_and_count(self, batch: Batch, encoding: EncodingName) -> int:
+        """Publish a message, and return the number of connections that it is sent on."""
+        result: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+
+        async def publish() -> None:
+            count = 0
+            try:
+                count = await self._publish(batch, encoding=encoding)
+            finally:
+                if not result.done():
+                    result.set_result(count)
+
+        self.outbox.submit(publish(), None, batch.memory, 1)
+        return await result
+
+    async def _publish(self, batch: Batch, *, wait: bool = False, encoding: EncodingName = "any") -> int:
+        topic = batch.topic
+        payloads = batch.payloads
+        properties = for_brokers(batch) if self.has_other_brokers else to_mesh(batch)
+        if len(payloads) > 1:  # Retained messages are never batched.
+            return await self._node.publish_many(
+                topic, payloads, wait=wait, encoding=encoding, properties=properties
+            )
+        keep = batch.retain and bool(payloads[0])
+        return await self._node.publish(
+            topic, payloads[0], keep=keep, wait=wait, encoding=encoding, properties=properties
+        )
+
+    def keep(self, batch: Batch, at: float) -> None:
+        """Keep a retained message that was published earlier, without sending it to current subscribers."""
+        work = self._node.keep(
+            batch.topic, batch.payloads[0], sent=at, encoding="any", properties=to_mesh(batch)
+        )
+        self.outbox.submit(work, messages=1)
+
+    def forget(self, topic: str) -> None:
+        """Delete the kept value and the last words of a topic."""
+        self.outbox.submit(self._node.forget(topic), memory=len(topic))
+
+    def set_last_words(self, topic: str, will: Batch | None) -> None:
+        """Set or withdraw the will that subscribers get if this broker dies."""
+        self.outbox.submit(
+            self._set_last_words(topic, will), memory=len(topic) if will is None else will.memory
+        )
+
+    async def _set_last_words(self, topic: str, will: Batch | None) -> None:
+        try:
+            if will is None:
+                await self._node.last_words(topic, None)
+            else:
+                await self._node.last_words(
+                    topic, will.payloads[0], encoding="any", properties=for_brokers(will)
+                )
+        except CoveyError as error:
+            if not self._has_warned_of_wills:
+                self._has_warned_of_wills = True
+                _log.warning("the wills of some MQTT clients will not be sent if this broker dies: %s", error)
+
+    def _failed(self, messages: int, error: Exception) -> None:
+        self._accounts.drop(messages, "the mesh refused them", str(error))

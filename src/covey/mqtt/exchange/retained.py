@@ -1,0 +1,190 @@
+"""The messages retained by clients, across all brokers. No I/O."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import OrderedDict
+from collections.abc import Iterable
+from typing import NamedTuple
+from uuid import UUID
+
+from ..protocol.filters import LevelTree
+from ..protocol.messages import Batch, text_size
+
+MAX_RETAINED = 100_000
+"""Maximum number of topics with a retained message."""
+MAX_RETAINED_BYTES = 256 << 20
+"""Memory limit for all retained messages, with their topics, levels and properties."""
+_MAX_CLEARED_BYTES = 32 << 20
+_MESSAGE_OVERHEAD, _CLEARED_OVERHEAD = 1000, 200
+_TOPIC_COPIES, _CONTENT_COPIES = 6, 2
+"""How many copies of the topic, and of the payload and properties, the broker and its node hold."""
+HALF_TICK = 5e-7
+"""Half the minimum interval between two changes to a topic, in seconds."""
+TOMBSTONE_LIFETIME = 86400.0
+"""Seconds for which a cleared topic is remembered, so that a returning broker does not resurrect its message."""
+
+
+class RetainedMessage(NamedTuple):
+    """A message, and when it was retained."""
+
+    batch: Batch
+    at: float
+    """From `RetainedMessages.now`."""
+    keeper: UUID
+    """The broker that keeps it in the mesh."""
+    ends: float
+    """Monotonic time after which it is deleted; infinite for never."""
+    presumed_dead: UUID | None = None
+    """For the will of a client whose broker is unreachable, that broker. The client may still be connected there."""
+    displaced: RetainedMessage | None = None
+    """The message that such a will has replaced, which is restored if the broker returns."""
+
+    @property
+    def memory(self) -> int:
+        """Approximate memory usage in bytes, without the levels of its topic."""
+        return _memory(self.batch) + (self.displaced.memory if self.displaced else 0)
+
+
+class RetainedMessages:
+    """One message for each topic, within limits.
+
+    Args:
+        lifetime: seconds after which the messages of this broker's clients are deleted; infinite for never.
+
+    Attributes:
+        cleared: topics that were cleared, with the time from `now`, oldest first.
+        changed: topics that changed since they were last stored; None without a store.
+    """
+
+    def __init__(self, lifetime: float = math.inf) -> None:
+        self.cleared: OrderedDict[str, float] = OrderedDict()
+        self.changed: set[str] | None = None
+        self._lifetime = lifetime
+        self._earliest_expiry = math.inf
+        """No message expires before this time."""
+        self._tree: LevelTree[RetainedMessage] = LevelTree()
+        self._by_topic: dict[str, RetainedMessage] = {}
+        self._memory = self._cleared_memory = 0
+
+    def __len__(self) -> int:
+        return len(self._by_topic)
+
+    def get(self, topic: str) -> RetainedMessage | None:
+        """Return the message of a topic."""
+        return self._by_topic.get(topic)
+
+    def all(self) -> Iterable[RetainedMessage]:
+        """Return all messages."""
+        return self._by_topic.values()
+
+    def known_at(self, topic: str) -> float:
+        """Return when a topic got its message, or was cleared; 0 if nothing is known of it."""
+        known = self._by_topic.get(topic)
+        return known.at if known is not None else self.cleared.get(topic, 0.0)
+
+    def now(self, topic: str) -> float:
+        """Return the Unix time, advanced if necessary past all known changes to a topic.
+
+        This makes all brokers agree on the order of changes, even if their clocks differ.
+        """
+        return max(time.time(), self.known_at(topic) + 2 * HALF_TICK)
+
+    def clear(self, topic: str, at: float) -> None:
+        """Delete the message of a topic, and leave a tombstone."""
+        self._forget_cleared(topic)
+        self.cleared[topic] = at
+        self._cleared_memory += _CLEARED_OVERHEAD + text_size(topic)
+        while (
+            self._cleared_memory > _MAX_CLEARED_BYTES
+            or next(iter(self.cleared.values())) < at - TOMBSTONE_LIFETIME
+        ):
+            self._forget_cleared(next(iter(self.cleared)))
+        self._note_change(topic)
+        self.remove(topic)
+
+    def _forget_cleared(self, topic: str) -> None:
+        if self.cleared.pop(topic, None) is not None:
+            self._cleared_memory -= _CLEARED_OVERHEAD + text_size(topic)
+
+    def has_room(self, batch: Batch) -> bool:
+        """Whether a message can be retained. One that is no larger than the message it replaces always can."""
+        former = self._by_topic.get(batch.topic)
+        if former is None and len(self._by_topic) >= MAX_RETAINED:
+            return False
+        growth = _memory(batch) + (self._tree.growth(batch.topic) if former is None else -former.memory)
+        return growth <= 0 or self._memory + growth <= MAX_RETAINED_BYTES
+
+    def put(
+        self,
+        batch: Batch,
+        at: float,
+        keeper: UUID,
+        *,
+        is_own: bool = False,
+        presumed_dead: UUID | None = None,
+    ) -> RetainedMessage:
+        """Retain the last message of a batch, regardless of `has_room`, and return its entry.
+
+        Args:
+            batch: messages of one topic.
+            at: from `now` of the broker whose client published it.
+            keeper: the broker that keeps it in the mesh.
+            is_own: whether the keeper is this broker.
+            presumed_dead: see `RetainedMessage`.
+        """
+        topic = batch.topic
+        ends = batch.expires or math.inf
+        if is_own:
+            age = max(0.0, time.time() - at)
+            ends = min(ends, time.monotonic() + self._lifetime - age)
+        stored = batch.with_payloads(batch.payloads[-1:])
+        stored.sender = None
+        stored.uid = 0
+        former = self._by_topic.get(topic)
+        displaced = None
+        if presumed_dead and former:
+            displaced = former.displaced if former.presumed_dead else former
+        self._by_topic[topic] = message = RetainedMessage(stored, at, keeper, ends, presumed_dead, displaced)
+        self._memory += message.memory + (self._tree.growth(topic) if former is None else -former.memory)
+        self._tree.add(topic, message)
+        self._forget_cleared(topic)
+        self._earliest_expiry = min(self._earliest_expiry, ends)
+        self._note_change(topic)
+        return message
+
+    def remove(self, topic: str) -> None:
+        """Delete the message of a topic, if there is one."""
+        former = self._by_topic.pop(topic, None)
+        if former is not None:
+            self._memory -= former.memory + self._tree.remove(topic)
+            self._note_change(topic)
+
+    def _note_change(self, topic: str) -> None:
+        if self.changed is not None:
+            self.changed.add(topic)
+
+    def within(self, name: str) -> list[RetainedMessage]:
+        """Return the messages of all topics that match a filter."""
+        now = time.monotonic()
+        return [message for message in self._tree.within(name) if message.ends > now]
+
+    def has_any_within(self, name: str) -> bool:
+        """Whether a topic that matches a filter has a message."""
+        return any(self._tree.within(name))
+
+    def ended(self) -> list[RetainedMessage]:
+        """Return the messages that have expired."""
+        now = time.monotonic()
+        if now < self._earliest_expiry:
+            return []
+        self._earliest_expiry = min(
+            (message.ends for message in self._by_topic.values() if message.ends > now), default=math.inf
+        )
+        return [message for message in self._by_topic.values() if message.ends <= now]
+
+
+def _memory(batch: Batch) -> int:
+    content = _CONTENT_COPIES * (len(batch.payloads[-1]) + len(batch.properties))
+    return _MESSAGE_OVERHEAD + _TOPIC_COPIES * text_size(batch.topic) + content

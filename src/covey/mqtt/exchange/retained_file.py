@@ -1,0 +1,157 @@
+"""Persists a broker's retained messages in an SQLite file."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import sqlite3
+import time
+from contextlib import ExitStack, closing
+
+from covey.errors import ResourceError
+from covey.system.descriptors import closing_on_error
+from covey.system.file_thread import FileThread
+
+from ..protocol.messages import Batch
+from .retained import TOMBSTONE_LIFETIME, RetainedMessages
+
+_log = logging.getLogger(__name__)
+_APPLICATION = 0x636F766D
+"""Identifies the file as a covey broker's store (SQLite's application_id)."""
+_PAUSE = 0.3
+"""Seconds between checks for changes."""
+_SCHEMA = """CREATE TABLE retained (
+    topic TEXT PRIMARY KEY, payload BLOB NOT NULL, qos INTEGER NOT NULL, properties BLOB NOT NULL, at REAL NOT NULL,
+    ends REAL)"""
+"""`at` and `ends` are in Unix time. Topics without a payload were cleared at that time."""
+_Row = tuple[str, bytes, int, bytes, float, float | None]
+
+
+class RetainedFile:
+    """Writes changes to retained messages in the background.
+
+    Args:
+        path: the file, which is created if it is missing.
+        retained: the messages.
+    """
+
+    def __init__(self, path: str, retained: RetainedMessages) -> None:
+        self._path = path
+        self._retained = retained
+        self._database: sqlite3.Connection
+        self._thread: FileThread
+        self._is_failing = False
+        self._writing: asyncio.Task[None] | None = None
+
+    async def open(self) -> list[tuple[Batch, float]]:
+        """Return the messages in the file, each with the time of its change. An empty payload clears a topic.
+
+        Raises:
+            ResourceError: the file cannot be used.
+        """
+        self._thread = FileThread("covey retained messages")
+        try:
+            rows = await self._thread.run(self._open, self._thread.cleanup)
+        except BaseException:  # Even after a cancellation, the thread may open the file, which locks it.
+            await self._thread.close()
+            raise
+        self._retained.changed = set()
+        found = []
+        for topic, payload, qos, properties, at, ends in rows:
+            expires = 0.0 if ends is None else ends - time.time() + time.monotonic()
+            found.append(
+                (Batch(topic, [payload], qos, retain=True, properties=properties, expires=expires), at)
+            )
+        return found
+
+    def _open(self, cleanup: ExitStack) -> list[_Row]:
+        try:
+            descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)  # SQLite keeps this mode
+            os.close(descriptor)
+        except OSError as error:
+            raise ResourceError.of(self._path, error) from error
+        try:
+            database = sqlite3.connect(self._path, isolation_level=None, check_same_thread=False, timeout=1)
+            with closing_on_error(database):
+                rows = self._prepare(database)
+        except sqlite3.Error as error:
+            is_busy = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_BUSY
+            raise ResourceError(self._path, "another broker uses it" if is_busy else str(error)) from error
+        self._database = cleanup.enter_context(closing(database))
+        return rows
+
+    def _prepare(self, database: sqlite3.Connection) -> list[_Row]:
+        execute = database.execute
+        execute("PRAGMA locking_mode = EXCLUSIVE")
+        execute("PRAGMA journal_mode = WAL")
+        execute("BEGIN IMMEDIATE")
+        (application,) = execute("PRAGMA application_id").fetchone()
+        if not application and not execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
+            execute(_SCHEMA)
+            execute(f"PRAGMA application_id = {_APPLICATION}")
+        elif application != _APPLICATION:
+            raise ResourceError(self._path, "is not a file of `covey mqtt --store`")
+        rows: list[_Row] = execute(
+            "SELECT topic, payload, qos, properties, at, ends FROM retained"
+        ).fetchall()
+        execute("COMMIT")
+        return rows
+
+    async def run(self) -> None:
+        """Write changes periodically, until cancelled."""
+        while True:
+            await asyncio.sleep(_PAUSE)
+            if self._retained.changed:
+                # The thread cannot be cancelled, so `close` must be able to wait for it.
+                self._writing = asyncio.create_task(self._write(), name="write of retained MQTT messages")
+                await asyncio.shield(self._writing)
+
+    async def close(self) -> None:
+        """Write the last changes. `run` must have ended.
+
+        Cancel: the last changes may be lost, but the file is closed.
+        """
+        try:
+            if self._writing is not None:
+                await asyncio.wait([self._writing])
+            await self._write()
+        finally:
+            await self._thread.close()
+
+    async def _write(self) -> None:
+        changed = self._retained.changed
+        if not changed:
+            return
+        self._retained.changed = set()
+        rows = [self._row(topic) for topic in changed]
+        try:
+            await self._thread.run(self._store, rows)
+        except sqlite3.Error as error:
+            self._retained.changed |= changed
+            if not self._is_failing:
+                _log.warning("%s: retained messages cannot be stored: %s", self._path, error)
+            self._is_failing = True
+        else:
+            self._is_failing = False
+
+    def _row(self, topic: str) -> _Row:
+        message = self._retained.get(topic)
+        if message is None:
+            return topic, b"", 0, b"", self._retained.cleared.get(topic, 0.0), None
+        batch = message.batch
+        expires = message.batch.expires
+        ends = expires + time.time() - time.monotonic() if expires else None
+        return topic, batch.payloads[0], batch.qos, batch.properties, message.at, ends
+
+    def _store(self, rows: list[_Row]) -> None:
+        with closing(self._database.cursor()) as cursor:
+            cursor.execute("BEGIN")
+            try:
+                cursor.executemany("INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?)", rows)
+                oldest = time.time() - TOMBSTONE_LIFETIME
+                cursor.execute("DELETE FROM retained WHERE payload = x'' AND at < ?", (oldest,))
+                cursor.execute("COMMIT")
+            except sqlite3.Error:
+                cursor.execute("ROLLBACK")
+                raise

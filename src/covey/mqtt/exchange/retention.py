@@ -1,0 +1,474 @@
+"""The one owner of a broker's retained messages and wills.
+
+A topic's value reaches a broker from its own clients, as a statement of another broker, and as a kept value or last
+words from the mesh, in any order. `Retention` decides which is current, and which subscribers still need it.
+
+Each retained message has a *keeper*, the broker that tells the others about it and keeps it in the mesh. A broker that
+holds a message whose keeper is gone adopts it. If several do, the one with the smallest uuid stays its keeper.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple, Protocol
+from uuid import UUID
+
+from covey.bounded import BoundedTable
+from covey.mesh.topics.message import TopicMessage
+
+from ..protocol.messages import Batch
+from ..protocol.packets import QUOTA, PacketRefused
+from ..protocol.properties import is_well_formed
+from ..sessions.accounting import MAX_SESSIONS, Accounts
+from ..sessions.router import Router
+from ..sessions.session import Route, Subscription, session_tag
+from .mesh import MeshLink
+from .retained import HALF_TICK, RetainedMessage, RetainedMessages
+from .statements import LastWill, Retained
+
+_log = logging.getLogger(__name__)
+_MAX_SEEN = 200_000
+"""Maximum number of topics whose last delivered retained value is tracked. Beyond that, a value may be sent twice."""
+_MAX_LAST_WORDS = 100_000
+_ADOPTION_DELAY = 1.0
+"""Seconds for which brokers leave the messages of a departed one to the broker with the smallest uuid, so that they do
+not all adopt and announce them."""
+_LAST_WORDS_DELAY = 0.2
+"""Seconds within which subscribers get the last words of a broker that was lost."""
+_CORRECTION_DELAY = 1.0
+"""Seconds within which another broker's statement about a retained message follows the message."""
+_NO_ROOM = "there is no room for the retained messages of another broker"
+
+
+class Brokers(Protocol):
+    """The uuids of the other brokers that share their retained messages with this one."""
+
+    def __contains__(self, uuid: object) -> bool: ...
+
+    def __iter__(self) -> Iterator[UUID]: ...
+
+    def broadcast(self, statement: Retained | LastWill) -> None:
+        """Tell all of them about a change."""
+
+    def groups_changed(self) -> None:
+        """Tell all of them that shared subscriptions have changed, or that their members have come or gone."""
+
+
+class _Seen(NamedTuple):
+    """A topic's retained value, which all subscriptions made before `until` have received."""
+
+    payload_hash: int
+    sent: float
+    """Unix time of its publication."""
+    until: float
+    """A `time.perf_counter` value."""
+
+
+class Retention:
+    """Applies every change to retained messages and wills.
+
+    Args:
+        uuid: that of this broker's node.
+        brokers: the other brokers.
+        router: delivers messages to the clients.
+        mesh: keeps values and last words in the mesh.
+        accounts: the broker's counters.
+        lifetime: seconds after which retained messages are deleted.
+        write: flushes the pending packets.
+
+    Attributes:
+        messages: the retained messages. Other classes only read them.
+    """
+
+    def __init__(
+        self,
+        uuid: UUID,
+        brokers: Brokers,
+        router: Router,
+        mesh: MeshLink,
+        accounts: Accounts,
+        *,
+        lifetime: float,
+        write: Callable[[], None],
+    ) -> None:
+        self.messages = RetainedMessages(lifetime)
+        self._uuid = uuid
+        self._brokers = brokers
+        self._router = router
+        self._mesh = mesh
+        self._accounts = accounts
+        self._write = write
+        self._wills: dict[str, dict[Batch, None]] = {}
+        """The wills of all clients by topic. The mesh has room for one on each topic, and gets the newest."""
+        self._locations: BoundedTable[str, tuple[UUID, float]] = BoundedTable(MAX_SESSIONS)
+        """For each session tag, the broker that the client last connected to, and the Unix time."""
+        self._seen: BoundedTable[int, _Seen] = BoundedTable(_MAX_SEEN)
+        """Keyed by the hash of the topic, so that long names take no memory."""
+        self._last_words: BoundedTable[int, UUID] = BoundedTable(_MAX_LAST_WORDS)
+        """The publishers whose last words are the latest value of a topic, by the hash of that topic."""
+        self._overtaken: set[str] = set()
+        """Topics whose subscribers may have received retained messages out of order."""
+        self._adoption_due = math.inf
+
+    # -- this broker's own messages
+
+    def retain(self, batch: Batch) -> None:
+        """Retain a client's message, or clear its topic if it is empty. The caller then publishes it.
+
+        Raises:
+            PacketRefused: there is no room.
+        """
+        topic = batch.topic
+        at = self.messages.now(topic)
+        if not batch.payloads[-1]:
+            self.messages.clear(topic, at)
+            self._forget(topic)
+        elif self.messages.has_room(batch):
+            self.messages.put(batch, at, self._uuid, is_own=True)
+        else:
+            raise PacketRefused(QUOTA, "there is no room for more retained messages")
+        self._mark_seen(batch, at)
+        self._brokers.broadcast(Retained.of(batch, at))
+
+    def restore(self, stored: Iterable[tuple[Batch, float]]) -> None:
+        """Retain the messages loaded from a file, each with its timestamp. The limits apply only to later ones."""
+        for batch, at in stored:
+            if not is_well_formed(batch):
+                _log.warning(
+                    "the stored message on %r is not valid in MQTT, and is left out", batch.topic[:80]
+                )
+            elif not batch.payloads[0]:
+                self.messages.clear(batch.topic, at)
+            else:
+                self.messages.put(batch, at, self._uuid, is_own=True)
+                self._mesh.keep(batch, at)
+
+    def expire(self) -> None:
+        """Delete expired retained messages."""
+        for message in self.messages.ended():
+            topic = message.batch.topic
+            if message.keeper != self._uuid:
+                self.messages.remove(topic)
+                continue
+            at = self.messages.now(topic)
+            self.messages.clear(topic, at)
+            self._forget(topic)
+            self._brokers.broadcast(Retained.tombstone(topic, at))
+
+    def statements(self) -> Iterator[Retained | LastWill]:
+        """Yield what a broker that has just met this one must learn from it."""
+        for wills in self._wills.values():
+            newest = next(reversed(wills))
+            if newest.retain:
+                yield LastWill.of(newest.topic, newest)
+        for message in self.messages.all():
+            if message.keeper == self._uuid:
+                yield Retained.repeating(message)
+        for topic, at in self.messages.cleared.items():
+            yield Retained.tombstone(topic, at)
+
+    def _forget(self, topic: str) -> None:
+        self._mesh.forget(topic)
+        if topic in self._wills:  # The mesh forgets last words together with the kept value.
+            self._leave_will(topic)
+
+    # -- the wills of this broker's clients, in case it dies
+
+    def add_will(self, will: Batch) -> None:
+        """Register a will with the other members. Its `expires` is in seconds from publication."""
+        self._wills.setdefault(will.topic, {})[will] = None
+        self._leave_will(will.topic)
+
+    def remove_will(self, will: Batch) -> None:
+        """Withdraw a will."""
+        wills = self._wills[will.topic]
+        was_newest = next(reversed(wills)) is will
+        del wills[will]
+        if not wills:
+            del self._wills[will.topic]
+        if was_newest:
+            self._leave_will(will.topic)
+
+    def _leave_will(self, topic: str) -> None:
+        will = next(reversed(self._wills.get(topic, {})), None)
+        timeless = None
+        if will is not None:
+            timeless = will.with_payloads(will.payloads)
+            timeless.expires = 0.0
+        self._mesh.set_last_words(topic, timeless)
+        to_retain = will if will is not None and will.retain else None
+        self._brokers.broadcast(LastWill.of(topic, to_retain))
+
+    # -- where clients are, which decides whether their wills still count
+
+    def note_location(self, key: str, broker: UUID, at: float) -> None:
+        """Record that a client connected to a broker at a Unix time, unless a later connection is known."""
+        tag = session_tag(key)
+        _, since = self._locations.get(tag, (broker, 0.0))
+        if at >= since:
+            self._locations[tag] = broker, at
+
+    def has_moved_from(self, tag: str, broker: UUID) -> bool:
+        """Whether the client with this session tag has connected elsewhere since it was at a broker."""
+        location, _ = self._locations.get(tag, (broker, 0.0))
+        return location != broker
+
+    # -- statements of other brokers
+
+    def is_acceptable(self, change: Retained) -> bool:
+        """Whether a statement is well-formed, and does not take a broker for dead that is known to be alive."""
+        is_false_will = change.presumed_dead == self._uuid or change.presumed_dead in self._brokers
+        return not is_false_will and is_well_formed(change.batch())
+
+    def outrank_late_will(self, change: Retained) -> Batch | None:
+        """If a statement is the will of a client that has moved here since, return the message to publish again.
+
+        A broker that was stalled or cut off publishes such wills. The repeated message then outranks the will.
+        """
+        if not change.will_of:
+            return None
+        location, since = self._locations.get(change.will_of, (None, 0.0))
+        known = self.messages.get(change.topic)
+        if location != self._uuid or known is None:
+            return None
+        if known.keeper != self._uuid or not since <= known.at < change.at:
+            return None
+        self.messages.put(known.batch, change.at, self._uuid, is_own=True)
+        return known.batch.with_payloads(known.batch.payloads)
+
+    def merge(self, change: Retained, broker: UUID, published: float) -> bool:
+        """Apply another broker's change to a retained message; return False if something that outranks it is known.
+
+        Args:
+            change: an acceptable statement.
+            broker: its sender, which keeps the message in the mesh.
+            published: subscriptions older than this, by `time.perf_counter`, get the message through the feed. It is
+                minus infinity if none do.
+        """
+        topic = change.topic
+        known = self.messages.get(topic)
+        known_at = self.messages.known_at(topic)
+        was_presumed = known is not None and known.presumed_dead is not None
+        is_presumed = change.presumed_dead is not None
+
+        # A presumed will is slightly older than the state that it replaces; see `_presume_will`.
+        head_start = HALF_TICK if is_presumed and not was_presumed else 0.0
+        if change.at < known_at - head_start:
+            return False
+        is_same_change = change.at == known_at
+        if is_same_change:
+            if known is None or known.keeper == broker:
+                return True
+            # If two brokers keep the same message, the one with the smaller uuid wins.
+            if known.keeper < broker and self._is_present(known.keeper):
+                return False
+
+        batch = change.batch()
+        if known is not None and known.keeper == self._uuid:
+            self._forget(topic)
+        if not change.payload:
+            self.messages.clear(topic, change.at)
+        elif self.messages.has_room(batch):
+            self.messages.put(batch, change.at, broker, presumed_dead=change.presumed_dead)
+        else:
+            self.messages.remove(topic)
+            self._accounts.drop(1, _NO_ROOM)
+        if is_same_change:
+            return True
+
+        refutes_will = was_presumed and not is_presumed
+        if refutes_will and published == -math.inf:
+            self._correct(batch, change.at)
+        elif change.payload:
+            self._offer(batch, max(change.at, known_at), published)
+        return True
+
+    def own_statement(self, topic: str) -> Retained | None:
+        """Return the state of a topic, unless it is for another broker to tell."""
+        known = self.messages.get(topic)
+        if known is not None:
+            return Retained.repeating(known) if known.keeper == self._uuid else None
+        at = self.messages.known_at(topic)
+        return Retained.tombstone(topic, at) if at else None
+
+    # -- brokers that leave and return
+
+    def broker_lost(self, broker: UUID, wills: Iterable[Retained], last_seen: float) -> None:
+        """Take over the wills and retained messages of a broker that was last heard from at a Unix time."""
+        for will in wills:
+            known = self.messages.get(will.topic)
+            if will.will_of:
+                if not self.has_moved_from(will.will_of, broker):
+                    self._presume_will(will.batch(), broker, last_seen)
+            elif known is None or known.keeper == broker:
+                self._presume_will(will.batch(), broker, last_seen)
+            else:  # Without a tag, the feed cannot hold the last words back.
+                asyncio.get_running_loop().call_later(_LAST_WORDS_DELAY, self._route_again, will.topic)
+        self.expect_orphans()
+
+    def _presume_will(self, will: Batch, broker: UUID, last_seen: float) -> None:
+        """Retain the will of a client whose broker is gone. Subscribers get it from the mesh, as last words.
+
+        It counts as slightly older than the message that it replaces, so that it never outranks what the broker
+        retains if it was only cut off.
+        """
+        topic = will.topic
+        known = self.messages.get(topic)
+        if known is not None:
+            is_newer_elsewhere = known.keeper != broker and known.at > last_seen
+            if known.presumed_dead == broker or is_newer_elsewhere:
+                return
+        if will.payloads[0] and not self.messages.has_room(will):
+            self._accounts.drop(1, _NO_ROOM)
+            return
+        at = (self.messages.known_at(topic) or last_seen) - HALF_TICK
+        if known is not None and known.keeper == self._uuid:
+            self._forget(topic)
+        self._mark_seen(will, at)
+        if will.payloads[0]:
+            self.messages.put(will, at, broker, presumed_dead=broker)
+        else:
+            self.messages.clear(topic, at)
+
+    def _route_again(self, topic: str) -> None:
+        known = self.messages.get(topic)
+        if known is not None:
+            self._router.route(known.batch.with_payloads(known.batch.payloads))
+            self._write()
+
+    def expect_orphans(self) -> None:
+        """Adopt the messages whose keeper is gone, or give a broker with a smaller uuid time to do so."""
+        if all(self._uuid < other for other in self._brokers):
+            self._adopt_orphans()
+        else:
+            self._adoption_due = min(self._adoption_due, time.monotonic() + _ADOPTION_DELAY)
+
+    def adopt_if_due(self) -> None:
+        """Adopt the messages that no other broker has adopted in time."""
+        if time.monotonic() >= self._adoption_due:
+            self._adoption_due = math.inf
+            self._adopt_orphans()
+
+    def _adopt_orphans(self) -> None:
+        for message in [known for known in self.messages.all() if not self._is_present(known.keeper)]:
+            self._adopt(message)
+
+    def _is_present(self, broker: UUID) -> bool:
+        return broker == self._uuid or broker in self._brokers
+
+    def _adopt(self, message: RetainedMessage) -> None:
+        adopted = self.messages.put(
+            message.batch, message.at, self._uuid, is_own=True, presumed_dead=message.presumed_dead
+        )
+        self._mesh.keep(message.batch, message.at)
+        self._brokers.broadcast(Retained.repeating(adopted))
+
+    def withdraw_wills(self, broker: UUID) -> None:
+        """Restore what the wills of a broker's clients have replaced, because that broker is alive."""
+        for will in [known for known in self.messages.all() if known.presumed_dead == broker]:
+            topic = will.batch.topic
+            if will.keeper == self._uuid:
+                self._forget(topic)
+            if will.displaced is not None:
+                self._adopt(will.displaced)
+                self._correct(will.displaced.batch, will.displaced.at)
+            else:
+                tombstone = Retained.tombstone(topic, math.nextafter(will.at, math.inf))
+                self.messages.clear(topic, tombstone.at)
+                self._brokers.broadcast(tombstone)
+                self._correct(tombstone.batch(), tombstone.at)
+
+    # -- kept values and last words from the mesh
+
+    def note_published(self, batch: Batch, publisher: UUID, sent: float) -> None:
+        """Record that a message with the retain flag has come from the mesh, and was routed."""
+        topic = batch.topic
+        self._mark_seen(batch, sent)
+        self._last_words.pop(hash(topic), None)
+        known = self.messages.get(topic)
+        is_from_keeper = known is not None and known.keeper == publisher
+        if is_from_keeper or self.messages.known_at(topic) <= sent:
+            return
+        # It has arrived after a newer one from elsewhere, as happens after a partition.
+        if not self._overtaken:
+            asyncio.get_running_loop().call_later(_CORRECTION_DELAY, self._correct_order)
+        self._overtaken.add(topic)
+
+    def _correct_order(self) -> None:
+        """Repeat the newest retained messages where subscribers would otherwise be left with older ones."""
+        overtaken, self._overtaken = self._overtaken, set()
+        for topic in overtaken:
+            known = self.messages.get(topic)
+            at = self.messages.known_at(topic)
+            batch = known.batch if known else Batch(topic, [b""], 1, retain=True)
+            seen = self._seen.get(hash(topic))
+            if seen is not None and seen.sent < at and seen.payload_hash != hash(batch.payloads[0]):
+                self._correct(batch, at)
+        self._write()
+
+    def note_last_words(self, batch: Batch, publisher: UUID) -> None:
+        """Record that the last words of a program were routed."""
+        self._mark_seen(batch, 0.0)
+        self._last_words[hash(batch.topic)] = publisher
+
+    def supersedes(self, kept: TopicMessage[Any]) -> bool:
+        """Whether the retained messages make a kept value from the mesh unnecessary."""
+        sender = kept.sender.uuid
+        is_from_broker = sender in self._brokers
+        ours = self.messages.get(kept.topic)
+        if ours is None:
+            return is_from_broker and self.messages.known_at(kept.topic) >= kept.sent
+        # An older broker dates a presumed will by itself, and keeps it without telling the others.
+        is_copy = is_from_broker and ours.batch.payloads[0] == kept.data
+        return ours.at >= kept.sent or ours.keeper == sender or is_copy
+
+    def offer_kept(self, batch: Batch, kept: TopicMessage[Any]) -> None:
+        """Deliver a kept value, which `batch` holds in MQTT's form, to the subscriptions that need it."""
+        if self._last_words.get(hash(kept.topic)) == kept.sender.uuid and not kept.stored:
+            # Its publisher is back, so all who got its last words need the value again.
+            del self._last_words[hash(kept.topic)]
+            self._router.route(batch)
+            self._mark_seen(batch, kept.sent)
+        else:
+            self._offer(batch, kept.sent)
+
+    # -- what subscribers have received
+
+    def replay(self, subscription: Subscription) -> None:
+        """Send the matching retained messages to a new subscription, except where it has a newer value already."""
+        route = Route.of([subscription])
+        for message in self.messages.within(subscription.filter):
+            seen = self._seen.get(hash(message.batch.topic))
+            if seen is not None and seen.until > subscription.since and seen.sent >= message.at:
+                continue
+            subscription.session.deliver(message.batch, route, is_replay=True)
+            message.batch.clear_cache()
+
+    def _offer(self, batch: Batch, sent: float, made_after: float = -math.inf) -> None:
+        """Deliver a value from another member to the subscriptions that have not received it yet.
+
+        The same value can arrive several times and by several paths.
+
+        Args:
+            batch: one message.
+            sent: Unix time of its publication.
+            made_after: subscriptions that are older, by `time.perf_counter`, get it as a new message instead.
+        """
+        seen = self._seen.get(hash(batch.topic))
+        if seen is not None and (seen.payload_hash == hash(batch.payloads[0]) or sent < seen.sent):
+            made_after = max(made_after, seen.until)
+        if self._router.replay(batch, made_after):
+            self._mark_seen(batch, sent)
+
+    def _correct(self, batch: Batch, at: float) -> None:
+        """Send the true state of a topic to all subscribers, because they have received a wrong one."""
+        self._router.route(batch.with_payloads(batch.payloads))
+        self._mark_seen(batch, at)
+
+    def _mark_seen(self, batch: Batch, sent: float) -> None:
+        """Record that all current subscribers have received a retained value."""
+        self._seen[hash(batch.topic)] = _Seen(hash(batch.payloads[-1]), sent, time.perf_counter())

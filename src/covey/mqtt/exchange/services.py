@@ -1,0 +1,304 @@
+"""Lets clients call the services of the mesh, and offer services.
+
+A caller subscribes to `$answer/+` and `$error/+`, publishes to `$call/upper/1`, and gets `$answer/1`, or the answer on
+its MQTT 5 response topic. A provider subscribes to `$serve/upper/+`, gets `$serve/upper/17`, and publishes to
+`$answer/17` or `$error/17`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from covey.draining import drain
+from covey.errors import CoveyError, InvalidValue, ProviderGone, ServiceError
+from covey.mesh.services.messages import MAX_SERVICES
+from covey.mesh.topics.json_values import to_payload, value_payload
+from covey.mesh.topics.values import EncodingName, decode_value, encode_value
+from covey.unexpected import contained
+
+from ..protocol.content_types import decode_content
+from ..protocol.filters import ANSWER, CALL, ERROR, SERVE
+from ..protocol.messages import SERVICE, Batch
+from ..protocol.packets import (
+    CONTENT_TYPE,
+    CORRELATION,
+    NOT_AUTHORIZED,
+    QUOTA,
+    RESPONSE_TOPIC,
+    SHUTTING_DOWN,
+    USER,
+    PacketRefused,
+    encode_property,
+)
+from ..protocol.properties import decode_properties
+from ..sessions.gate import called_service
+from ..sessions.router import Router
+from ..sessions.session import ClientSession, Route, Subscription
+
+if TYPE_CHECKING:
+    from covey.mesh.node import Node
+    from covey.mesh.services.server import Call
+
+_log = logging.getLogger(__name__)
+MAX_CALLS = 1000
+MAX_CALL_BYTES = 64 << 20
+"""Maximum number of pending calls across all clients, and the memory limit for their requests."""
+_ANSWER_TIMEOUT = 30.0
+"""Seconds that a client has to answer a call."""
+_SENT_POLL_INTERVAL = 0.02
+_STOPPING = "the broker is stopping, and has not started the call"
+_ERROR_MARK = encode_property(USER, ("error", "true"))
+
+
+class Services:
+    """Carries calls between clients and the mesh. The gate has checked everything that arrives here.
+
+    Args:
+        node: a running member of the mesh.
+        router: holds the subscriptions of callers and providers.
+        drain_time: seconds for which running calls may finish when the broker stops.
+        write: flushes the pending packets.
+    """
+
+    def __init__(self, node: Node, router: Router, drain_time: float, write: Callable[[], None]) -> None:
+        self._node = node
+        self._router = router
+        self._drain_time = drain_time
+        self._write = write
+        self._is_draining = False
+        self._calls: dict[asyncio.Task[None], tuple[ClientSession, int]] = {}
+        """Pending calls, with the caller and the size of the request."""
+        self._call_bytes = 0
+        self._http_calls: set[asyncio.Task[Any]] = set()
+        self._answered: set[ClientSession] = set()
+        """Connected clients that have got answers, which may still be on their way."""
+        self._offers: dict[str, tuple[asyncio.Task[None], asyncio.Event]] = {}
+        """For each offered service, its task and an event that is set when its providers change."""
+        self._asked: dict[ClientSession, dict[str, asyncio.Future[Batch]]] = {}
+        """The calls that each provider has to answer, keyed by the last level of their topic."""
+
+    # -- clients as callers
+
+    def handle_message(self, session: ClientSession, batch: Batch) -> None:
+        """Handle messages on `$call`, `$answer` or `$error`.
+
+        Raises:
+            PacketRefused: there are too many calls, or nobody is waiting for this answer.
+        """
+        if batch.topic.startswith(CALL):
+            requests = [batch.with_payloads([payload]) for payload in batch.payloads[: MAX_CALLS + 1]]
+            memory = sum(request.memory for request in requests)
+            is_full = self._calls and self._call_bytes + memory > MAX_CALL_BYTES
+            if is_full or len(self._calls) + len(requests) > MAX_CALLS:
+                raise PacketRefused(QUOTA, "too many calls are pending")
+            for request in requests:
+                # A provider may need other services to finish a call that is being drained.
+                if self._is_draining and not self._asked.get(session):
+                    self._reply(session, request, _STOPPING, is_error=True)
+                    continue
+                self._call_bytes += request.memory
+                task = asyncio.create_task(
+                    self._call_and_answer(session, request), name="call of an MQTT client"
+                )
+                self._calls[task] = session, request.memory
+                task.add_done_callback(self._call_ended)
+            return
+        answer = self._asked.get(session, {}).get(batch.topic.partition("/")[2])
+        if answer is None or answer.done():
+            raise PacketRefused(NOT_AUTHORIZED, f"no call is waiting for {batch.topic[:80]!r}")
+        if batch.topic.startswith(ERROR):
+            answer.set_exception(ServiceError(batch.payloads[0].decode(errors="replace")))
+        else:
+            answer.set_result(batch)
+
+    def _call_ended(self, task: asyncio.Task[None]) -> None:
+        self._call_bytes -= self._calls.pop(task)[1]
+
+    def admit_http_call(self) -> None:
+        """Count the current task as a call that must be drained. Raises PacketRefused if it is too late for that."""
+        if self._is_draining:
+            raise PacketRefused(SHUTTING_DOWN, _STOPPING)
+        task = asyncio.current_task()
+        assert task is not None
+        self._http_calls.add(task)
+        task.add_done_callback(self._http_calls.discard)
+
+    async def call(self, service: str, data: bytes, encoding: EncodingName) -> Any:
+        """Call a client of this broker if one offers the service, or else a member of the mesh."""
+        try:
+            if self._providers(service):
+                return await self._ask(service, data)
+            return await self._node.call(service, data, encoding=encoding)
+        except asyncio.CancelledError:
+            if not self._is_draining:
+                raise
+            raise ProviderGone("the broker stopped before the answer arrived", service) from None
+
+    async def _call_and_answer(self, session: ClientSession, request: Batch) -> None:
+        with contained("a call from an MQTT client"):
+            try:
+                encoding, data = _content_of(request, "any")
+                answer = await self.call(called_service(request.topic), data, encoding)
+            except CoveyError as error:
+                self._reply(session, request, str(error), is_error=True)
+                return
+            self._reply(session, request, answer)
+            if self._is_draining:
+                await _wait_received(session)
+
+    def _reply(
+        self, session: ClientSession, request: Batch, answer: object, *, is_error: bool = False
+    ) -> None:
+        label = request.topic.rpartition("/")[2]
+        asked = decode_properties(request.properties)
+        properties = encode_property(CORRELATION, asked[CORRELATION]) if CORRELATION in asked else b""
+        topics = [asked[RESPONSE_TOPIC]] if RESPONSE_TOPIC in asked else []
+        if is_error:
+            properties += _ERROR_MARK
+            topics.insert(0, ERROR + label)
+        payload = value_payload(answer)
+        for topic in topics or [ANSWER + label]:
+            batch = Batch(topic, [payload], request.qos, properties=properties, sender=SERVICE)
+            self._router.route_to(session, batch)
+        if session.outlet is not None:
+            self._answered.add(session)
+        self._write()
+
+    def cancel_calls(self, session: ClientSession) -> None:
+        """Cancel a client's pending calls."""
+        for task, (caller, _) in self._calls.items():
+            if caller is session:
+                task.cancel()
+
+    # -- clients as providers
+
+    def check_room(self, name: str) -> None:
+        """Raise PacketRefused if a filter names a service that the node could not offer."""
+        service = _offered_service(name)
+        if not service or service in self._offers:
+            return
+        own = self._node.own_services
+        if service in own:
+            raise PacketRefused(QUOTA, f"the broker's node already offers {service[:80]!r}")
+        if len(own.union(self._offers)) >= MAX_SERVICES:
+            raise PacketRefused(QUOTA, f"the broker's node already offers {MAX_SERVICES} services")
+
+    def subscribers_changed(self, name: str) -> None:
+        """Offer the service of a filter `$serve/NAME/+` in the mesh for as long as a subscriber is connected."""
+        service = _offered_service(name)
+        if service in self._offers:
+            self._offers[service][1].set()
+        elif service and self._router.subscribers(name):
+            changed = asyncio.Event()
+            task = asyncio.create_task(self._offer(service, changed), name="service of MQTT clients")
+            self._offers[service] = task, changed
+
+    async def _offer(self, service: str, changed: asyncio.Event) -> None:
+        async def next_change() -> None:
+            await changed.wait()
+            changed.clear()
+
+        try:
+            # An offline provider keeps its place among the node's services, so that it can return.
+            while self._router.subscribers(f"{SERVE}{service}/+") and not self._is_draining:
+                if not self._providers(service):
+                    await next_change()
+                    continue
+                async with self._node.serve(
+                    service, partial(self._handle_call, service), drain=self._drain_time
+                ):
+                    while self._providers(service) and not self._is_draining:
+                        await next_change()
+        except CoveyError as error:
+            _log.warning("the service %r of an MQTT client cannot be offered: %s", service[:80], error)
+        finally:
+            del self._offers[service]
+
+    async def _handle_call(self, service: str, call: Call) -> Any:
+        return await self._ask(service, to_payload(call.encoding, call.data))
+
+    def _providers(self, service: str) -> list[Subscription]:
+        if not _offered_service(name := f"{SERVE}{service}/+"):
+            return []
+        return [
+            subscriber
+            for subscriber in self._router.subscribers(name)
+            if subscriber.session.outlet is not None
+        ]
+
+    async def _ask(self, service: str, data: bytes) -> Any:
+        """Let one of the providers answer a call. Without a content type, its answer is bytes, like a program's."""
+        providers = self._providers(service)
+        label = os.urandom(8).hex()
+        if not providers:
+            raise ServiceError("the MQTT client that offers this service is offline")
+        provider = providers[int(label, 16) % len(providers)]
+        session = provider.session
+        asked = self._asked.setdefault(provider.session, {})
+        answer = asked[label] = asyncio.Future[Batch]()
+        try:
+            session.deliver(Batch(f"{SERVE}{service}/{label}", [data], 1), Route.of([provider]))
+            self._write()
+            async with asyncio.timeout(_ANSWER_TIMEOUT):
+                encoding, answered = _content_of(await answer, "bytes")
+            return decode_value(*encode_value(answered, encoding))
+        except InvalidValue as error:
+            raise ServiceError(
+                f"the MQTT client {session.client[:80]!r} sent an invalid answer: {error}"
+            ) from None
+        except TimeoutError:
+            raise ServiceError(f"the MQTT client {session.client[:80]!r} did not answer in time") from None
+        finally:
+            del asked[label]
+
+    def client_left(self, session: ClientSession) -> None:
+        """Fail the calls that a client had not answered when its connection ended."""
+        self._answered.discard(session)
+        for answer in self._asked.pop(session, {}).values():
+            if not answer.done():
+                answer.set_exception(ServiceError("the MQTT client that offers this service was lost"))
+
+    # -- stopping
+
+    async def drain(self) -> None:
+        """Withdraw the services of clients, refuse new calls, and let the running ones finish in both directions.
+
+        Cancel: they are cancelled at once.
+        """
+        if self._is_draining:
+            return
+        self._is_draining = True
+        for _, changed in self._offers.values():
+            changed.set()
+        offers = [task for task, _ in self._offers.values()]
+        answers = [asyncio.create_task(_wait_received(session)) for session in self._answered]
+        calls = [*self._calls, *self._http_calls, *answers]
+        await asyncio.gather(drain("the broker", calls, self._drain_time), *offers)
+
+    async def close(self) -> None:
+        """Withdraw all services, and cancel all calls."""
+        await drain("the broker", [*self._calls, *(task for task, _ in self._offers.values())], 0)
+
+
+async def _wait_received(session: ClientSession) -> None:
+    """Wait until the answers to a client have left this process. Transports have no event for an empty buffer."""
+    while session.is_sending:  # noqa: ASYNC110
+        await asyncio.sleep(_SENT_POLL_INTERVAL)
+
+
+def _content_of(message: Batch, default: EncodingName) -> tuple[EncodingName, bytes]:
+    """Return the encoding and the data of a request or an answer. Raises InvalidValue if its content type is wrong."""
+    content_type = decode_properties(message.properties).get(CONTENT_TYPE)
+    payload = message.payloads[0]
+    return decode_content(content_type, payload) if content_type else (default, payload)
+
+
+def _offered_service(name: str) -> str:
+    """Return the service that a filter offers; empty for other filters."""
+    service = name[len(SERVE) : -2] if name.startswith(SERVE) and name.endswith("/+") else ""
+    return "" if "+" in service or "#" in service else service

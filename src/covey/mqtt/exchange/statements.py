@@ -1,0 +1,85 @@
+"""What a broker tells the others about retained messages and wills. No I/O.
+
+These are part of the protocol between brokers, so a new field needs a default.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+from uuid import UUID
+
+from msgspec import Meta
+from msgspec.structs import replace
+
+from covey.values import Value
+
+from ..protocol.messages import Batch, deadline
+from ..protocol.packets import NEVER
+from .retained import RetainedMessage
+
+UnixTime = Annotated[float, Meta(ge=0, le=8e9)]
+Lifetime = Annotated[float, Meta(ge=0, le=NEVER)]
+
+
+class Retained(Value, tag="retained"):
+    """A client retains a message; without a payload, it clears the topic."""
+
+    topic: str
+    payload: bytes
+    qos: int
+    properties: bytes
+    at: UnixTime
+    """From `RetainedMessages.now`."""
+    expires_in: Lifetime = 0.0
+    will_of: str = ""
+    """For a will, the tag of its client's session."""
+    is_repeated: bool = False
+    """Whether it restates an earlier change. Otherwise, its message is also being published in the mesh."""
+    presumed_dead: UUID | None = None
+    """See `RetainedMessage`."""
+
+    @classmethod
+    def of(cls, batch: Batch, at: float) -> Retained:
+        """Return the statement for the last message of a batch."""
+        lifetime = min(batch.expires_in, NEVER)
+        return cls(batch.topic, batch.payloads[-1], batch.qos, batch.properties, at, lifetime, batch.will_of)
+
+    @classmethod
+    def repeating(cls, message: RetainedMessage) -> Retained:
+        """Return the statement for a message that was retained earlier."""
+        statement = cls.of(message.batch, message.at)
+        return replace(statement, is_repeated=True, presumed_dead=message.presumed_dead)
+
+    @classmethod
+    def tombstone(cls, topic: str, at: float) -> Retained:
+        """Return the statement for a topic that was cleared earlier."""
+        return cls(topic, b"", 0, b"", at, is_repeated=True)
+
+    def batch(self) -> Batch:
+        """Return the message."""
+        return Batch(
+            self.topic,
+            [self.payload],
+            self.qos,
+            retain=True,
+            properties=self.properties,
+            expires=deadline(self.expires_in),
+            will_of=self.will_of,
+        )
+
+
+class LastWill(Value, tag="will"):
+    """A message to retain if the sender dies; `message` is None to withdraw it."""
+
+    topic: str
+    message: Retained | None
+
+    @classmethod
+    def of(cls, topic: str, will: Batch | None) -> LastWill:
+        """Return the statement for a will, whose `expires` is in seconds from publication."""
+        if will is None:
+            return cls(topic, None)
+        return cls(
+            topic,
+            Retained(topic, will.payloads[0], will.qos, will.properties, 0.0, will.expires, will.will_of),
+        )

@@ -1,0 +1,1 @@
+"""The HTTP API, and MQTT over WebSocket. These need aiohttp."""

@@ -1,0 +1,498 @@
+"""The HTTP API for topics and services (`docs/http.md`). Requests use the broker's access control."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+import zlib
+from base64 import b64decode, urlsafe_b64decode, urlsafe_b64encode
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
+
+import msgspec
+from aiohttp import web
+
+from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, PermissionDenied
+from covey.mesh.internal import ping_publishers
+from covey.mesh.topics.json_values import to_json, to_payload, value_payload
+from covey.mesh.topics.message import size_of
+from covey.mesh.topics.values import Encoding, EncodingName
+from covey.security.sodium import AeadKey
+
+from ..exchange.feed import NO_TOPIC
+from ..protocol.content_types import decode_content, detect_encoding
+from ..protocol.filters import explicit_prefix
+from ..protocol.packets import BAD_PASSWORD, NOT_AUTHORIZED, QUOTA, SHUTTING_DOWN, TOO_LARGE, PacketRefused
+from ..sessions.access import Guest
+from .listener import admit
+from .websocket import serve_websocket
+
+if TYPE_CHECKING:
+    from covey.mesh.node import Node
+    from covey.mesh.topics.message import TopicMessage
+    from covey.mesh.topics.subscription import Subscription
+
+    from ..broker import Broker
+
+Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+MAX_STREAMS = 100
+MAX_BACKLOG_BYTES = 64 << 20
+"""Maximum bytes of messages queued for all event streams. Each stream has an equal share, and drops its oldest beyond
+that."""
+_MIN_BACKLOG_BYTES = 2 << 20
+MAX_REQUESTS = 1000
+"""Maximum number of requests in progress, including streams."""
+MAX_BODY_BYTES = 64 << 20
+"""Memory limit for all requests and responses in progress. Small ones always pass."""
+_SMALL_BODY = 64 << 10
+_MAX_LOOKUPS = 8
+"""Maximum number of concurrent lookups of kept values, whose size is not known in advance."""
+_CATCH_UP_TIMEOUT = 1.0
+"""Seconds for which a new event stream waits for the kept values of a publisher that may be dead."""
+_MEMORY_POLL_INTERVAL = 0.05
+TOKEN_LIFETIME = 86_400
+_IO_TIMEOUT = 30.0
+"""Seconds for which a client may stall while it sends a body or reads a response."""
+_HEARTBEAT = 15.0
+"""Seconds between comments in an idle event stream, which reveal dead clients and keep proxies from closing it."""
+_WRITE_SIZE = 64 << 10
+_NONCE_SIZE = 24
+_CONTENT_TYPES = {
+    "json": "application/json",
+    "text": "text/plain; charset=utf-8",
+    "bytes": "application/octet-stream",
+}
+_STATUS_BY_REASON = {NOT_AUTHORIZED: 403, TOO_LARGE: 413, QUOTA: 507, SHUTTING_DOWN: 503}
+_STATUS_BY_ERROR = ((NoService, 404), (PermissionDenied, 403), (CallFailed, 502), (MessageTooLarge, 413))
+
+
+class WebApi:
+    """Routes for an aiohttp application.
+
+    Args:
+        node: the running member of the mesh.
+        broker: the node's broker.
+        origins: other sites whose pages may connect, such as `https://dash.example.org`.
+        require_tls: whether other machines must use HTTPS.
+    """
+
+    def __init__(
+        self, node: Node, broker: Broker, origins: tuple[str, ...] = (), *, require_tls: bool = False
+    ) -> None:
+        self._node = node
+        self._broker = broker
+        self._origins = frozenset(origin.rstrip("/").lower() for origin in origins)
+        self._require_tls = require_tls
+        self._token_key = AeadKey(os.urandom(32))
+        self._lookups = asyncio.Semaphore(_MAX_LOOKUPS)
+        self._streams: list[Subscription[Any]] = []
+        """The subscriptions of the event streams that have taken their kept values."""
+        self._requests = self._stream_count = self._body_bytes = 0
+
+    def add_to(self, application: web.Application) -> None:
+        """Add the routes `/mqtt`, `/topics/TOPIC`, `/services/NAME` and `/token`."""
+        routes = application.router
+        routes.add_get("/mqtt", self._guarded(lambda request: serve_websocket(request, self._broker)))
+        routes.add_put("/topics/{topic:.*}", self._authenticated(self._publish))
+        routes.add_post("/topics/{topic:.*}", self._authenticated(self._publish))
+        routes.add_get("/topics/{topic:.*}", self._authenticated(self._read))
+        routes.add_delete("/topics/{topic:.*}", self._authenticated(self._forget))
+        routes.add_post("/services/{name:.+}", self._authenticated(self._call))
+        routes.add_post("/token", self._authenticated(self._issue_token))
+        for path in ("/topics/{topic:.*}", "/services/{name:.+}", "/token"):
+            routes.add_options(path, self._guarded(_answer_preflight))
+        application.on_response_prepare.append(self._add_cors_headers)
+
+    # -- access
+
+    async def _add_cors_headers(self, request: web.Request, response: web.StreamResponse) -> None:
+        origin = request.headers.get("Origin", "")
+        if origin.lower() in self._origins:
+            response.headers.update({"Access-Control-Allow-Origin": origin, "Vary": "Origin"})
+
+    def _guarded(self, handler: Handler) -> Handler:
+        """Refuse cross-site and unencrypted requests, and turn errors into responses."""
+
+        async def guarded(request: web.Request) -> web.StreamResponse:
+            if self._is_cross_site(request):
+                raise web.HTTPForbidden(text="Pages from other sites may not connect; see --allow-origin.\n")
+            if self._require_tls and not request.secure and not _is_loopback(request.remote):
+                # A 401 would make browsers send the password.
+                self._broker.admission.failed(request.remote or "", "it must use HTTPS; see --plain")
+                raise web.HTTPForbidden(text="Use https:// on this port, or start the agent with --plain.\n")
+            try:
+                return await handler(request)
+            except (PacketRefused, CoveyError) as error:
+                if request.writer.output_size and request.transport is not None:
+                    request.transport.abort()  # A stream has begun, so no other response can follow.
+                return web.Response(status=_status_of(error), text=f"{error}\n")
+
+        return guarded
+
+    def _authenticated(
+        self, handler: Callable[[web.Request, Guest], Awaitable[web.StreamResponse]]
+    ) -> Handler:
+        async def authenticated(request: web.Request) -> web.StreamResponse:
+            guest = self._authenticate(request)
+            if self._requests >= MAX_REQUESTS:
+                raise _busy(f"There are {MAX_REQUESTS} requests in progress.")
+            admit(request)
+            self._requests += 1
+            try:
+                async with self._broker.while_admitted(guest):
+                    return await handler(request, guest)
+            finally:
+                self._requests -= 1
+
+        return self._guarded(authenticated)
+
+    def _is_cross_site(self, request: web.Request) -> bool:
+        if request.headers.get("Sec-Fetch-Site") == "cross-site" and "Origin" not in request.headers:
+            return True
+        origin = request.headers.get("Origin")
+        if origin is None or origin.lower() in self._origins:
+            return False
+        try:
+            return urlsplit(origin).netloc.lower() != request.host.lower()
+        except ValueError:
+            return True
+
+    def _authenticate(self, request: web.Request) -> Guest:
+        token = request.query.get("token") if request.method == "GET" else None
+        name, password = self._open_token(token) if token else _basic_credentials(request)
+        try:
+            return self._broker.admission.authenticate(name, password, request.remote or "")
+        except PacketRefused as error:
+            if error.reason != BAD_PASSWORD:
+                raise web.HTTPTooManyRequests(text=f"Access denied: {error}.\n") from None
+            if token:  # Without a challenge, the browser does not ask its user for a password.
+                raise web.HTTPUnauthorized(text="Access denied: the token is no longer valid.\n") from None
+            headers = {"WWW-Authenticate": 'Basic realm="covey", charset="UTF-8"'}
+            raise web.HTTPUnauthorized(text=f"Access denied: {error}.\n", headers=headers) from None
+
+    async def _issue_token(self, request: web.Request, _guest: Guest) -> web.StreamResponse:
+        """Return a token for reading, because a browser's EventSource cannot send a password.
+
+        It holds the encrypted credentials, so it needs no server-side state and is checked just like them.
+        """
+        nonce = os.urandom(_NONCE_SIZE)
+        content = msgspec.msgpack.encode((time.time() + TOKEN_LIFETIME, *_basic_credentials(request)))
+        token = urlsafe_b64encode(nonce + self._token_key.seal(content, b"", nonce)).decode().rstrip("=")
+        return web.json_response({"token": token, "expires_in": TOKEN_LIFETIME})
+
+    def _open_token(self, token: str) -> tuple[str, bytes]:
+        with suppress(ValueError):
+            sealed = urlsafe_b64decode(token + "==")
+            nonce = sealed[:_NONCE_SIZE]
+            sealed = sealed[_NONCE_SIZE:]
+            if sealed and (content := self._token_key.open(sealed, b"", nonce)) is not None:
+                expires, name, password = msgspec.msgpack.decode(content, type=tuple[float, str, bytes])
+                if time.time() < expires:
+                    return name, password
+        return "", b""
+
+    # -- writing
+
+    async def _publish(self, request: web.Request, guest: Guest) -> web.StreamResponse:
+        keep = _is_set(request, "keep")
+        async with self._body(request) as body:
+            encoding, data = _decode_body(request, body)
+            count = await self._broker.put(
+                guest, request.match_info["topic"], data, keep=keep, encoding=encoding
+            )
+        return web.json_response({"received_by": count})
+
+    async def _forget(self, request: web.Request, guest: Guest) -> web.StreamResponse:
+        self._broker.forget(guest, request.match_info["topic"])
+        return web.Response(status=204)
+
+    async def _call(self, request: web.Request, guest: Guest) -> web.StreamResponse:
+        self._broker.exchange.services.admit_http_call()
+        async with self._body(request) as body:
+            encoding, data = _decode_body(request, body)
+            answer = await self._broker.call(guest, request.match_info["name"], data, encoding)
+        kind = "bytes" if isinstance(answer, bytes) else "text" if isinstance(answer, str) else "json"
+        return await self._respond(request, kind, value_payload(answer))
+
+    @asynccontextmanager
+    async def _body(self, request: web.Request) -> AsyncIterator[bytes]:
+        """Read a request's body, which counts against `MAX_BODY_BYTES` inside the block."""
+        limit = self._broker.limits.largest
+        size = 0
+        parts = []
+        too_large = PacketRefused(TOO_LARGE, f"a body must have at most {limit} bytes")
+        if (request.content_length or 0) > limit:
+            raise too_large
+        inflater = _inflater_for(request)
+        try:
+            while part := await _read_part(request):
+                try:
+                    part = inflater.decompress(part, limit + 1 - size) if inflater else part
+                except zlib.error:
+                    raise web.HTTPBadRequest(text="The body cannot be decompressed.\n") from None
+                parts.append(part)
+                size += len(part)
+                self._body_bytes += len(part)
+                if size > limit:
+                    raise too_large
+                if self._body_bytes > max(MAX_BODY_BYTES, limit) and size > _SMALL_BODY:
+                    raise _busy("Too many large requests are in progress.")
+            if inflater and not inflater.eof:
+                raise web.HTTPBadRequest(text="The compressed body is incomplete.\n")
+            body = b"".join(parts)
+            parts.clear()
+            yield body
+        finally:
+            self._body_bytes -= size
+
+    # -- reading
+
+    async def _read(self, request: web.Request, guest: Guest) -> web.StreamResponse:
+        pattern = request.match_info["topic"]
+        is_exact = _is_set(request, "exact")
+        if "text/event-stream" in request.headers.get("Accept", ""):
+            pattern = pattern if is_exact else explicit_prefix(pattern)
+            return await self._follow(request, guest, self._node.subscribe(pattern, exact=is_exact, own=True))
+        is_topic = "*" not in pattern and (is_exact or pattern[-1:] not in ("", "/"))
+        async with self._lookups:
+            found = await self._node.get(pattern, exact=is_topic)
+        found = [message for message in found if guest.may_read_from_mesh(message.topic)]
+        if exact := [message for message in found if message.topic == pattern]:
+            found = [max(exact, key=lambda message: message.sent)]
+        elif is_topic:
+            raise web.HTTPNotFound(text=f"No node keeps a value of {pattern}.\n")
+        size = sum(len(message.data) for message in found)
+        if size > _SMALL_BODY and self._body_bytes > MAX_BODY_BYTES:
+            raise _busy("Too many large requests are in progress.")
+        with self._holding(size):
+            if exact:
+                return await self._respond(
+                    request, _kind_of(found[0]), to_payload(found[0].encoding, found[0].data)
+                )
+            async with _Output(request, _CONTENT_TYPES["json"]) as output:
+                await output.add(b"[")
+                for index, message in enumerate(found):
+                    with self._holding(len(entry := _message_json(message, message.missed))):
+                        await output.add(b"," * (index > 0), entry)
+                await output.add(b"]")
+            return output.response
+
+    async def _respond(self, request: web.Request, kind: str, data: bytes) -> web.StreamResponse:
+        with self._holding(len(data)):
+            async with _Output(request, _CONTENT_TYPES[kind], len(data)) as output:
+                await output.add(data)
+        return output.response
+
+    @contextmanager
+    def _holding(self, size: int) -> Iterator[None]:
+        """Count memory against `MAX_BODY_BYTES` inside the block."""
+        self._body_bytes += size
+        try:
+            yield
+        finally:
+            self._body_bytes -= size
+
+    async def _follow(
+        self, request: web.Request, guest: Guest, messages: Subscription[Any]
+    ) -> web.StreamResponse:
+        """Send messages as server-sent events."""
+        if self._stream_count >= MAX_STREAMS:
+            raise _busy(f"There are {MAX_STREAMS} event streams already.")
+        output = _Output(request, "text/event-stream")
+        reported = 0
+
+        async def send(batch: list[TopicMessage[Any]], *, is_counted: bool = False) -> None:
+            # A message's own count covers only its topic, which may never have another message.
+            nonlocal reported
+            lost = messages.missed + messages.dropped
+            for message in batch:
+                if guest.may_read_from_mesh(message.topic):
+                    if not is_counted:  # Otherwise, the stream could wait for memory that it holds itself.
+                        await self._wait_for_memory(len(message.data))
+                    with self._holding(len(event := _message_json(message, lost - reported))):
+                        await output.add(b"data: ", event, b"\n\n")
+                    reported = lost
+            await output.flush()
+
+        self._stream_count += 1
+        try:
+            async with AsyncExitStack() as stack:
+                batch = await self._open_stream(messages, stack)
+                with self._holding(size_of(batch)):
+                    await stack.enter_async_context(output)
+                    await send(batch, is_counted=True)
+                while True:
+                    batch = []
+                    try:
+                        async with asyncio.timeout(_HEARTBEAT):
+                            batch = await messages.next_many()
+                    except TimeoutError:
+                        await output.add(b":\n\n")
+                    except StopAsyncIteration:
+                        break
+                    await send(batch)
+            return output.response
+        finally:
+            self._stream_count -= 1
+
+    async def _wait_for_memory(self, size: int) -> None:
+        # Slow readers free their share when they finish or are disconnected, so this wait ends.
+        while size > _SMALL_BODY and self._body_bytes > MAX_BODY_BYTES:  # noqa: ASYNC110
+            await asyncio.sleep(_MEMORY_POLL_INTERVAL)
+
+    async def _open_stream(
+        self, messages: Subscription[Any], stack: AsyncExitStack
+    ) -> list[TopicMessage[Any]]:
+        """Subscribe, and return the kept values. Like a list of them, they count as a body and not as backlog."""
+        async with self._lookups:
+            await stack.enter_async_context(messages)
+            await ping_publishers(self._node, NO_TOPIC, _CATCH_UP_TIMEOUT)
+        self._streams.append(messages)
+        stack.callback(self._share_backlog)
+        stack.callback(self._streams.remove, messages)
+        self._share_backlog()
+        kept = deque(messages.take_all())
+        excess = size_of([*kept]) - messages.max_bytes if self._body_bytes > MAX_BODY_BYTES else 0
+        while excess > 0 and len(kept) > 1:
+            excess -= len(kept.popleft().data)
+            messages.dropped += 1
+        return list(kept)
+
+    def _share_backlog(self) -> None:
+        for stream in self._streams:
+            stream.max_bytes = max(_MIN_BACKLOG_BYTES, MAX_BACKLOG_BYTES // len(self._streams))
+
+
+class _Output:
+    """Writes a response in pieces. The block ends quietly if the client leaves, or stalls and is disconnected."""
+
+    def __init__(self, request: web.Request, content_type: str, length: int | None = None) -> None:
+        self.response = web.StreamResponse(
+            headers={"Content-Type": content_type, "Cache-Control": "no-store"}
+        )
+        self.response.content_length = length
+        self._request = request
+        self._buffer = bytearray()
+
+    async def __aenter__(self) -> _Output:
+        if self._request.transport is not None:
+            # `flush` then lasts until the data has left this process, so that a drain does not end too early.
+            self._request.transport.set_write_buffer_limits(high=0)
+        await self.response.prepare(self._request)
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> bool:
+        if kind is None:
+            with suppress(ConnectionError):
+                await self.flush()
+        return kind is not None and issubclass(kind, ConnectionError)
+
+    async def add(self, *parts: bytes) -> None:
+        for part in parts:
+            view = memoryview(part)
+            for start in range(0, len(view), _WRITE_SIZE):
+                self._buffer += view[start : start + _WRITE_SIZE]
+                if len(self._buffer) >= _WRITE_SIZE:
+                    await self.flush()
+
+    async def flush(self) -> None:
+        data, self._buffer = self._buffer, bytearray()
+        if not data or self._request.method == "HEAD":
+            return
+        try:
+            async with asyncio.timeout(_IO_TIMEOUT):
+                await self.response.write(data)
+                await self._request.writer.drain()
+        except TimeoutError:
+            if self._request.transport is not None:
+                self._request.transport.abort()
+            raise ConnectionError("the client does not read") from None
+
+
+async def _answer_preflight(_request: web.Request) -> web.StreamResponse:
+    headers = {
+        "Access-Control-Allow-Methods": "GET, PUT, POST, DELETE",
+        "Access-Control-Allow-Headers": "Authorization, Content-Type",
+    }
+    return web.Response(status=204, headers=headers)
+
+
+def _is_set(request: web.Request, option: str) -> bool:
+    return request.query.get(option, "0").lower() not in ("0", "no", "false", "")
+
+
+def _busy(reason: str) -> web.HTTPException:
+    return web.HTTPServiceUnavailable(text=f"{reason} Try again later.\n", headers={"Retry-After": "1"})
+
+
+def _status_of(error: Exception) -> int:
+    if isinstance(error, PacketRefused):
+        return _STATUS_BY_REASON.get(error.reason, 400)
+    return next((status for kind, status in _STATUS_BY_ERROR if isinstance(error, kind)), 400)
+
+
+def _is_loopback(address: str | None) -> bool:
+    try:
+        return ip_address(address or "").is_loopback
+    except ValueError:
+        return False
+
+
+def _basic_credentials(request: web.Request) -> tuple[str, bytes]:
+    scheme, _, encoded = request.headers.get("Authorization", "").partition(" ")
+    if scheme.lower() == "basic":
+        with suppress(ValueError):
+            name, _, password = b64decode(encoded, validate=True).partition(b":")
+            return name.decode(), password
+    return "", b""
+
+
+async def _read_part(request: web.Request) -> bytes:
+    try:
+        async with asyncio.timeout(_IO_TIMEOUT):
+            return await request.content.readany()
+    except TimeoutError:
+        raise web.HTTPRequestTimeout(text="The body did not arrive in time.\n") from None
+    except web.RequestPayloadError:
+        raise web.HTTPBadRequest(text="The body is malformed.\n") from None
+
+
+def _inflater_for(request: web.Request) -> zlib._Decompress | None:
+    coding = request.headers.get("Content-Encoding", "identity").lower()
+    if coding not in ("identity", "gzip", "deflate"):
+        raise web.HTTPUnsupportedMediaType(text="The Content-Encoding must be gzip or deflate.\n")
+    return None if coding == "identity" else zlib.decompressobj(zlib.MAX_WBITS | 32)
+
+
+def _decode_body(request: web.Request, body: bytes) -> tuple[EncodingName, bytes]:
+    return decode_content(request.headers.get("Content-Type", ""), body)
+
+
+def _kind_of(message: TopicMessage[Any]) -> str:
+    """Return the kind of a message's payload: json, text or bytes."""
+    if message.encoding in (Encoding.ANY, Encoding.JSON):
+        return detect_encoding(message.data)
+    kinds: dict[int, str] = {Encoding.TEXT: "text", Encoding.MSGPACK: "json"}
+    return kinds.get(message.encoding, "bytes")
+
+
+def _message_json(message: TopicMessage[Any], missed: int) -> bytes:
+    """Return a message as one line of JSON; binary data is in `base64` instead of `value`."""
+    value = to_json(message.encoding, message.data)
+    fields: dict[str, object] = {"base64": message.data} if value is None else {"value": msgspec.Raw(value)}
+    fields |= {
+        "topic": message.topic,
+        "sender": message.sender.name,
+        "sent": message.sent,
+        "kept": message.kept,
+    }
+    if properties := message.properties:
+        fields["properties"] = properties
+    if missed:
+        fields["missed"] = missed
+    return msgspec.json.encode(fields)

@@ -1,0 +1,240 @@
+"""Finds the sessions that subscribe to a topic, and delivers its messages to them. No I/O."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from covey.security.trust.patterns import Patterns
+
+from ..protocol.filters import LevelTree
+from ..protocol.messages import Batch, text_size
+from ..protocol.packets import QUOTA, PacketRefused
+from .accounting import Accounts
+from .session import ClientSession, Route, Subscription
+
+MAX_SESSION_BYTES = 192 << 20
+"""Memory limit for the subscriptions of one client: enough for more than 100,000 typical ones."""
+MAX_GROUP_BYTES = 16 << 20
+"""Memory limit for the names of all shared subscriptions, which every other broker gets as one list."""
+_SUBSCRIPTION_OVERHEAD, _GROUP_OVERHEAD = 700, 200
+_CACHE_BYTES = 32 << 20
+"""Memory limit for the route cache."""
+_MAX_CACHED_TOPIC = 1024
+_CACHED_TOPIC_OVERHEAD, _ROUTE_OVERHEAD = 300, 100
+
+_Subscribers = dict[tuple[ClientSession, str], Subscription]
+"""The subscriptions to one filter, keyed by session and share group, oldest first."""
+Groups = dict[tuple[str, str], list[Patterns]]
+"""What the members of each shared subscription may read, by group and filter."""
+
+
+class _Routes(NamedTuple):
+    direct: list[Route]
+    """Sessions that get every message."""
+    shared: dict[tuple[str, str], list[Route]]
+    """The member sessions for each group and filter; only one of them gets each message."""
+
+
+class _Group:
+    """A shared subscription.
+
+    Attributes:
+        tag: a short name for it, which is the same at all brokers.
+    """
+
+    __slots__ = ("members", "tag", "turn")
+
+    def __init__(self, group: str, name: str) -> None:
+        self.members: set[ClientSession] = set()
+        self.tag = format(zlib.crc32(f"{group}/{name}".encode()), "08x")
+        self.turn = 0
+
+
+class Router:
+    """The subscriptions of all sessions.
+
+    Args:
+        accounts: the broker's counters.
+        serves: returns whether this broker delivers a message to a shared subscription, which may have members at
+            other brokers too. It gets the group and filter, the message, and whether a member is connected here.
+    """
+
+    def __init__(self, accounts: Accounts, serves: Callable[[tuple[str, str], Batch, bool], bool]) -> None:
+        self._serves = serves
+        self._accounts = accounts
+        self._tree: LevelTree[_Subscribers] = LevelTree()
+        self._groups: dict[tuple[str, str], _Group] = {}
+        self._group_bytes = 0
+        self._cache: dict[str, _Routes] = {}
+        self._cache_bytes = 0
+
+    # -- subscriptions
+
+    def add(self, name: str, subscription: Subscription) -> bool:
+        """Add or replace a subscription, named as the client sent it; return whether its filter is new here.
+
+        Raises:
+            PacketRefused: there is no room.
+        """
+        session = subscription.session
+        group = subscription.options.group
+        former = session.subscriptions.get(name)
+        subscribers = self._tree.get(subscription.filter)
+        if former is not None:
+            subscription.memory = former.memory
+        else:
+            # Tree levels are charged to the subscription that adds them, until they are removed.
+            subscription.memory = _SUBSCRIPTION_OVERHEAD + 2 * text_size(name)
+            levels = 0 if subscribers else self._tree.growth(subscription.filter)
+            if session.memory + subscription.memory + levels > MAX_SESSION_BYTES:
+                raise PacketRefused(QUOTA, f"its subscriptions already take {MAX_SESSION_BYTES >> 20} MiB")
+            group_memory = (
+                0 if not group or (group, subscription.filter) in self._groups else _group_size(name)
+            )
+            if self._group_bytes + group_memory > MAX_GROUP_BYTES:
+                raise PacketRefused(QUOTA, f"shared subscriptions already take {MAX_GROUP_BYTES >> 20} MiB")
+            self._accounts.reserve(subscription.memory + levels)
+            session.memory += subscription.memory + levels
+            if group:
+                self._group_bytes += group_memory
+                key = group, subscription.filter
+                self._groups.setdefault(key, _Group(*key)).members.add(session)
+        is_new = subscribers is None
+        if subscribers is None:
+            subscribers = {}
+            self._tree.add(subscription.filter, subscribers)
+        subscribers.pop((session, group), None)
+        subscribers[session, group] = session.subscriptions[name] = subscription
+        self._clear_cache()
+        return is_new
+
+    def remove(self, name: str, subscription: Subscription) -> bool:
+        """Remove a subscription; return whether it was the last one with its filter."""
+        session = subscription.session
+        group = subscription.options.group
+        subscribers = self._tree.get(subscription.filter)
+        assert subscribers is not None
+        del session.subscriptions[name], subscribers[session, group]
+        freed = subscription.memory + (0 if subscribers else self._tree.remove(subscription.filter))
+        self._accounts.state_bytes -= freed
+        session.memory = max(0, session.memory - freed)
+        if group:
+            shared = self._groups[group, subscription.filter]
+            shared.members.remove(session)
+            if not shared.members:
+                del self._groups[group, subscription.filter]
+                self._group_bytes -= _group_size(name)
+        self._clear_cache()
+        return not subscribers
+
+    def subscribers(self, name: str) -> Iterable[Subscription]:
+        """Return the subscriptions to exactly this filter."""
+        return (self._tree.get(name) or {}).values()
+
+    def groups(self, *, only_connected: bool = False) -> Groups:
+        """Return the shared subscriptions that have members here."""
+        found: Groups = {}
+        for key, group in self._groups.items():
+            members = [member for member in group.members if member.outlet is not None or not only_connected]
+            if members:
+                found[key] = list({member.guest.permissions.subscribe for member in members})
+        return found
+
+    def is_shared(self, topic: str) -> bool:
+        """Whether a topic has shared subscriptions."""
+        return bool(self._groups and self._routes(topic).shared)
+
+    def has_subscribers(self, topic: str) -> bool:
+        """Whether a session gets the messages of a topic."""
+        return any(self._routes(topic))
+
+    # -- messages
+
+    def route(self, batch: Batch) -> None:
+        """Deliver new messages to the subscribers of their topic."""
+        direct, shared = self._cache.get(batch.topic) or self._routes(batch.topic)
+        for route in direct:
+            if not (route.no_local and route.session.key == batch.sender):
+                route.session.deliver(batch, route)
+        for key, routes in shared.items():
+            self._share(key, routes, batch)
+        if batch.holders:
+            batch.clear_cache()
+
+    def route_to(self, session: ClientSession, batch: Batch) -> None:
+        """Deliver a message to a single session, if that session subscribes to its topic."""
+        matching = [
+            subscribers[session, ""]
+            for subscribers in self._tree.matching(batch.topic)
+            if (session, "") in subscribers
+        ]
+        if matching:
+            session.deliver(batch, Route.of(matching))
+
+    def replay(self, batch: Batch, made_after: float) -> bool:
+        """Deliver a retained value to new subscriptions; return whether its topic has any subscribers.
+
+        Args:
+            batch: one message.
+            made_after: subscriptions that are older, by `time.perf_counter`, do not get it.
+        """
+        by_session: dict[ClientSession, list[Subscription]] = {}
+        has_subscribers = False
+        for subscribers in self._tree.matching(batch.topic):
+            has_subscribers = True
+            for subscriber in reversed(subscribers.values()):
+                if subscriber.since <= made_after:
+                    break
+                if subscriber.wants_retained:
+                    by_session.setdefault(subscriber.session, []).append(subscriber)
+        for session, matching in by_session.items():
+            session.deliver(batch, Route.of(matching), is_replay=True)
+        batch.clear_cache()
+        return has_subscribers
+
+    def _share(self, key: tuple[str, str], routes: list[Route], batch: Batch) -> None:
+        """Distribute messages round-robin within a group; to offline members only if none is connected."""
+        group = self._groups.get(key)  # An earlier delivery may have ended its last member's connection.
+        connected = [member for member in routes if member.session.outlet is not None]
+        if group is None or group.tag in batch.served or not self._serves(key, batch, bool(connected)):
+            return
+        batch.served += (group.tag,)
+        candidates = connected or routes
+        for payload in batch.payloads:
+            group.turn += 1
+            route = candidates[group.turn % len(candidates)]
+            single = batch.with_payloads([payload])
+            route.session.deliver(single, route)
+
+    def _routes(self, topic: str) -> _Routes:
+        found = self._cache.get(topic)
+        if found is not None:
+            return found
+        found = _Routes([], {})
+        by_session: dict[ClientSession, list[Subscription]] = {}
+        count = 0
+        for subscribers in self._tree.matching(topic):
+            count += len(subscribers)
+            for (session, group), subscription in subscribers.items():
+                if not group:
+                    by_session.setdefault(session, []).append(subscription)
+                elif session.accepts(topic):  # A member that may not read the message must not be picked.
+                    found.shared.setdefault((group, subscription.filter), []).append(Route.of([subscription]))
+        found.direct.extend(map(Route.of, by_session.values()))
+        if len(topic) > _MAX_CACHED_TOPIC:
+            return found
+        if self._cache_bytes > _CACHE_BYTES:
+            self._clear_cache()
+        self._cache_bytes += _CACHED_TOPIC_OVERHEAD + text_size(topic) + _ROUTE_OVERHEAD * count
+        self._cache[topic] = found
+        return found
+
+    def _clear_cache(self) -> None:
+        self._cache.clear()
+        self._cache_bytes = 0
+
+
+def _group_size(name: str) -> int:
+    return _GROUP_OVERHEAD + text_size(name)

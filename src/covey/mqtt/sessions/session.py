@@ -1,0 +1,538 @@
+"""The session of an MQTT client: its subscriptions, and its outgoing messages. No I/O.
+
+Every message to a client enters through `ClientSession.deliver`, which checks the permission, and needs a `Route`,
+which is made from the subscriptions that match the topic.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple, Protocol
+
+from ..protocol.aliases import TopicAliases
+from ..protocol.messages import DUPLICATE, RETAIN, Batch
+from ..protocol.packets import (
+    NEVER,
+    PROTOCOL_ERROR,
+    PUBACK,
+    PUBCOMP,
+    PUBLISH,
+    PUBREC,
+    PUBREL,
+    PacketRefused,
+    encode_ack,
+)
+from ..protocol.requests import WINDOW, Options, Will
+from .access import Guest
+from .accounting import Accounts
+
+MAX_QUEUED = 10_000
+"""Maximum number of live messages queued for one client; beyond that, the oldest are dropped and counted."""
+MAX_QUEUED_BYTES = 64 << 20
+"""Memory limit for one client's queued and unacknowledged messages."""
+_MAX_UNACKNOWLEDGED_BYTES = MAX_QUEUED_BYTES // 2
+_MAX_REPLAY_BYTES = 256 << 20
+"""Memory limit for the retained messages queued for one client; enough for all that a broker can retain."""
+_DELIVERY_OVERHEAD = _IDENTIFIER_OVERHEAD = 100
+_MAX_SUBSCRIPTION_IDS = 100
+_WRONG_ACKNOWLEDGEMENT = "an acknowledgement does not match the QoS of its message"
+
+
+class Outlet(Protocol):
+    """The part of a connection that a session uses."""
+
+    address: str
+    max_packet: int
+    """The client's maximum packet size; 0 for no limit."""
+    aliases: TopicAliases | None
+    """None unless the client accepts topic aliases."""
+
+    def has_room(self, size: int) -> bool:
+        """Whether it accepts messages with `size` bytes of payload. If not, it calls `ClientSession.flush` later."""
+
+    def send(self, data: bytes) -> None:
+        """Send packets."""
+
+    def unwritten(self) -> int:
+        """Return the number of bytes that are waiting for the client to read them."""
+
+    def close(self, reason: int = 0) -> None:
+        """End the connection."""
+
+
+class Subscription:
+    """A session's subscription to one filter.
+
+    Attributes:
+        filter: the topic filter, without the prefix of a shared subscription.
+        wants_retained: whether the client gets retained messages for it.
+        since: when it was made, by `time.perf_counter`.
+        memory: the bytes charged for it.
+    """
+
+    __slots__ = ("filter", "memory", "options", "session", "since", "wants_retained")
+
+    def __init__(self, session: ClientSession, name: str, options: Options, *, wants_retained: bool) -> None:
+        self.session = session
+        self.filter = name
+        self.options = options
+        self.wants_retained = wants_retained
+        self.since = time.perf_counter()
+        self.memory = 0
+
+
+class Route(NamedTuple):
+    """The combined options of a session's matching subscriptions, so that the client gets a single copy."""
+
+    session: ClientSession
+    qos: int
+    no_local: bool
+    as_published: bool
+    ids: tuple[int, ...]
+
+    @classmethod
+    def of(cls, matching: Sequence[Subscription]) -> Route:
+        """Combine subscriptions of one session."""
+        qos = 0
+        no_local = True
+        as_published = False
+        ids = []
+        for subscription in matching:
+            options = subscription.options
+            qos = max(qos, options.qos)
+            no_local &= options.no_local
+            as_published |= options.as_published
+            if options.identifier:
+                ids.append(options.identifier)
+        return cls(matching[0].session, qos, no_local, as_published, tuple(ids[:_MAX_SUBSCRIPTION_IDS]))
+
+
+class Pending(NamedTuple):
+    """A message that a client has not acknowledged or not received yet, in a form that can move between brokers."""
+
+    batch: Batch
+    """A batch with a single payload."""
+    first: int
+    """The first byte of its packet."""
+    ids: tuple[int, ...]
+
+
+class _Delivery:
+    """The messages of a batch that are pending for one client.
+
+    Attributes:
+        first: the first byte of their packets.
+        next: index of the first message that is still queued.
+        unacknowledged: number of messages that were sent and await their acknowledgement.
+    """
+
+    __slots__ = ("batch", "first", "ids", "memory", "next", "qos", "unacknowledged")
+
+    def __init__(self, batch: Batch, first: int, ids: tuple[int, ...]) -> None:
+        self.batch = batch
+        self.first = first
+        self.qos = first >> 1 & 3
+        self.ids = ids
+        self.memory = batch.memory
+        self.next = self.unacknowledged = 0
+
+    @property
+    def remaining(self) -> int:
+        """Number of messages that are still queued."""
+        return len(self.batch.payloads) - self.next
+
+    def pending(self, index: int) -> Pending:
+        """Return one of the messages."""
+        return Pending(self.batch.with_payloads([self.batch.payloads[index]]), self.first, self.ids)
+
+
+class _Queue:
+    """Deliveries, with their total message count and memory usage."""
+
+    __slots__ = ("count", "deliveries", "memory")
+
+    def __init__(self) -> None:
+        self.deliveries: deque[_Delivery] = deque()
+        self.count = self.memory = 0
+
+
+class ClientSession:
+    """A client's state at the broker, which may outlive its connection.
+
+    Args:
+        client: the client identifier.
+        guest: the owner. Another guest with the same client identifier gets a separate session.
+        accounts: the broker's counters.
+
+    Attributes:
+        key: identifies the session at all brokers.
+        version: the MQTT version.
+        expiry: seconds for which the session outlives the connection.
+        connected_at: Unix time of the latest CONNECT.
+        outlet: the connection; None while there is none.
+        will: published if the connection ends without DISCONNECT.
+        subscriptions: keyed by the filter as the client sent it.
+        memory: bytes charged for the session, including its will and subscriptions.
+        window: maximum QoS 1 and 2 messages in flight to the client.
+        received: identifiers of QoS 2 messages that the client has not released yet.
+        awaits_replay: whether live messages wait, because retained ones must precede them. Call `flush` afterwards.
+    """
+
+    def __init__(self, client: str, guest: Guest, accounts: Accounts) -> None:
+        self.client = client
+        self.guest = guest
+        self.key = session_key(guest, client)
+        self.version = 4
+        self.expiry = self.connected_at = 0.0
+        self.outlet: Outlet | None = None
+        self.will: Will | None = None
+        self.subscriptions: dict[str, Subscription] = {}
+        self.memory = 0
+        self.window = WINDOW
+        self.received: set[int] = set()
+        self.awaits_replay = False
+        self._accounts = accounts
+        self._replay = _Queue()
+        """Retained messages. They are sent first, as fast as the client reads."""
+        self._live = _Queue()
+        self._queued_qos0 = 0
+        """Number of queued deliveries with QoS 0, which later ones must not overtake."""
+        self._sent: dict[int, tuple[_Delivery, int] | None] = {}
+        """Unacknowledged messages by packet identifier; None once PUBREL has been sent."""
+        self._sent_memory = 0
+        """Memory of the deliveries that have left their queue and await acknowledgements."""
+        self._identifier = 0
+        self._inherited: frozenset[int] = frozenset()
+        """The uids of QoS 2 messages that came with the session from another broker, and may arrive here too."""
+
+    @property
+    def is_persistent(self) -> bool:
+        """Whether the session outlives its connection."""
+        return self.expiry > 0
+
+    @property
+    def never_ends(self) -> bool:
+        """Whether it has no expiry."""
+        return self.expiry >= NEVER
+
+    @property
+    def waiting(self) -> int:
+        """Number of messages that the client has not received or not acknowledged yet."""
+        return self._replay.count + self._live.count + len(self._sent)
+
+    @property
+    def is_sending(self) -> bool:
+        """Whether messages are on their way to a connected client."""
+        return self.outlet is not None and bool(self.waiting or self.outlet.unwritten())
+
+    @property
+    def waiting_memory(self) -> int:
+        """Memory used by those messages, in bytes."""
+        return self._replay.memory + self._live.memory + self._sent_memory
+
+    @property
+    def identifier_memory(self) -> int:
+        """Memory used by outstanding packet identifiers, which remain even if all messages are discarded."""
+        return _IDENTIFIER_OVERHEAD * (len(self.received) + len(self._sent) + len(self._inherited))
+
+    # -- the gate
+
+    def deliver(self, batch: Batch, route: Route, *, is_replay: bool = False) -> None:
+        """Send messages if the client may read them, or queue them until it can take them.
+
+        Args:
+            batch: the messages.
+            route: from the subscriptions that match their topic.
+            is_replay: whether it is a retained message from before the subscription.
+        """
+        if not self.accepts(batch.topic) or batch.uid in self._inherited:
+            return
+        qos = min(route.qos, batch.qos)
+        outlet = self.outlet
+        if not qos and outlet is None:
+            return  # Only QoS 1 and 2 are queued for offline clients.
+        has_retain_flag = is_replay or (batch.retain and route.as_published)
+        first = PUBLISH << 4 | qos << 1 | (RETAIN if has_retain_flag else 0)
+        if not qos and outlet is not None:
+            would_overtake = self._queued_qos0 or self._replay.count or self.awaits_replay
+            if not would_overtake and outlet.has_room(batch.payload_size):
+                self._send_qos0(outlet, batch, first, route.ids)
+                return
+        if is_replay:
+            has_room = self._replay.memory + batch.memory <= _MAX_REPLAY_BYTES
+        else:  # Messages with QoS 0 do not evict others.
+            has_room = bool(qos) or not self._is_over_limit(len(batch.payloads), batch.memory)
+        if not has_room:
+            self._count_overflow(len(batch.payloads))
+            return
+        self._enqueue(self._replay if is_replay else self._live, self._hold(batch, first, route.ids))
+        self.flush()
+        self._trim()
+
+    def accepts(self, topic: str) -> bool:
+        """Whether the client may read a topic, and MQTT can name it."""
+        return self.guest.may_read(topic) and "+" not in topic and "#" not in topic
+
+    # -- queues
+
+    def _hold(self, batch: Batch, first: int, ids: tuple[int, ...]) -> _Delivery:
+        delivery = _Delivery(batch, first, ids)
+        self._accounts.queue_bytes += _DELIVERY_OVERHEAD + (0 if batch.holders else delivery.memory)
+        batch.holders += 1
+        return delivery
+
+    def _release(self, delivery: _Delivery) -> None:
+        delivery.batch.holders -= 1
+        self._accounts.queue_bytes -= _DELIVERY_OVERHEAD + (0 if delivery.batch.holders else delivery.memory)
+
+    def _enqueue(self, queue: _Queue, delivery: _Delivery) -> None:
+        queue.deliveries.append(delivery)
+        queue.count += delivery.remaining
+        queue.memory += delivery.memory
+        self._queued_qos0 += not delivery.qos
+
+    def _advance(self, queue: _Queue, count: int) -> None:
+        """Remove messages of the first delivery from a queue, because they were sent or dropped."""
+        delivery = queue.deliveries[0]
+        delivery.next += count
+        queue.count -= count
+        if not delivery.remaining:
+            queue.deliveries.popleft()
+            queue.memory -= delivery.memory
+            self._queued_qos0 -= not delivery.qos
+            if delivery.unacknowledged:
+                self._sent_memory += delivery.memory
+            else:
+                self._release(delivery)
+
+    def _settle(self, delivery: _Delivery) -> None:
+        """Release a delivery without unacknowledged messages, unless some are still queued."""
+        if not delivery.remaining:
+            self._sent_memory -= delivery.memory
+            self._release(delivery)
+
+    def _is_over_limit(self, count: int = 0, memory: int = 0) -> bool:
+        live = self._live
+        return live.count + count > MAX_QUEUED or live.memory + self._sent_memory + memory > MAX_QUEUED_BYTES
+
+    def _trim(self) -> None:
+        """Drop the oldest queued messages until the limits hold."""
+        live = self._live
+        while live.count and self._is_over_limit():
+            count = live.deliveries[0].remaining
+            if live.count > MAX_QUEUED:
+                count = min(count, live.count - MAX_QUEUED)
+            self._advance(live, count)
+            self._count_overflow(count)
+
+    def _count_overflow(self, count: int) -> None:
+        self._accounts.drop(count, "a client reads too slowly, or is away", repr(self.client[:80]))
+
+    def discard(self) -> int:
+        """Drop all queued messages, and the unacknowledged ones of an offline client; return how many."""
+        count = self._replay.count + self._live.count
+        for queue in (self._replay, self._live):
+            while queue.count:
+                self._advance(queue, queue.deliveries[0].remaining)
+        if self.outlet is None:
+            for identifier, sent in list(self._sent.items()):
+                if sent is not None:
+                    self._forget(identifier)
+                    count += 1
+        return count
+
+    # -- sending
+
+    def flush(self) -> None:
+        """Send as many queued messages as the client accepts."""
+        outlet = self.outlet
+        while outlet is not None:
+            queue = self._replay if self._replay.count or self.awaits_replay else self._live
+            if not queue.count:
+                return
+            delivery = queue.deliveries[0]
+            batch = delivery.batch
+            count = delivery.remaining
+            if not outlet.has_room(batch.payload_size):
+                return
+            if batch.has_expired():
+                self._accounts.dropped += count
+            elif not delivery.qos:
+                rest = batch.with_payloads(batch.payloads[delivery.next :]) if delivery.next else batch
+                self._send_qos0(outlet, rest, delivery.first, delivery.ids)
+            else:
+                count = min(count, self.window - len(self._sent))
+                if count <= 0 or self._sent_memory >= _MAX_UNACKNOWLEDGED_BYTES:
+                    return
+                self._send_acknowledged(outlet, delivery, count)
+            batch.clear_cache()
+            self._advance(queue, count)
+
+    def _send_qos0(self, outlet: Outlet, batch: Batch, first: int, ids: tuple[int, ...]) -> None:
+        if outlet.aliases is None:
+            data = batch.encoded(self.version, first, ids)
+            if not 0 < outlet.max_packet < len(data):
+                outlet.send(data)
+                self._accounts.sent += len(batch.payloads)
+                return
+        for index in range(len(batch.payloads)):
+            self._send_one(outlet, batch, index, first, ids, 0)
+
+    def _send_acknowledged(self, outlet: Outlet, delivery: _Delivery, count: int) -> None:
+        """Send the next messages of a delivery with QoS 1 or 2 under new packet identifiers."""
+        batch = delivery.batch
+        sent = self._sent
+        identifier = self._identifier
+        identifiers = []
+        for index in range(delivery.next, delivery.next + count):
+            identifier = identifier % 65535 + 1
+            while identifier in sent:
+                identifier = identifier % 65535 + 1
+            sent[identifier] = delivery, index
+            identifiers.append(identifier)
+        self._identifier = identifier
+        delivery.unacknowledged += count
+        if outlet.aliases is None:
+            data = batch.encoded_range(delivery.next, identifiers, self.version, delivery.first, delivery.ids)
+            if not 0 < outlet.max_packet < len(data):
+                outlet.send(data)
+                self._accounts.sent += count
+                return
+        for index, identifier in enumerate(identifiers, delivery.next):
+            if not self._send_one(outlet, batch, index, delivery.first, delivery.ids, identifier):
+                self._forget(identifier)
+
+    def _send_one(
+        self, outlet: Outlet, batch: Batch, index: int, first: int, ids: tuple[int, ...], identifier: int
+    ) -> bool:
+        """Send a message, with a topic alias if possible; return False if it is too large (3.1.2.11.4)."""
+        payload = batch.payloads[index]
+        aliases = outlet.aliases
+        single = batch.with_payloads([payload]) if aliases is None else aliases.shorten(batch, payload)
+        if identifier:
+            data = single.encoded_range(0, [identifier], self.version, first, ids)
+        else:
+            data = single.encoded(self.version, first, ids)
+        if 0 < outlet.max_packet < len(data):
+            self._accounts.drop(1, "a message is larger than a client accepts", repr(self.client[:80]))
+            return False
+        if aliases is not None:
+            aliases.was_sent()
+        outlet.send(data)
+        self._accounts.sent += 1
+        return True
+
+    def resume(self) -> None:
+        """Retransmit unacknowledged messages after a reconnect, then send the queued ones."""
+        outlet = self.outlet
+        assert outlet is not None
+        for identifier, sent in list(self._sent.items()):
+            if sent is None:
+                outlet.send(encode_ack(PUBREL, identifier, self.version))
+                continue
+            delivery, index = sent
+            if not self._send_one(
+                outlet, delivery.batch, index, delivery.first | DUPLICATE, delivery.ids, identifier
+            ):
+                self._forget(identifier)
+        self.flush()
+
+    # -- acknowledgements
+
+    def _forget(self, identifier: int) -> None:
+        sent = self._sent.pop(identifier, None)
+        if sent is not None:
+            sent[0].unacknowledged -= 1
+            if not sent[0].unacknowledged:
+                self._settle(sent[0])
+
+    def handle_pubacks(self, identifiers: list[int]) -> None:
+        """Handle consecutive PUBACKs. Unknown identifiers are ignored, as clients may repeat one.
+
+        Raises:
+            PacketRefused: a message has a different QoS.
+        """
+        unacknowledged = self._sent
+        for identifier in identifiers:
+            if identifier in unacknowledged:
+                sent = unacknowledged[identifier]
+                if sent is None or (delivery := sent[0]).qos != 1:
+                    raise PacketRefused(PROTOCOL_ERROR, _WRONG_ACKNOWLEDGEMENT)
+                del unacknowledged[identifier]  # This is `_forget`, without a call for each message.
+                delivery.unacknowledged -= 1
+                if not delivery.unacknowledged:
+                    self._settle(delivery)
+        self.flush()
+
+    def handle_ack(self, kind: int, identifier: int, reason: int = 0) -> None:
+        """Handle PUBACK, PUBREC or PUBCOMP.
+
+        Raises:
+            PacketRefused: the message has a different QoS.
+        """
+        is_known = identifier in self._sent
+        if is_known:
+            sent = self._sent[identifier]
+            expected = (PUBREC, PUBCOMP) if sent is None else (PUBACK,) if sent[0].qos == 1 else (PUBREC,)
+            if kind not in expected:
+                raise PacketRefused(PROTOCOL_ERROR, _WRONG_ACKNOWLEDGEMENT)
+        self._forget(identifier)
+        if kind == PUBREC and reason < 0x80 and is_known:
+            self._sent[identifier] = None
+        self.flush()
+
+    # -- moving between brokers
+
+    def unacknowledged(self) -> dict[int, Pending | None]:
+        """Return the messages in flight by packet identifier; None where PUBREL was sent."""
+        return {identifier: sent and sent[0].pending(sent[1]) for identifier, sent in self._sent.items()}
+
+    def queued(self) -> Iterator[Pending]:
+        """Yield the queued messages in order."""
+        for delivery in (*self._replay.deliveries, *self._live.deliveries):
+            for index in range(delivery.next, len(delivery.batch.payloads)):
+                yield delivery.pending(index)
+
+    def inherit(self, unacknowledged: dict[int, Pending | None], queued: Iterable[Pending]) -> int:
+        """Queue the messages from another broker ahead of those that have arrived here in the meantime.
+
+        Returns:
+            How many of them the client may read.
+        """
+        arrived = list(self.queued())
+        self.discard()
+        inherited = [message for message in queued if self.accepts(message.batch.topic)]
+        for identifier, entry in unacknowledged.items():
+            if entry is None:
+                self._sent[identifier] = None
+            elif self.accepts(entry.batch.topic):
+                delivery = self._hold(*entry)
+                delivery.next = delivery.unacknowledged = 1
+                self._sent[identifier] = delivery, 0
+                self._sent_memory += delivery.memory
+        everything = (*inherited, *filter(None, unacknowledged.values()))
+        self._inherited = frozenset(message.batch.uid for message in everything if message.batch.uid)
+        for message in (
+            *inherited,
+            *(entry for entry in arrived if entry.batch.uid not in self._inherited),
+        ):
+            self._enqueue(self._live, self._hold(*message))
+        self._trim()
+        return len(inherited) + sum(entry is not None for entry in self._sent.values())
+
+
+def session_key(guest: Guest, client: str) -> str:
+    """Return a session's key: the client identifier, scoped to its owner's identity.
+
+    Client identifiers cannot contain NUL, so no client can choose another one's key.
+    """
+    identity = guest.identity
+    return f"{hashlib.sha256(identity).hexdigest()}\0{client}" if identity else client
+
+
+def session_tag(key: str) -> str:
+    """Return a short name for a session that does not reveal its client identifier."""
+    return hashlib.sha256(key.encode()).hexdigest()[:24]

@@ -1,0 +1,531 @@
+"""The bridge against mosquitto, whose clients are paho's."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import socket
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+
+import numpy
+import pytest
+from paho.mqtt import client as paho
+from paho.mqtt.packettypes import PacketTypes
+from paho.mqtt.properties import Properties
+
+import covey
+from covey.errors import OptionError
+from covey.mqtt.bridge import Bridge, BrokerAddress, Route, session
+from covey.mqtt.bridge import bridge as bridge_module
+from covey.mqtt.bridge.client import close_paho
+from covey.mqtt.tls import client_context, own_certificate
+from covey.unexpected import stop_task
+from tests.conftest import missing
+from tests.interop.test_mqtt import accepts
+from tests.lan import Program
+from tests.lan.host import environment
+from tests.mqtt.helpers import Client, meet
+from tests.ports import free_port
+from tests.waiting import until
+
+pytestmark = pytest.mark.integration
+FILTERS = pytest.mark.parametrize("inward", ["#", "cmd/#"])
+"""The bridge sees retained messages through its inward subscription, or else has to look them up."""
+
+
+@pytest.fixture(autouse=True)
+def _short_delays(monkeypatch):
+    monkeypatch.setattr(bridge_module, "_RETRY_DELAY", 0.05)
+    monkeypatch.setattr(bridge_module, "_POLL_INTERVAL", 0.02)
+    monkeypatch.setattr(session, "_QUIET_TIME", 0.02)
+
+
+@pytest.fixture
+async def start_mosquitto(tmp_path):
+    """Return a function that starts mosquitto with some settings; `.running` has the processes."""
+    program = shutil.which("mosquitto", path="/usr/sbin:/usr/bin")
+    if program is None:
+        missing("Debian's mosquitto")
+
+    async def start(*settings, port=0):
+        port = port or free_port()
+        path = tmp_path / f"{port}.conf"
+        lines = [
+            f"listener {port} 127.0.0.1",
+            "allow_anonymous true",
+            "log_dest none",
+            "user root",
+            *settings,
+        ]
+        path.write_text("\n".join(lines) + "\n")
+        start.running.append(await Program.start([], [program, "-c", str(path)], environment()))
+        await accepts("127.0.0.1", port)
+        return BrokerAddress("127.0.0.1", port)
+
+    start.running = []
+    yield start
+    for bridge in start.running:
+        await bridge.close()
+
+
+@pytest.fixture
+async def mosquitto(start_mosquitto):
+    return await start_mosquitto()
+
+
+@asynccontextmanager
+async def client(address, topics="#", **options):
+    """Connect a client of mosquitto. Its `heard` lists (topic, payload, is retained); `sync()` is a round trip."""
+    mqtt = await asyncio.to_thread(paho.Client, paho.CallbackAPIVersion.VERSION2, **options)
+    mqtt.heard, replies = [], set()
+    mqtt.on_subscribe = mqtt.on_unsubscribe = lambda _c, _u, mid, *_: replies.add(mid)
+    mqtt.on_message = lambda _c, _u, message: mqtt.heard.append(
+        (message.topic, message.payload, message.retain)
+    )
+
+    async def sync():
+        mid = mqtt.unsubscribe("none")[1]
+        await until(lambda: mid in replies)
+
+    mqtt.sync = sync
+    await asyncio.to_thread(mqtt.connect, address.host, address.port)
+    await asyncio.to_thread(mqtt.loop_start)
+    mqtt.subscribe(topics, 0)
+    try:
+        await sync()
+        yield mqtt
+    finally:
+        mqtt.disconnect()
+        await asyncio.to_thread(close_paho, mqtt)
+
+
+async def retained(address):
+    async with client(address) as mqtt:
+        return {topic: payload for topic, payload, is_retained in mqtt.heard if is_retained}
+
+
+async def becomes_retained(address, expected):
+    async def is_so():
+        return await retained(address) == expected
+
+    await until(is_so)
+
+
+async def retain(address, messages):
+    async with client(address, "none") as mqtt:
+        sent = [mqtt.publish(topic, payload, 1, retain=True) for topic, payload in messages.items()]
+        await until(lambda: all(info.is_published() for info in sent))
+
+
+async def kept(node, pattern=""):
+    return {message.topic: message.data for message in await node.get(pattern)}
+
+
+@pytest.fixture
+async def bridges(loopback):
+    """Return a function that starts a bridge with its `node`; `stop()` ends both."""
+    async with AsyncExitStack() as stack:
+
+        async def start(
+            address, inward=("#",), outward=("",), *, node=None, wait=True, exact=False, **options
+        ):
+            route = await asyncio.to_thread(Route, address, inward, outward, exact=exact)
+            own = await stack.enter_async_context(AsyncExitStack())
+            member = covey.Node("bridge", interface=loopback, headers=route.headers, **node or {})
+            await own.enter_async_context(member)
+            bridge = await asyncio.to_thread(Bridge, member, route, **options)
+            own.push_async_callback(stop_task, asyncio.create_task(bridge.run()))
+            bridge.node, bridge.stop = member, own.aclose
+            if wait:
+                await until(lambda: bridge.is_synchronized)
+            return bridge
+
+        yield start
+
+
+@pytest.fixture
+async def robot(loopback):
+    async with covey.Node("robot", interface=loopback) as node:
+        yield node
+
+
+async def test_messages_pass_both_ways_once(mosquitto, bridges, robot, caplog):
+    options = {"inward": ("#", "lamp/+"), "outward": ("", "robot/"), "wait": False}
+    both = [await bridges(mosquitto, **options), await bridges(mosquitto, **options)]
+    active, spare = sorted(both, key=lambda bridge: bridge.node.uuid)
+    await until(lambda: "is a spare" in caplog.text and active.is_synchronized and not spare.is_synchronized)
+    async with robot.subscribe("lamp/") as lamps, client(mosquitto, "robot/#") as lamp:
+        await active.node.wait_subscribed("lamp/state", timeout=60)
+        await robot.wait_subscribed("robot/count", timeout=60)
+        numbers = [b"%d" % number for number in range(100)]
+        for number in numbers:
+            lamp.publish("lamp/state", number, 1)
+            await robot.publish("robot/count", number)
+        assert [(await anext(lamps)).data for _ in numbers] == numbers
+        await until(lambda: len(lamp.heard) >= 100)
+        assert [heard[1] for heard in lamp.heard] == numbers
+
+
+async def test_properties_pass_both_ways(mosquitto, bridges, robot):
+    about = Properties(PacketTypes.PUBLISH)
+    about.UserProperty, about.ContentType = [("unit", "m")], "text/plain"
+    texts = {"unit": "m", "content-type": "text/plain"}
+    bridge = await bridges(mosquitto)
+    async with robot.subscribe("lamp/") as lamps, client(mosquitto, "robot/#", protocol=paho.MQTTv5) as lamp:
+        lamp.on_message = lambda _c, _u, message: lamp.heard.append(message.properties)
+        await robot.publish("robot/height", 2, keep=True, properties=texts)
+        (got,) = await until(lambda: lamp.heard)
+        assert (got.ContentType, ("unit", "m") in got.UserProperty) == ("text/plain", True)
+        await bridge.node.wait_subscribed("lamp/height", timeout=60)
+        lamp.publish("lamp/height", "2", 1, properties=about)
+        message = await anext(lamps)
+        assert (message.value, message.properties) == (2, texts)
+
+
+@FILTERS
+async def test_kept_values_are_retained_until_they_are_forgotten_or_their_node_is_gone(
+    mosquitto, bridges, loopback, inward
+):
+    async with covey.Node("robot", interface=loopback) as robot:
+        await robot.publish("robot/state", "on", keep=True)
+        await bridges(mosquitto, [inward])
+        await robot.publish("robot/error", {(0, 1): numpy.array([1j])}, keep=True)
+        await becomes_retained(mosquitto, {"robot/state": b"on", "robot/error": b'{"[0,1]":["1j"]}'})
+        await robot.forget("robot/error")
+        await becomes_retained(mosquitto, {"robot/state": b"on"})
+    await becomes_retained(mosquitto, {})
+
+
+@pytest.mark.parametrize("is_legacy", [False, True])
+async def test_only_kept_values_are_retained_even_if_their_publisher_sends_no_flags(
+    mosquitto, bridges, robot, monkeypatch, is_legacy
+):
+    if is_legacy:  # A publisher omits the flags for a subscriber that does not ask for them.
+        monkeypatch.setattr("covey.mesh.topics.subscribing.source.FLAGS_PROPERTY", "X-Other")
+    await robot.publish("robot/early", 1, keep=True)
+    await bridges(mosquitto)
+    await robot.wait_subscribed("robot/late", timeout=60)
+    if not is_legacy:
+        await robot.publish("robot/early", "not kept")
+    await robot.publish("robot/pose", 1)
+    await robot.publish("robot/late", 1, keep=True)
+    await becomes_retained(mosquitto, {"robot/early": b"1", "robot/late": b"1"})
+    for topic in ("robot/early", "robot/late"):
+        await robot.publish(topic, 2, keep=True)
+    await becomes_retained(mosquitto, {"robot/early": b"2", "robot/late": b"2"})
+
+
+@FILTERS
+async def test_a_restarted_bridge_clears_the_values_of_nodes_that_left_meanwhile(
+    mosquitto, bridges, robot, loopback, inward
+):
+    await robot.publish("robot/state", "on", keep=True)
+    async with covey.Node("drone", interface=loopback) as drone:
+        await drone.publish("drone/state", "on", keep=True)
+        first = await bridges(mosquitto, [inward])
+        await becomes_retained(mosquitto, {"robot/state": b"on", "drone/state": b"on"})
+        await first.stop()
+    second = await bridges(mosquitto, [inward])
+    await becomes_retained(mosquitto, {"robot/state": b"on"})
+    assert await kept(second.node, "drone/") == {}
+
+
+@FILTERS
+async def test_a_clients_retained_message_is_never_cleared_or_replaced_by_an_old_value(
+    mosquitto, bridges, loopback, inward
+):
+    async with covey.Node("robot", interface=loopback) as robot:
+        await robot.publish("lamp/early", "old", keep=True)
+        await retain(mosquitto, {"lamp/early": "theirs", "lamp/empty": "theirs"})
+        bridge = await bridges(mosquitto, [inward], client_id="bridge")
+        await robot.publish("lamp/empty", b"", keep=True)
+        await robot.publish("lamp/late", "old", keep=True)
+        await robot.publish("robot/state", "on", keep=True)
+        theirs = {"lamp/early": b"theirs", "lamp/empty": b"theirs", "lamp/late": b"theirs"}
+        await becomes_retained(mosquitto, theirs | {"lamp/late": b"old", "robot/state": b"on"})
+        await retain(mosquitto, {"lamp/late": "theirs"})
+        before = bridge._session
+        # This ends the bridge's connection. The bridge takes its identifier back, so only CONNACK is certain.
+        (await Client.connect(mosquitto.port, "bridge")).abort()
+        await until(lambda: bridge._session is not before and bridge.is_synchronized)
+        assert await retained(mosquitto) == theirs | {"robot/state": b"on"}
+    await becomes_retained(mosquitto, theirs)
+
+
+async def test_a_connection_that_ends_leaves_no_socket_to_the_garbage_collector(mosquitto, bridges):
+    bridge = await bridges(mosquitto)
+    sockets = [one for one in vars(bridge._session.client._paho).values() if isinstance(one, socket.socket)]
+    await bridge.stop()
+    assert {one.fileno() for one in sockets} == {-1}
+
+
+async def test_a_spare_bridge_neither_exports_nor_clears_imported_values(mosquitto, bridges, robot):
+    await retain(mosquitto, {"lamp/state": "off"})
+    both = [
+        await bridges(mosquitto, wait=False),
+        await bridges(BrokerAddress("localhost", mosquitto.port), wait=False),
+    ]
+    active, spare = sorted(both, key=lambda bridge: bridge.node.uuid)
+    await until(lambda: active.is_synchronized and not spare.is_synchronized)
+    await retain(mosquitto, {"lamp/state": "on"})
+
+    async def only_the_new_state_is_kept():
+        return [message.data for message in await robot.get("lamp/")] == [b"on"]
+
+    await until(only_the_new_state_is_kept)
+    await active.stop()
+    await until(lambda: spare.is_synchronized)
+    await until(only_the_new_state_is_kept)
+    assert await retained(mosquitto) == {"lamp/state": b"on"}
+
+
+async def test_all_retained_messages_enter_the_mesh(mosquitto, bridges):
+    messages = {f"sensor/{number}/config": b"{}" for number in range(1500)}
+    await retain(mosquitto, messages)
+    bridge = await bridges(mosquitto)
+    assert await kept(bridge.node) == messages
+
+
+async def test_a_restarted_broker_gets_the_kept_values_and_losses_are_counted(
+    start_mosquitto, bridges, robot, monkeypatch, caplog
+):
+    monkeypatch.setattr(bridge_module, "_HOLD_TIME", 0)
+    address = await start_mosquitto()
+    await retain(address, {"lamp/state": "on"})
+    bridge = await bridges(address)
+    await start_mosquitto.running.pop().close()
+    await until(lambda: "no connection" in caplog.text)
+    await robot.wait_subscribed("robot/count", timeout=60)
+    await robot.publish("robot/state", "on", keep=True)
+    await robot.publish_many("robot/count", range(5))
+    await until(lambda: bridge.dropped == 5)
+    await start_mosquitto(port=address.port)
+    await becomes_retained(address, {"robot/state": b"on"})
+    assert "(5 in total)" in caplog.text
+    assert await kept(bridge.node, "lamp/") == {}
+
+
+@pytest.mark.parametrize(
+    ("setting", "report"),
+    [
+        ("max_packet_size 10000", "'robot/map': the broker accepts at most 10000 bytes"),
+        ("retain_available false", "does not support retained messages"),
+        ("max_qos 0", ""),
+        ("max_inflight_messages 2", ""),
+    ],
+)
+async def test_a_value_beyond_the_brokers_limits_affects_nothing_else(
+    start_mosquitto, bridges, robot, caplog, setting, report
+):
+    address = await start_mosquitto(setting)
+    await robot.publish("robot/map", bytes(20_000), keep=True)
+    await bridges(address)
+    await until(lambda: report in caplog.text)
+    async with client(address, "robot/pose") as listener:
+        await robot.wait_subscribed("robot/pose", timeout=60)
+        await robot.publish("robot/\x1b", 0)
+        await robot.publish("robot/\U0001ffff", 0)
+        await robot.publish("robot/note", 0, properties={"a": "\U0010fffe"})
+        await robot.publish_many("robot/pose", range(50))
+        await until(lambda: len(listener.heard) == 50)
+    assert "no connection" not in caplog.text
+
+
+async def test_a_value_on_which_the_broker_disconnects_is_given_up(start_mosquitto, bridges, robot, caplog):
+    mosquitto = await start_mosquitto("message_size_limit 10000")  # CONNACK does not announce this limit.
+    await robot.publish("robot/map", bytes(20_000), keep=True)
+    await bridges(mosquitto, wait=False)
+    await until(lambda: "lost 1 message on 'robot/map'" in caplog.text)
+    await robot.publish("robot/state", "on", keep=True)
+    await becomes_retained(mosquitto, {"robot/state": b"on"})
+
+
+async def test_the_receive_maximum_holds_and_a_refused_subscription_is_reported(bridges, robot, caplog):
+    """mosquitto neither enforces its Receive Maximum for QoS 1 nor refuses subscriptions, so this broker is a stub."""
+    published = []
+
+    async def serve(reader, writer):
+        while head := await reader.read(1):
+            size = (await reader.readexactly(1))[0]
+            size = size if size < 128 else size - 128 + 128 * (await reader.readexactly(1))[0]
+            content = await reader.readexactly(size)
+            if head == b"\x10":
+                writer.write(b"\x20\x06\0\0\x03\x21\0\x03")
+            elif head in (b"\x82", b"\xa2"):
+                writer.write((b"\x90" if head == b"\x82" else b"\xb0") + b"\x04" + content[:2] + b"\0\x87")
+            elif head == b"\x32":
+                published.append(content)
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        bridge = await bridges(BrokerAddress("127.0.0.1", server.sockets[0].getsockname()[1]))
+        assert "refuses the subscription to '#': Not authorized" in caplog.text
+        await robot.wait_subscribed("robot/pose", timeout=60)
+        await robot.publish_many("robot/pose", range(10))
+        await until(lambda: len(published) >= 3)
+        await bridge._session.client.unsubscribe()
+        assert len(published) == 3
+        await bridge.stop()
+
+
+async def test_two_meshes_with_one_name_exchange_messages(mosquitto, bridges, loopback):
+    secrets = [covey.Secret.generate(), covey.Secret.generate()]
+    _, there = [await bridges(mosquitto, node={"secret": secret}, site=str(id(secret))) for secret in secrets]
+    async with (
+        covey.Node("robot", interface=loopback, secret=secrets[0]) as robot,
+        there.node.subscribe("robot/", own=True) as messages,
+    ):
+        await robot.publish("robot/state", "on", keep=True)
+        assert (await anext(messages)).data == b"on"
+
+
+async def test_an_old_value_does_not_replace_that_of_another_mesh_with_the_same_name(
+    mosquitto, bridges, loopback
+):
+    secrets = [covey.Secret.generate(), covey.Secret.generate()]
+    async with (
+        covey.Node("robot", interface=loopback, secret=secrets[0]) as here,
+        covey.Node("robot", interface=loopback, secret=secrets[1]) as there,
+    ):
+        await here.publish("lamp/state", "old", keep=True)
+        await there.publish("lamp/state", "new", keep=True)
+        await bridges(mosquitto, node={"secret": secrets[1]}, site="there")
+        await becomes_retained(mosquitto, {"lamp/state": b"new"})
+        await here.publish("lamp/other", "1", keep=True)
+        bridge = await bridges(mosquitto, node={"secret": secrets[0]}, site="here")
+        await until(lambda: len(list(bridge._session._state.kept)) == 2 and bridge.is_synchronized)
+        assert await retained(mosquitto) == {"lamp/state": b"new", "lamp/other": b"1"}
+
+
+async def test_bridges_with_other_filters_both_work(mosquitto, bridges):
+    await retain(mosquitto, {"a/x": "1", "b/x": "2"})
+    await bridges(mosquitto, ["a/#"])
+    second = await bridges(mosquitto, ["b/#"])
+    await until(lambda: second.node.peers())
+    assert await kept(second.node) == {"a/x": b"1", "b/x": b"2"}
+
+
+async def test_two_brokers_share_retained_messages_through_the_mesh(start_mosquitto, bridges):
+    first, second = await start_mosquitto(), await start_mosquitto()
+    await retain(first, {"lamp/state": "on", "lamp/error": "hot"})
+    inbound, outbound = await bridges(first), await bridges(second)
+    await becomes_retained(second, {"lamp/state": b"on", "lamp/error": b"hot"})
+    await retain(first, {"lamp/error": ""})
+    await becomes_retained(second, {"lamp/state": b"on"})
+    await inbound.stop()
+    await until(lambda: not list(outbound._session._state.kept) and outbound.is_synchronized)
+    assert await retained(first) == await retained(second) == {"lamp/state": b"on"}
+
+
+async def test_a_broker_with_a_private_authority_and_client_certificates(
+    start_mosquitto, bridges, tmp_path, caplog
+):
+    def make():
+        server, own = (own_certificate(str(tmp_path / name)) for name in ("server", "client"))
+        return server, own
+
+    server, own = await asyncio.to_thread(make)
+    await asyncio.to_thread(make_client_certificate, *own)
+    plain = await start_mosquitto(
+        f"certfile {server[0]}", f"keyfile {server[1]}", f"cafile {own[0]}", "require_certificate true"
+    )
+    address = BrokerAddress("127.0.0.1", plain.port, is_encrypted=True)
+    untrusting = await bridges(address, wait=False)
+    await until(lambda: "see --ca-file" in caplog.text)
+    await untrusting.stop()
+    await bridges(address, tls=await asyncio.to_thread(client_context, server[0], *own))
+
+
+def make_client_certificate(certificate, key):
+    """Sign a certificate again without its extensions, which restrict it to servers."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives import hashes, serialization
+
+    old = x509.load_pem_x509_certificate(Path(certificate).read_bytes())
+    private = serialization.load_pem_private_key(Path(key).read_bytes(), None)
+    name = x509.Name.from_rfc4514_string("CN=bridge")
+    builder = x509.CertificateBuilder(name, name, old.public_key(), 1)
+    builder = builder.not_valid_before(old.not_valid_before_utc).not_valid_after(old.not_valid_after_utc)
+    Path(certificate).write_bytes(
+        builder.sign(private, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+    )
+
+
+def test_addresses_are_parsed():
+    read = BrokerAddress.read
+    assert read("mqtt://box", None) == BrokerAddress("box", 1883)
+    assert read("mqtts://ada@box:99", "pw") == BrokerAddress("box", 99, True, "ada", "pw")
+    assert "pw" not in repr(read("mqtts://ada:pw@box", None))
+    for wrong in (
+        "http://ada:pw@box",
+        "mqtt://",
+        "mqtt://box:port",
+        "mqtt://[",
+    ):
+        with pytest.raises(OptionError) as raised:
+            read(wrong, None)
+        assert "pw" not in str(raised.value)
+
+
+@pytest.mark.parametrize("name", ["a/#/b", "a+", "", "a\0"])
+def test_an_invalid_filter_is_refused_at_the_start(name):
+    with pytest.raises(OptionError, match="'in'"):
+        Route(BrokerAddress("127.0.0.1", 1883), [name], [""])
+
+
+async def test_a_bridge_stops_although_its_broker_no_longer_reads(bridges, robot, monkeypatch):
+    monkeypatch.setattr("covey.mqtt.bridge.client._KEEP_ALIVE", 3600)
+    writers = []
+
+    def accept(_reader, writer):
+        writers.append(writer)
+        writer.transport.pause_reading()
+        writer.write(b"\x20\x03\0\0\0")
+
+    async with await asyncio.start_server(accept, "127.0.0.1", 0) as server:
+        bridge = await bridges(BrokerAddress("127.0.0.1", server.sockets[0].getsockname()[1]), wait=False)
+        await until(lambda: bridge._session)
+        await robot.wait_subscribed("robot/map", timeout=60)
+        await robot.publish("robot/map", bytes(20 << 20))
+        await until(lambda: bridge._session.client.in_flight)
+        await asyncio.wait_for(bridge.stop(), 60)
+        assert bridge.dropped == 1
+        writers[0].transport.abort()
+
+
+async def test_a_retained_message_stays_while_any_broker_of_the_mesh_has_it(
+    mosquitto, bridges, serve, connect, monkeypatch
+):
+    monkeypatch.setattr(session, "FAILOVER_TIME", 600.0)
+    (first, one), (second, other) = await serve("one"), await serve("other")
+    await meet(serve, one, other)
+    await (await connect(second, "bell")).ack("bell", b"ring")  # The bridge now reads both brokers.
+    await bridges(mosquitto)
+    await (await connect(first, "heater")).ack("heater", b"21", retain=True)
+    await becomes_retained(mosquitto, {"heater": b"21"})
+    async with client(mosquitto, "heater") as watcher:
+        await serve.stops[one]()
+        await until(lambda: len(watcher.heard) > 1)
+        assert [payload for _, payload, _ in watcher.heard] == [b"21", b"21"]
+    await (await connect(second, "panel")).ack("heater", b"", retain=True)
+    await becomes_retained(mosquitto, {})
+
+
+async def test_a_broker_of_the_same_mesh_is_refused(serve, loopback):
+    port, _ = await serve()
+    route = await asyncio.to_thread(Route, BrokerAddress("127.0.0.1", port), ["#"], [""])
+    async with covey.Node("bridge", interface=loopback, headers=route.headers) as node:
+        with pytest.raises(OptionError, match="is a member of this mesh"):
+            await (await asyncio.to_thread(Bridge, node, route)).run()
+
+
+async def test_only_exact_topics_leave_and_none_that_has_left_before(mosquitto, bridges, robot):
+    bridge = await bridges(mosquitto, ["none"], ["motor/1"], exact=True)
+    mark = {"covey-mesh": robot.mesh, "covey-bridge": f"site {bridge.node.uuid.hex} node 1"}
+    async with client(mosquitto) as watcher:
+        await robot.wait_subscribed("motor/1", timeout=60)
+        await robot.publish("motor/10", b"other")
+        await robot.publish("motor/1", b"returned", properties=mark)
+        await robot.publish("motor/1", b"new")
+        assert await until(lambda: watcher.heard) == [("motor/1", b"new", False)]

@@ -1,0 +1,118 @@
+"""Retained messages that outlive all brokers."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+import threading
+import time
+from uuid import UUID
+
+import pytest
+
+from covey.errors import ResourceError
+from covey.mqtt.exchange import retained_file
+from covey.mqtt.exchange.retained import RetainedMessages
+from covey.mqtt.exchange.retained_file import RetainedFile
+from covey.mqtt.protocol.messages import Batch
+from covey.unexpected import stop_task
+from tests.waiting import until
+
+
+async def say(client, topic, payload, **options):
+    client.publish(topic, payload, qos=1, retain=True, **options)
+    await client.read()
+
+
+@pytest.mark.integration
+async def test_retained_messages_outlive_a_restart_and_cleared_ones_do_not_come_back(
+    serve, connect, tmp_path
+):
+    store = str(tmp_path / "retained.db")
+    port, node = await serve(store=store)
+    client = await connect(port, "c", version=5)
+    for number in range(3):
+        await say(client, f"lamp/{number}", b"on", properties={0x26: [("a", "b")]})
+    await say(client, "lamp/1", b"")
+    await serve.stops[node]()
+    port, node = await serve(store=store)
+    client = await connect(port, "d", version=5)
+    await client.subscribe("lamp/#")
+    got = sorted([await client.read(), await client.read()])
+    assert [heard[1] for heard in got] == [b"\0\6lamp/%d\7\x26\0\1a\0\1bon" % number for number in (0, 2)]
+    assert [message.topic for message in await node.get("lamp/")] == ["lamp/0", "lamp/2"]
+
+
+@pytest.mark.integration
+async def test_a_file_serves_one_broker_and_nothing_else(serve, tmp_path):
+    store = str(tmp_path / "retained.db")
+    await serve(store=store)
+    with pytest.raises(ResourceError, match="another broker uses it"):
+        await serve("other", store=store)
+    other = str(tmp_path / "other.db")
+    with sqlite3.connect(other) as database:
+        database.execute("CREATE TABLE mine (x)")
+    database.close()
+    with pytest.raises(ResourceError, match="is not a file of"):
+        await serve("third", store=other)
+
+
+async def test_closing_stores_all_changes_although_a_write_is_in_progress(tmp_path, monkeypatch):
+    monkeypatch.setattr(retained_file, "_PAUSE", 0.0)
+    path, retained = str(tmp_path / "retained.db"), RetainedMessages()
+    file, has_begun, may_end = RetainedFile(path, retained), threading.Event(), threading.Event()
+    await file.open()
+    store = file._store
+
+    def slow_store(rows):
+        if not has_begun.is_set():
+            has_begun.set()
+            may_end.wait()
+        store(rows)
+
+    file._store = slow_store
+    writing = asyncio.create_task(file.run())
+    retained.put(Batch("a", [b"old"]), time.time(), UUID(int=1))
+    retained.put(Batch("b", [b"old"]), time.time(), UUID(int=1))
+    await until(has_begun.is_set)
+    retained.put(Batch("a", [b"new"]), time.time(), UUID(int=1))
+    await stop_task(writing)
+    asyncio.get_running_loop().call_later(0.05, may_end.set)
+    await file.close()
+    file = RetainedFile(path, RetainedMessages())
+    assert {batch.topic: batch.payloads[0] for batch, _ in await file.open()} == {"a": b"new", "b": b"old"}
+    await file.close()
+
+
+@pytest.mark.parametrize("step", ["opening", "background write", "last write"])
+async def test_a_cancelled_file_is_free_for_another_broker(tmp_path, monkeypatch, step):
+    monkeypatch.setattr(retained_file, "_PAUSE", 0.0)
+    path, retained = str(tmp_path / "retained.db"), RetainedMessages()
+    file, has_begun, may_end = RetainedFile(path, retained), threading.Event(), threading.Event()
+    name = "_open" if step == "opening" else "_store"
+    work = getattr(file, name)
+
+    def slow_work(*arguments):
+        result = work(*arguments)
+        has_begun.set()
+        may_end.wait()
+        return result
+
+    monkeypatch.setattr(file, name, slow_work)
+    if step != "opening":
+        await file.open()
+        retained.put(Batch("a", [b"value"]), time.time(), UUID(int=1))
+    if step == "background write":
+        writing = asyncio.create_task(file.run())
+        await until(has_begun.is_set)
+        await stop_task(writing)
+    task = asyncio.create_task(file.open() if step == "opening" else file.close())
+    await asyncio.sleep(0)
+    await until(has_begun.is_set)
+    task.cancel()
+    may_end.set()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    successor = RetainedFile(path, RetainedMessages())
+    assert [batch.topic for batch, _ in await successor.open()] == ([] if step == "opening" else ["a"])
+    await successor.close()
