@@ -100,7 +100,11 @@ class Loop(asyncio.SelectorEventLoop):
         if self.is_inherited:
             return  # it would stop watching descriptors for the parent, too
         with self.lock:  # the helper may be running it
-            super().close()
+            if self._leader and self._descriptor < 0:  # Its dedicated thread closes it.
+                self.end()
+                self.wake()
+            else:
+                super().close()
 
     def __del__(self) -> None:
         if self._is_initialized and not self.is_inherited:  # __init__ fails without free descriptors
@@ -229,7 +233,7 @@ class Loop(asyncio.SelectorEventLoop):
             return
         if self._descriptor < 0:  # The helper cannot poll this loop, so it gets a dedicated thread.
             self.is_check_pending = True
-            _start_thread(self.wait, (self.is_closed,))
+            _start_thread(self.wait, (lambda: self._should_close or self.is_closed(),))
         else:
             helper().schedule_check(self)
 
@@ -451,6 +455,7 @@ class Loop(asyncio.SelectorEventLoop):
 
     def _follow(self, is_done: Callable[[], object], until: float) -> None:
         """Wait until the thread that runs the loop sees `is_done()`, or stops running it. The lock is held."""
+        logs.install()  # A dedicated thread may lead for the whole life of the loop.
         gate = native("_thread", "allocate_lock")()
         gate.acquire()
         self._followers[gate] = is_done

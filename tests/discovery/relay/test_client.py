@@ -17,6 +17,7 @@ from covey.discovery.relay.client import Hub, RelayClient
 from covey.discovery.relay.hub import RelayHub, RelayMember
 from covey.discovery.relay.sockets import read_exactly
 from covey.discovery.relay.wire import Target, Unsealed
+from covey.system.readers import socket_watcher
 
 
 class Port:
@@ -26,7 +27,7 @@ class Port:
         self.listening = socket.create_server(("127.0.0.1", 0))
         self.listening.setblocking(False)
         self.accept = accept
-        asyncio.get_running_loop().add_reader(self.listening, self._accept)
+        socket_watcher(asyncio.get_running_loop()).add_reader(self.listening, self._accept)
 
     @property
     def number(self):
@@ -38,7 +39,7 @@ class Port:
         self.accept(sock)
 
     def close(self):
-        asyncio.get_running_loop().remove_reader(self.listening)
+        socket_watcher(asyncio.get_running_loop()).remove_reader(self.listening)
         self.listening.close()
 
 
