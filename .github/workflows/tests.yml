@@ -23,18 +23,24 @@ jobs:
       - run: .ci/run
 
   unit:
-    name: Unit tests without root
+    name: Unit tests without root, Python ${{ matrix.python }}
     runs-on: ubuntu-latest
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     timeout-minutes: 10
     steps:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
-        with: {python-version: "3.11"}
-      - run: python -m pip install --upgrade pip && pip install --editable . --group test
+        with: {python-version: "${{ matrix.python }}"}
+      - run: python -m pip install --upgrade pip
+      - name: Install without a compiler
+        run: "pip install --only-binary :all: --editable ."
+      - run: pip install --group test
       - run: pytest
 
-  # Covers nodes and sockets. Other tests make network namespaces or read /proc, and those left out below need `ipc://`,
-  # `fork`, or a system that says at once that nobody listens.
+  # The whole unit tier. A test that cannot run on a system is skipped with its reason.
   other-systems:
     name: ${{ matrix.system }}, Python ${{ matrix.python }}
     runs-on: ${{ matrix.system }}
@@ -42,9 +48,9 @@ jobs:
       fail-fast: false
       matrix:
         system: [windows-latest, macos-latest]
-        python: ["3.11", "3.12", "3.13", "3.14"]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
         include: [{system: windows-11-arm, python: "3.13"}]
-    timeout-minutes: 30
+    timeout-minutes: 60
     defaults: {run: {shell: bash}}
     steps:
       - uses: actions/checkout@v7
@@ -66,4 +72,4 @@ jobs:
       - name: Test
         run: |
           pip install --group test
-          pytest tests/mesh/test_node.py tests/messaging -k 'not ipc and not forked and not closing_waits'
+          pytest -rfEs
