@@ -20,6 +20,7 @@ from covey.security.mechanism import Security
 from ..peer import Peer
 from .host import AccessPolicy, NodeCounters, TopicHost
 from .message import TopicMessage
+from .multicast.start import FeedStarter
 from .properties import WAITED
 from .publishing.history import serve_locally
 from .publishing.publisher import TopicPublisher
@@ -97,7 +98,7 @@ class Topics:
             access,
             tombstones,
             self._node_counters,
-            host=host,
+            start_multicast=FeedStarter(host).start,
             security=security,
             sndhwm=_SUBSCRIBER_QUEUE_LENGTH,
             maxmsgsize=_MAX_REQUEST_BYTES,
@@ -127,9 +128,8 @@ class Topics:
         count = 0
         for kind, run in runs:
             count = table.publish_many(topic, run, kind | WAITED * wait)
-        if count < 0:  # A negative count means: yield to the event loop.
+        if table.must_yield:
             await asyncio.sleep(0)
-            return ~count
         return count
 
     def keep(self, topic: str, message: tuple[int, bytes], sent: float | None) -> None:

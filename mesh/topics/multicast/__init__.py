@@ -20,5 +20,5 @@ back leaves it, a feed that falls behind gives up, and a subscriber returns once
 | `receiver.py`, `merger.py` | a member's end: reassembly, reports, and the order of both streams |
 | `network.py` | interfaces and sockets |
 
-Only `network.py` does I/O. `publishing/feeds.py`, `publishing/feed.py` and `subscribing/feed.py` drive the rest.
+Only `network.py` does I/O. `multicast/feeds.py`, `multicast/feed.py` and `subscribing/feed.py` drive the rest.
 """

@@ -19,6 +19,7 @@ from covey.errors import ProtocolError
 from covey.transports.link import message_size
 from covey.transports.zmtp.frames import Message
 
+from ..feed_frames import decode_rest, new_decoder
 from ..wire import WITH_LONG_NUMBER, Kind, published_in
 from . import wire
 from .merger import HIGH_WATER_MARK, Merger
@@ -94,7 +95,7 @@ class FeedReceiver:
         self._prefix = b"\0"
         """The prefix of the most recent topic's frames."""
         self._merger = Merger(self.member)
-        self._decoder = wire.new_decoder()
+        self._decoder = new_decoder()
         self._split_size = 0
         """The size of the last frame that took several records. The next one is probably similar."""
         self._epochs: deque[_Epoch] = deque()
@@ -158,7 +159,7 @@ class FeedReceiver:
         self.is_listening, self._report_due = False, None
         self._stored, self._pieces, self._gaps = {}, [], []
         self._records.clear()
-        self._decoder = wire.new_decoder()
+        self._decoder = new_decoder()
 
     # -- the connection
 
@@ -226,7 +227,7 @@ class FeedReceiver:
     def _handle_rest(self, rest: Message) -> None:
         self._open_records()
         self.stop_listening()
-        first, frames = wire.decode_rest(rest)
+        first, frames = decode_rest(rest)
         if first > self._merger.fed:
             raise ProtocolError("the rest of a feed has a gap")
         frames = frames[self._merger.fed - first :]

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from covey.transports.zmtp.frames import Message
 
+from ..feed_frames import as_skipped, encode_rest
 from ..wire import WITH_LONG_NUMBER, Kind, published_in
 from . import wire
 from .member import Member
@@ -523,7 +524,7 @@ def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) ->
 
 def _rest_for(member: Member, entries: Iterable[Entry]) -> Iterator[Output]:
     for batch in _batches(entries):
-        rest = wire.encode_rest(batch[0].number - (member.first_frame or 0), [entry.frame for entry in batch])
+        rest = encode_rest(batch[0].number - (member.first_frame or 0), [entry.frame for entry in batch])
         yield Output(member, rest, is_urgent=False, messages=sum(entry.messages for entry in batch))
 
 
@@ -533,7 +534,7 @@ def _skip_outdated(entries: list[Entry], skips: Callable[[bytes], bool]) -> Iter
     newest = dict(zip(topics, entries, strict=True))
     for topic, entry in zip(topics, entries, strict=True):
         is_outdated = topic is not None and entry is not newest[topic] and skips(topic)
-        yield Entry(entry.number, wire.as_skipped(entry.frame), 0, entry.queued_at) if is_outdated else entry
+        yield Entry(entry.number, as_skipped(entry.frame), 0, entry.queued_at) if is_outdated else entry
 
 
 def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:

@@ -14,8 +14,9 @@ from covey.transports.link import Message
 from covey.transports.stream import StreamLink
 
 from ..bundle import read_bundle
+from ..feed_frames import messages_in, rest_as_missed
 from ..wire import WITH_NUMBER, Kind, published_in
-from .lag import delivered_by
+from .progress import delivered_by
 from .subscriber import TopicSubscriber
 from .table import TopicTable
 from .zmq_subscribers import ZmqSubscribers
@@ -201,8 +202,6 @@ async def _leave_feeds(table: TopicTable, deadline: float) -> None:
 
 def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber, last_words: Mapping[bytes, Message]) -> int:
     """Replace the queued messages, except for last words, with MISSED frames, and return their number."""
-    from ..multicast.wire import rest_as_missed
-
     pending = dict(last_words)
     frames = [*pipe.outbox, *subscriber.backlog.take_all()]
     pipe.reset()
@@ -299,8 +298,6 @@ def count_in_transit(pipe: Pipe, subscriber: TopicSubscriber) -> int:
 
 def count_unsent(pipe: Pipe) -> int:
     """Return how many published messages are in the frames that the kernel has not accepted."""
-    from ..multicast.wire import messages_in
-
     in_flight: Iterable[Message] = pipe.link.messages_in_flight if isinstance(pipe.link, StreamLink) else ()
     return sum(map(messages_in, (*in_flight, *pipe.outbox)))
 

@@ -12,7 +12,7 @@ from typing import Any
 from covey.transports.link import Message
 
 from ..properties import KEEP
-from .bundle import Bundle
+from .batch import Batch
 from .topic import Topic
 
 ReplayEntry = tuple[int, Topic, Message, int, bool]
@@ -59,15 +59,14 @@ class ReplayBuffer:
             self._bytes = sum(map(itemgetter(3), self._entries))
         return self._entries
 
-    def add_bundle(self, bundle: Bundle, frame: bytes) -> None:
-        """Append the frame of a bundle. Retaining its many small objects would evict the CPU cache."""
-        count, size = len(bundle.times), len(frame)
-        if max(map(len, map(_head_of, bundle.distinct))) > _MAX_UNCOUNTED_HEAD:
-            size += sum(map(len, map(_head_of, bundle.topics)))
-        entry = bundle.times[-1], bundle.distinct, frame, size, count
-        entries = [entry] if count > 1 else _unbundle(entry)
-        self._bundled += count - 1
-        self.add(entries, entries[0][3])
+    def add_bundle(self, batch: Batch) -> None:
+        """Append several messages as a BUNDLE frame. Retaining their many small objects would evict the CPU cache."""
+        frame = batch.bundle()
+        size = len(frame)
+        if max(map(len, map(_head_of, batch.distinct))) > _MAX_UNCOUNTED_HEAD:
+            size += sum(map(len, map(_head_of, batch.topics)))
+        self._bundled += len(batch) - 1
+        self.add([(batch.times[-1], batch.distinct, frame, size, len(batch))], size)
 
     def add(self, frames: Iterable[Any], size: int) -> None:
         """Append frames whose total size is `size`, and evict the oldest ones that no longer fit."""
@@ -134,5 +133,5 @@ class ReplayBuffer:
 def _unbundle(entry: Any) -> list[ReplayEntry]:
     if type(entry[1]) is not list:
         return [entry]
-    frames = Bundle.decode(entry[2], entry[1]).frames()
-    return [(at, topic, frame, len(frame), bool(encoding & KEEP)) for at, topic, frame, encoding in frames]
+    messages = Batch.from_bundle(entry[2], entry[1]).messages()
+    return [(at, topic, frame, len(frame), bool(flags & KEEP)) for topic, at, flags, frame in messages]

@@ -14,10 +14,11 @@ from covey.system.interfaces import interface_addresses
 from covey.transports.link import Message
 from covey.transports.multicast.stripes import StripedReceiver
 
+from ..feed_frames import kind_of
 from ..host import TopicHost
 from ..multicast import network
 from ..multicast.receiver import FeedReceiver
-from ..multicast.wire import DATAGRAM, MAX_WINDOW, MOVE, Status, kind_of
+from ..multicast.wire import DATAGRAM, MAX_WINDOW, MOVE, Status
 from ..wire import WITH_LONG_NUMBER, Kind
 
 _log = logging.getLogger("covey.mesh.topics.multicast")

@@ -34,19 +34,19 @@ class LocalDelivery:
 
     def add(self, subscription: Subscription[Any]) -> None:
         """Deliver the kept values to a subscription, and new messages from now on."""
-        # A snapshot never begins, so it needs no new messages. Setting the sink takes time for every topic.
+        # A snapshot never begins, so it needs no new messages.
         if subscription.began < inf:
-            if not self._subscriptions:
-                self._table.set_local_sink(self._deliver)
             self._subscriptions.add(subscription, subscription.matcher)
+            self._table.local_sink = self._deliver
+            self._table.tap(self._table.index.matching(subscription.matcher))
         for kept in self._table.kept(subscription.matcher):
             _put(subscription, replace(self._message(*kept), kept=True))
 
     def remove(self, subscription: Subscription[Any]) -> None:
         """Stop delivering to a subscription."""
         self._subscriptions.remove(subscription)
-        if not self._subscriptions and self._table.local_sink is not None:
-            self._table.set_local_sink(None)
+        if not self._subscriptions:
+            self._table.local_sink = None
 
     def _message(self, topic: str, data: bytes, encoding: int, published: int) -> TopicMessage[Any]:
         # The table's clock does not follow steps of the system clock.
@@ -54,11 +54,15 @@ class LocalDelivery:
         shift = shift if abs(shift) > SAME_TIME * 1e9 else 0
         return message_of(topic, data, self._host.as_peer(), published, shift, encoding)
 
-    def _deliver(self, topic: str, data: bytes, encoding: int, published: int) -> None:
-        message, encoded = self._message(topic, data, encoding, published), topic.encode()
+    def _deliver(self, topic: str, data: bytes, encoding: int, published: int) -> bool:
+        subscriptions = [*self._subscriptions.find(topic.encode())]
+        if not subscriptions:
+            return False
+        message = self._message(topic, data, encoding, published)
         self._wills.put_many([message])
-        for subscription in [*self._subscriptions.find(encoded)]:
+        for subscription in subscriptions:
             _put(subscription, message)
+        return True
 
 
 def _put(subscription: Subscription[Any], message: TopicMessage[Any]) -> None:

@@ -120,9 +120,9 @@ def steady_clock(monkeypatch):
 async def publish_all(publisher, messages):
     counts = []
     for topic, data in messages:
-        if (receivers := publisher.table.publish(topic, data)) < 0:
+        counts.append(publisher.table.publish(topic, data))
+        if publisher.table.must_yield:
             await asyncio.sleep(0)
-        counts.append(max(receivers, ~receivers))
     publisher.table.flush()
     return counts
 

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from covey.mesh.topics.multicast import member, pace
-from covey.mesh.topics.publishing import eligibility, feed, feeds, lag
+from covey.mesh.topics.multicast import eligibility, feed, feeds, lag, member, pace
 
 _LIMITS = (
     (pace, "MAX_DELAY", 60.0),

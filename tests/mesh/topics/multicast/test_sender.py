@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from covey.mesh.topics.feed_frames import as_missed, rest_as_missed
 from covey.mesh.topics.multicast.member import Failure, Member
 from covey.mesh.topics.multicast.sender import _split
 from covey.mesh.topics.multicast.wire import (
@@ -19,8 +20,6 @@ from covey.mesh.topics.multicast.wire import (
     MIN_WINDOW,
     Report,
     Status,
-    as_missed,
-    rest_as_missed,
 )
 from tests.mesh.topics.multicast.simulation import Simulation, split
 

@@ -45,7 +45,7 @@ async def test_kept_topics_beyond_the_limit_replace_nothing(monkeypatch: pytest.
 async def test_messages_published_in_one_step_count_like_others(data: list[bytes]) -> None:
     async with TopicPublisher(linger=0) as publisher:
         for _ in range(3):
-            assert publisher.table.publish_many("t", data) in (0, ~0)
+            assert publisher.table.publish_many("t", data) == 0
         assert publisher.table.published == 3 * len(data)
         topic = publisher.table.topics["t"]
         assert (topic.size_bytes, topic.last[3]) == (3 * sum(map(len, data)), data[-1])

@@ -62,7 +62,8 @@ async def test_all_messages_arrive(
     async with TopicPublisher(sndhwm=10_000, linger=0) as publisher, near_and_far(publisher) as heard:
         for data in sent:
             flags, content = join(0, data, b"", keep=has_flags)
-            if publisher.table.publish("t", content, flags) < 0:
+            publisher.table.publish("t", content, flags)
+            if publisher.table.must_yield:
                 await asyncio.sleep(0)
         for subscription in heard:
             found = [await anext(subscription) for _ in sent]
@@ -111,8 +112,9 @@ async def test_lost_messages_are_reported_in_stream_order(seed: int, *, is_cut: 
 @pytest.mark.parametrize("size", [3000, 16_000, 65_536, 1 << 20])
 async def test_the_event_loop_must_run_after_two_mebibytes(size: int) -> None:
     async with TopicPublisher(linger=0) as publisher:
-        data, count = bytes(size), 1
-        while publisher.table.publish("t", data) >= 0:
+        data, count = bytes(size), 0
+        while not publisher.table.must_yield:
+            publisher.table.publish("t", data)
             count += 1
         assert count * size <= (2 << 20) + 2 * size  # the first and the last one are sent singly
 

@@ -12,12 +12,13 @@ from covey.system.interface import Interface
 from covey.system.interfaces import interface_addresses, is_wireless
 
 from ..host import TopicHost
-from ..multicast import network
-from ..multicast.member import OF_WHOLE_FEED, SLOWNESS, Failure
-from ..multicast.pace import MAX_DELAY
-from .lag import ConnectionLag, FeedSpeed, RateMeter, backlog_of, keeps_up
+from ..publishing.progress import backlog_of
+from ..publishing.subscriber import TopicSubscriber
+from . import network
+from .lag import ConnectionLag, FeedSpeed, RateMeter, keeps_up
+from .member import OF_WHOLE_FEED, SLOWNESS, Failure
+from .pace import MAX_DELAY
 from .slot import FeedSlot
-from .subscriber import TopicSubscriber
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
 _FIRST_RETRY, _MAX_RETRY, _RESET_RETRY_AFTER = 1.0, 60.0, 60.0

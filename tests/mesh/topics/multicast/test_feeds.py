@@ -11,6 +11,7 @@ import pytest
 from covey.mesh.peer import Peer
 from covey.mesh.topics.host import AccessPolicy, TopicHost
 from covey.mesh.topics.multicast.sender import FeedSender
+from covey.mesh.topics.multicast.start import FeedStarter
 from covey.mesh.topics.multicast.wire import Report, Status
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.subscribing.reader import TopicReader
@@ -47,7 +48,9 @@ class Link:
     def __init__(self, stack, tasks):
         self.stack, self.tasks = stack, tasks
         self.host, self.permissions = Host(), Permissions()
-        self.publisher = TopicPublisher(self.permissions, host=self.host, linger=0)
+        self.publisher = TopicPublisher(
+            self.permissions, start_multicast=FeedStarter(self.host).start, linger=0
+        )
         self.multicast = []
 
     async def subscribe(self, pattern):
@@ -140,8 +143,8 @@ async def test_records_leave_together_only_while_the_link_takes_them_at_once(lin
 
 
 async def test_drops_from_a_full_feed_are_counted_at_both_ends(link, monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.publishing.feed._MAX_BYTES", 1 << 20)
-    monkeypatch.setattr("covey.mesh.topics.publishing.feed._KERNEL_BYTES", 0)
+    monkeypatch.setattr("covey.mesh.topics.multicast.feed._MAX_BYTES", 1 << 20)
+    monkeypatch.setattr("covey.mesh.topics.multicast.feed._KERNEL_BYTES", 0)
     _, subscription = await link.subscribe("t")
     published = 100 + await link.publish_until("t", 1)
     for _ in range(100):
@@ -154,7 +157,7 @@ async def test_drops_from_a_full_feed_are_counted_at_both_ends(link, monkeypatch
 
 async def test_repairs_that_a_member_does_not_read_end_its_membership(link, monkeypatch, caplog):
     caplog.set_level("INFO", "covey.mesh.topics.multicast")
-    monkeypatch.setattr("covey.mesh.topics.publishing.slot._MAX_URGENT_BYTES", 100_000)
+    monkeypatch.setattr("covey.mesh.topics.multicast.slot._MAX_URGENT_BYTES", 100_000)
     _, subscription = await link.subscribe("t")
     await link.publish_until("t", 1)
     (subscriber,) = link.publisher.table.subscribers.values()
@@ -169,14 +172,14 @@ async def test_repairs_that_a_member_does_not_read_end_its_membership(link, monk
 
 async def test_the_log_says_once_that_there_are_too_few_subscribers(link, monkeypatch, caplog):
     caplog.set_level("INFO", "covey.mesh.topics.multicast")
-    monkeypatch.setattr("covey.mesh.topics.publishing.publisher._MIN_FEED_MEMBERS", 4)
+    monkeypatch.setattr("covey.mesh.topics.multicast.start._MIN_FEED_MEMBERS", 4)
     await link.subscribe("t")
     await link.subscribe("t")
     assert caplog.messages == ["topics are sent over TCP until 4 subscribers share a link"]
 
 
 async def test_a_feed_ends_when_its_topics_fall_quiet(link, monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.publishing.feeds._BUSY_FOR", 0.6)
+    monkeypatch.setattr("covey.mesh.topics.multicast.feeds._BUSY_FOR", 0.6)
     _, subscription = await link.subscribe("t")
     await link.publish_until("t", 1)
     await until(lambda: link.count("t") == 0)

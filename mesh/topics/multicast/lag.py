@@ -9,11 +9,11 @@ from time import monotonic_ns
 from typing import NamedTuple
 
 from covey.messaging.pipe import Pipe
-from covey.transports.link import message_size
 from covey.transports.stream import StreamLink
 
-from .conflation import BaseConflator
-from .subscriber import TopicSubscriber
+from ..publishing.conflation import BaseConflator
+from ..publishing.progress import backlog_of, delivered_by
+from ..publishing.subscriber import TopicSubscriber
 
 SMALL_BACKLOG = 256 << 10
 """Undelivered bytes that say nothing about a connection's speed."""
@@ -47,18 +47,6 @@ def keeps_up(lag: float, best: float, *, was_slow: bool = False) -> bool:
     """Return whether a subscriber keeps up with the best connection or feed on its link. Both lags are in seconds."""
     factor = _UNFAIRNESS_IF_SLOW if was_slow else _UNFAIRNESS
     return lag < inf and lag <= (best + _TOLERANCE if best < _BEHIND else best * factor)
-
-
-def delivered_by(pipe: Pipe) -> int:
-    """Return the bytes of a connection that the subscriber's machine has acknowledged."""
-    return pipe.link.sent - pipe.link.unacknowledged if isinstance(pipe.link, StreamLink) else 0
-
-
-def backlog_of(pipe: Pipe | None) -> int:
-    """Return about how many bytes were written to a connection but not acknowledged."""
-    if pipe is None or not isinstance(link := pipe.link, StreamLink):
-        return 0
-    return link.unacknowledged + sum(map(message_size, (*link.messages_in_flight, *pipe.outbox)))
 
 
 class RateMeter:

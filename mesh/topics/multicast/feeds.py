@@ -6,10 +6,10 @@ import asyncio
 import logging
 import sys
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from heapq import nlargest
-from itertools import count
+from itertools import count, groupby
 from math import inf
 from typing import NamedTuple
 
@@ -19,17 +19,19 @@ from covey.system.interface import Interface
 from covey.transports.link import Message, message_size
 
 from ..host import TopicHost
-from ..multicast.grouping import group
-from ..multicast.member import Failure
-from ..multicast.pace import MAX_TIMER_DELAY, PAUSE, Flow
 from ..properties import WAITED
+from ..publishing.batch import Batch
+from ..publishing.progress import delivered_by
+from ..publishing.subscriber import TopicSubscriber
+from ..publishing.table import TopicTable
+from ..publishing.topic import Topic
 from .eligibility import Eligibility
 from .feed import MulticastFeed
-from .lag import FeedSpeed, delivered_by
+from .grouping import group
+from .lag import FeedSpeed
+from .member import Failure
+from .pace import MAX_TIMER_DELAY, PAUSE, Flow
 from .slot import FeedSlot, can_be_offered
-from .subscriber import TopicSubscriber
-from .table import TopicTable
-from .topic import Topic
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
 _REVIEW_INTERVAL = 0.5
@@ -145,39 +147,143 @@ class Feeds:
     # -- messages
 
     def write(
-        self, topic: Topic, frames: Sequence[Message], messages: int, flags: int, *, at_once: bool
+        self, topic: Topic, frame: Message, messages: int, flags: int, *, at_once: bool
     ) -> tuple[Sequence[Pipe], int]:
-        """Write frames with equal message counts to the feeds that carry their topic.
+        """Write a MESSAGE or BLOCK frame to the feeds that carry its topic.
 
         Returns:
-            The connections to which the caller must write them next, and the number of members that get them.
+            The connections to which the caller must write it next, and the number of members that get it.
         """
         if len(topic.pipes) < self._min_members and not self._feeds:
             return topic.pipes, 0
-        audience = topic.pipes, topic.conflated
-        self._add_load(topic, audience, size := sum(map(message_size, frames)))
-        route, receivers = self._routes.get(audience) or self._route(topic), 0
+        size = message_size(frame)
+        self._add_load(topic, size, 1)
+        route = self._route(topic)
+        receivers = 0
         for feed, members, is_conflated in route.feeds:
             if is_conflated:
-                for member in members:
-                    member.subscriber.conflator.skip(topic.encoded)
-                feed.write_newest(
-                    topic.encoded, topic.newest_in(frames[-1]), len(frames) * messages - 1, at_once=at_once
-                )
+                self._write_newest(feed, members, topic, frame, messages, at_once=at_once)
+            elif self._has_room(feed, members, topic, messages, size, flags):
+                feed.write(frame, messages, at_once=at_once)
             else:
-                if flags < WAITED and feed.is_full:
-                    may_use_reserve = all(one.subscriber.may_use_reserve(topic, flags) for one in members)
-                    if not (may_use_reserve and feed.reserve.take(len(frames) * messages, size)):
-                        self._miss(topic, members, len(frames) * messages)
-                        continue
-                feed.write(frames, messages, at_once=at_once)
+                self._miss(topic, members, messages)
+                continue
             receivers += len(members)
+        self._fence(route, topic, size)
+        return route.direct, receivers
+
+    def split(self, batch: Batch) -> Iterator[Batch]:
+        """Split small messages into parts for `write_bundle`, each of which reaches a member in only one way.
+
+        Otherwise, what it gets from its feed would change places with what it gets on its connection.
+        """
+        by_audience = defaultdict[_Audience, list[Topic]](list)
+        for topic in batch.distinct:
+            by_audience[topic.pipes, topic.conflated].append(topic)
+        size = len(batch.bundle())
+        for topics in by_audience.values():
+            if self._feeds or len(topics[0].pipes) >= self._min_members:
+                self._add_load(topics[0], size * len(topics) // len(batch.distinct), len(topics))
+
+        apart: dict[Topic, _Audience] = {}
+        if self._feeds and len(by_audience) > 1:
+            for audience, topics in by_audience.items():
+                if self._route(topics[0]).fenced or audience[1]:
+                    apart |= dict.fromkeys(topics, audience)
+        if not apart:
+            yield batch
+            return
+        begin = 0
+        for _, run in groupby(batch.topics, apart.get):
+            end = begin + len([*run])
+            yield batch.slice(begin, end)
+            begin = end
+
+    def write_bundle(self, batch: Batch, *, at_once: bool) -> tuple[Collection[Pipe], int]:
+        """Write a part from `split` to the feeds that carry its topics.
+
+        Returns:
+            The members' connections, which the caller must leave out, and the number of messages times their members.
+        """
+        if not self._feeds:
+            return (), 0
+        by_route = defaultdict[_Route, list[Topic]](list)
+        for topic in batch.distinct:
+            by_route[self._route(topic)].append(topic)
+        carried: dict[MulticastFeed, tuple[list[FeedSlot], bool, set[Topic]]] = {}
+        for route, topics in by_route.items():
+            for feed, members, is_conflated in route.feeds:
+                carried.setdefault(feed, (members, is_conflated, set()))[2].update(topics)
+
+        served: set[Pipe] = set()
+        copies = 0
+        for feed, (members, is_conflated, wanted) in carried.items():
+            served.update(member.pipe for member in members)
+            sent = self._write_selection(
+                feed, members, batch.select(wanted), is_conflated=is_conflated, at_once=at_once
+            )
+            copies += sent * len(members)
+        for route, topics in by_route.items():
+            if route.fenced:
+                self._fence(route, topics[0], len(batch.bundle()))
+        return served, copies
+
+    def _write_selection(
+        self,
+        feed: MulticastFeed,
+        members: list[FeedSlot],
+        batch: Batch,
+        *,
+        is_conflated: bool,
+        at_once: bool,
+    ) -> int:
+        """Write small messages to a feed, and return how many it has taken."""
+        takes_bundles = all(member.subscriber.takes_bundles for member in members)
+        if len(batch) > 1 and takes_bundles and not is_conflated and feed.has_room_for_bundle(len(batch)):
+            feed.write(batch.bundle(), len(batch), at_once=at_once)
+            return len(batch)
+        taken = len(batch)
+        for topic, _, flags, frame in batch.messages():
+            if is_conflated:
+                self._write_newest(feed, members, topic, frame, 1, at_once=False)
+            elif self._has_room(feed, members, topic, 1, message_size(frame), flags):
+                feed.write(frame, 1, at_once=False)
+            else:
+                self._miss(topic, members, 1)
+                taken -= 1
+        if at_once:
+            feed.send()
+        return taken
+
+    def _write_newest(
+        self,
+        feed: MulticastFeed,
+        members: list[FeedSlot],
+        topic: Topic,
+        frame: Message,
+        messages: int,
+        *,
+        at_once: bool,
+    ) -> None:
+        for member in members:
+            member.subscriber.conflator.skip(topic.encoded)
+        feed.write_newest(topic.encoded, topic.newest_in(frame), messages - 1, at_once=at_once)
+
+    def _has_room(
+        self, feed: MulticastFeed, members: list[FeedSlot], topic: Topic, messages: int, size: int, flags: int
+    ) -> bool:
+        if flags >= WAITED or not feed.is_full:
+            return True
+        may_use_reserve = all(member.subscriber.may_use_reserve(topic, flags) for member in members)
+        return may_use_reserve and feed.reserve.take(messages, size)
+
+    def _fence(self, route: _Route, topic: Topic, size: int) -> None:
+        """Prepare for writing a topic to the connections of those that are in a feed for other topics."""
         for slot in route.fenced:
             # Messages for `latest` cannot pile up on a connection.
             if slot.pipe not in topic.conflated and slot.bypass.add(size):
                 slot.feed.check_bypass(slot, size)
             slot.before_direct()
-        return route.direct, receivers
 
     def _miss(self, topic: Topic, members: list[FeedSlot], messages: int) -> None:
         for member in members:
@@ -185,15 +291,14 @@ class Feeds:
             self._count_dropped(topic, member.pipe, messages)
 
     def _route(self, topic: Topic) -> _Route:
-        route = self._routes[topic.pipes, topic.conflated] = _Route(topic, self._feeds)
+        audience = topic.pipes, topic.conflated
+        route = self._routes.get(audience)
+        if route is None:
+            route = self._routes[audience] = _Route(topic, self._feeds)
         return route
 
     def _feeds_of(self, topic: Topic) -> list[tuple[MulticastFeed, list[FeedSlot], bool]]:
-        return (
-            (self._routes.get((topic.pipes, topic.conflated)) or _Route(topic, self._feeds)).feeds
-            if self._feeds
-            else []
-        )
+        return self._route(topic).feeds if self._feeds else []
 
     def is_congested(self, topic: Topic, weight: int) -> bool:
         """Return whether a message with `wait=True` must wait for a feed; see `MulticastFeed.is_congested`."""
@@ -222,8 +327,9 @@ class Feeds:
 
     # -- grouping
 
-    def _add_load(self, topic: Topic, audience: _Audience, size: int) -> None:
-        self._loads[audience] = load = self._loads.get(audience, 0) + size + _COST_OF_WRITE
+    def _add_load(self, topic: Topic, size: int, writes: int) -> None:
+        audience = topic.pipes, topic.conflated
+        self._loads[audience] = load = self._loads.get(audience, 0) + size + writes * _COST_OF_WRITE
         if load >= _BUSY_LOAD and not self._is_leaving:
             is_new = audience not in self._busy
             if is_new:

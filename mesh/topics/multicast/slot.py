@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from functools import cache
 from math import inf
 from typing import Protocol
@@ -12,15 +13,17 @@ from covey.system.interface import Interface
 from covey.transports.link import Message, message_size
 from covey.transports.stream import StreamLink
 
-from ..multicast.member import TICK, Failure, Member
-from ..multicast.send_queue import Entry
-from ..multicast.sender import FeedSender
-from ..multicast.wire import Report, as_skipped
+from ..feed_frames import as_skipped
+from ..publishing.conflation import FeedConflator, HeldMessages
+from ..publishing.progress import backlog_of, delivered_by
+from ..publishing.subscriber import TopicSubscriber
 from ..wire import MULTICAST_PROPERTY, Kind, published_in
 from .bypass import Bypass
-from .conflation import FeedConflator, HeldMessages
-from .lag import SMALL_BACKLOG, RateMeter, backlog_of, delivered_by
-from .subscriber import TopicSubscriber
+from .lag import SMALL_BACKLOG, RateMeter
+from .member import TICK, Failure, Member
+from .send_queue import Entry
+from .sender import FeedSender
+from .wire import Report
 
 _MAX_URGENT_BYTES = 16 << 20
 """Maximum bytes of repairs and keys that may pile up on a member's connection."""
@@ -144,6 +147,10 @@ class FeedSlot:
         else:
             subscriber.queue_control(frame)
 
+    def skips(self) -> Callable[[bytes], bool]:
+        """Return a test for whether it wants only a topic's newest message. A bundle's topic is empty."""
+        return cache(lambda topic: bool(topic) and self.subscriber.conflates(topic))
+
     def rest(self) -> tuple[list[Entry], HeldMessages]:
         """Return the frames that it has not acknowledged, and the messages that its connection must hold back.
 
@@ -154,7 +161,7 @@ class FeedSlot:
         if not self.subscriber.latest:
             return entries, {}
         first_unsent = max(self.feed.sender.queue.taken, self.member.after)
-        conflates, seen, is_busy = cache(self.subscriber.conflates), set(held), self.is_congested
+        conflates, seen, is_busy = self.skips(), set(held), self.is_congested
         for index, entry in reversed([*enumerate(entries)]):
             if not (entry.messages and conflates(topic := published_in(entry.frame)[0])):
                 continue

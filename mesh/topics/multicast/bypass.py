@@ -11,7 +11,8 @@ from collections import deque
 
 from covey.messaging.pipe import Pipe
 
-from .lag import RateMeter, backlog_of
+from ..publishing.progress import backlog_of
+from .lag import RateMeter
 
 _CHECK_STEP = 16 << 10
 """Bytes between two looks at the connection, which take system calls."""

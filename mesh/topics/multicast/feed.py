@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cache, partial
 from itertools import islice
@@ -14,16 +14,17 @@ from covey.errors import ResourceError
 from covey.system.interface import Interface
 from covey.transports.link import Message
 
-from ..multicast.member import TICK, Failure, Member
-from ..multicast.network import SendingSockets
-from ..multicast.pace import MAX_TIMER_DELAY, PAUSE, Flow, Pace
-from ..multicast.sender import FeedSender
-from ..multicast.wire import MIN_DATAGRAM_SIZE, Report
-from .conflation import FeedConflator
-from .lag import SMALL_BACKLOG, LagMeter, RateMeter, backlog_of, delivered_by
-from .reserve import Reserve
+from ..publishing.conflation import FeedConflator
+from ..publishing.progress import backlog_of, delivered_by
+from ..publishing.reserve import Reserve
+from ..publishing.subscriber import TopicSubscriber
+from .lag import SMALL_BACKLOG, LagMeter, RateMeter
+from .member import TICK, Failure, Member
+from .network import SendingSockets
+from .pace import MAX_TIMER_DELAY, PAUSE, Flow, Pace
+from .sender import FeedSender
 from .slot import CONGESTED_BYTES, FeedSlot, can_move
-from .subscriber import TopicSubscriber
+from .wire import MIN_DATAGRAM_SIZE, Report
 
 _MAX_FRAMES, _MAX_BYTES = 10_000, 256 << 20
 _KERNEL_BYTES = 16 << 20
@@ -107,7 +108,7 @@ class MulticastFeed:
         self._batch_size = 1
         sealer = None
         if is_protected:
-            from ..multicast.sealing import Sealer
+            from .sealing import Sealer
 
             sealer = Sealer(os.urandom)
         feed_id = int.from_bytes(os.urandom(4))
@@ -352,7 +353,7 @@ class MulticastFeed:
         if not slot.subscriber.latest or now < self._scarce_until:
             return
         self._guarded_until = now + _GUARDED_FOR
-        if self.sender.has_overtaken(number, cache(slot.subscriber.conflates)):
+        if self.sender.has_overtaken(number, slot.skips()):
             slot.member.note_skip(self.sender.queue.published, Failure.LOSSY)
 
     def write_output(self) -> None:
@@ -370,9 +371,9 @@ class MulticastFeed:
 
     # -- frames
 
-    def write(self, frames: Sequence[Message], messages: int, *, at_once: bool) -> None:
-        """Queue frames with equal message counts. `at_once` sends them now instead of in the next iteration."""
-        self.sender.write(frames, messages, self._loop.time())
+    def write(self, frame: Message, messages: int, *, at_once: bool) -> None:
+        """Queue a frame with this many messages. `at_once` sends it now instead of in the next iteration."""
+        self.sender.write((frame,), messages, self._loop.time())
         if at_once:
             self.send()
         else:
@@ -391,17 +392,17 @@ class MulticastFeed:
 
     def send_message(self, frame: Message) -> None:
         """Write a MESSAGE frame for the conflator."""
-        self.write((frame,), 1, at_once=False)
+        self.write(frame, 1, at_once=False)
 
     def send_control(self, frame: Message) -> None:
         """Write any other frame for the conflator."""
-        self.write((frame,), 0, at_once=False)
+        self.write(frame, 0, at_once=False)
 
     def _skip_outdated(self, queued_before: float) -> None:
         """Skip for `latest` the messages that were queued before that time, if newer ones follow them."""
         subscribers = [slot.subscriber for slot in self.admitted]
         if subscribers and all(subscriber.latest for subscriber in subscribers):
-            skips = cache(lambda topic: all(subscriber.conflates(topic) for subscriber in subscribers))
+            skips = cache(lambda topic: bool(topic) and all(one.conflates(topic) for one in subscribers))
             self.sender.skip_outdated(queued_before, skips)
 
     @property
@@ -413,6 +414,12 @@ class MulticastFeed:
         self._is_full = has_too_many or size >= _MAX_BYTES + _KERNEL_BYTES
         self._is_waited_for |= self._is_full
         return self._is_full
+
+    def has_room_for_bundle(self, messages: int) -> bool:
+        """Return whether to queue messages as one frame. A long queue of bundles would exceed the documented limit."""
+        queue = self.sender.queue
+        is_short = queue.published - queue.completed + messages <= _MAX_FRAMES or queue.size < _KERNEL_BYTES
+        return is_short and not self.is_full
 
     def is_congested(self, weight: int) -> bool:
         """Return whether a message with `wait=True` must wait. A large one counts as several frames."""

@@ -1,0 +1,19 @@
+"""How much of what was written to a connection has reached the subscriber's machine."""
+
+from __future__ import annotations
+
+from covey.messaging.pipe import Pipe
+from covey.transports.link import message_size
+from covey.transports.stream import StreamLink
+
+
+def delivered_by(pipe: Pipe) -> int:
+    """Return the bytes of a connection that the subscriber's machine has acknowledged."""
+    return pipe.link.sent - pipe.link.unacknowledged if isinstance(pipe.link, StreamLink) else 0
+
+
+def backlog_of(pipe: Pipe | None) -> int:
+    """Return about how many bytes were written to a connection but not acknowledged."""
+    if pipe is None or not isinstance(link := pipe.link, StreamLink):
+        return 0
+    return link.unacknowledged + sum(map(message_size, (*link.messages_in_flight, *pipe.outbox)))
