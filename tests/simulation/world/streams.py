@@ -96,7 +96,7 @@ class StreamSocket(Socket):
         sock.options, sock.local, sock.remote = dict(self.options), packet.destination, packet.source
         sock._peer_pid = packet.process.pid
         sock.connection = Connection(sock, sock.local, sock.remote)
-        sock.connection.open(self._queue)
+        sock.connection.open(self._queue, packet.header)
 
     def _queue(self, sock):
         if self.backlog is None:

@@ -37,7 +37,9 @@ class Segment(Struct, frozen=True, gc=False):
     acknowledged: int
     window: int
     timestamp: float = 0.0
-    """When it was sent; in an ACK, that of the segment that it answers."""
+    """When it was sent."""
+    echo: float | None = None
+    """The timestamp of the segment that it answers (RFC 7323)."""
 
 
 def receive(host, packet):
@@ -71,7 +73,7 @@ class Connection:
         """The kind, sequence number and data of each unacknowledged segment."""
         self.heard_at = sock.loop.now
         self._host, self._loop, self._ends = sock.host, sock.loop, (local, remote)
-        self._on_established = None
+        self._on_established = self._syn_sent_at = None
         self._is_orphan = self._has_sent_fin = False
         self._next = self._acknowledged = self._expected = 0
         self._early = {}
@@ -93,10 +95,11 @@ class Connection:
         """The bytes that were written and are not acknowledged yet."""
         return len(self.unsent) + self._next - self._acknowledged
 
-    def open(self, on_established=None):
-        """Send SYN; or, with a callback for the end of the handshake, answer one."""
+    def open(self, on_established=None, syn=None):
+        """Send SYN; or answer one, with a callback for the end of the handshake."""
         self._on_established = on_established
-        self._send(SYN_ACK if on_established else SYN)
+        self._syn_sent_at = syn and syn.timestamp
+        self._send(SYN_ACK if syn else SYN, echo=self._syn_sent_at)
         self._retransmit_at = self._loop.now + _SYN_TIMEOUT
         self.set_timer()
 
@@ -151,7 +154,7 @@ class Connection:
         if (window := sock.buffer_size(SO_RCVBUF) - len(self.received)) < 0:
             window = 0
         self._advertised = self._expected + window
-        header = Segment(kind, sequence, self._expected, window, self._loop.now if echo is None else echo)
+        header = Segment(kind, sequence, self._expected, window, self._loop.now, echo)
         return host.network.send(host, Packet(TCP, local, remote, data, sock.process, header))
 
     def _send_more(self):
@@ -207,10 +210,11 @@ class Connection:
             self.discard(errno.EPIPE if self.has_received_fin else refused)
             return
         if kind is SYN:
-            self._send(ACK if self.is_established else SYN_ACK)
+            self._syn_sent_at = header.timestamp
+            self._send(ACK if self.is_established else SYN_ACK, echo=header.timestamp)
             return
         self.heard_at, self.probes = self._loop.now, 0
-        if not self.is_established and not self._establish(kind):
+        if not self.is_established and not self._establish(header):
             return
         if (limit := header.acknowledged + header.window) > self._peer_limit:
             self._peer_limit = limit
@@ -225,17 +229,21 @@ class Connection:
             # The sequence number stands in for a selective acknowledgement.
             self._send(ACK, bool(self._early), echo=header.timestamp)
         if self._undo and header.acknowledged > self._acknowledged:
-            self._undo_if_spurious(header.timestamp)
+            self._undo_if_spurious(header.timestamp if header.echo is None else header.echo)
         self._handle_acknowledgement(header.acknowledged, has_gap=kind is ACK and header.sequence)
         if self.has_received_fin:
             self._end_if_finished()
 
-    def _establish(self, kind):
-        if self._on_established is None and kind is not SYN_ACK:
+    def _establish(self, header):
+        if self._on_established is None and header.kind is not SYN_ACK:
             self._send(RESET)  # The peer still has an earlier connection between these ports.
             return False
         self.is_established = True
-        self._round_trip = 0.0 if self.retries else self._loop.now - self._opened_at
+        # With timestamps, Linux also times a handshake that it has repeated, as on every path slower than a second.
+        if header.echo is not None:
+            self._round_trip = self._loop.now - header.echo
+        elif not self.retries:
+            self._round_trip = self._loop.now - self._opened_at
         self.retries, self._retransmit_at = 0, inf
         self.set_timer()
         self.sock.wake()
@@ -349,7 +357,7 @@ class Connection:
         else:
             self.retries += 1
             self._retransmit_at = self._loop.now + _SYN_TIMEOUT * 2**self.retries
-            self._send(SYN_ACK if self._on_established else SYN)
+            self._send(SYN_ACK if self._on_established else SYN, echo=self._syn_sent_at)
 
     def _handle_timeout(self):
         if self._loop.now >= self._give_up_at() or (self._is_orphan and self.retries >= _ORPHAN_RETRIES):
