@@ -24,6 +24,7 @@ from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from covey import timeouts
 from covey.values import Value
 
 from .connections.addresses import is_local_address
@@ -41,14 +42,13 @@ ESTABLISHED_AFTER = 2.0
 """Seconds after which a node knows its neighbours even without a census. This outlasts a lost announcement."""
 _ESTABLISHED_WITH_SERVER = 1.0
 """Replaces `ESTABLISHED_AFTER` once a server has sent its list."""
-_MAX_WAIT = 3.0
-"""Seconds after the start for which members that do not answer are waited for."""
-_MAX_ARRIVAL_TIME = 6.0
-"""Seconds after the last server's list at which discovery is complete, even if further nodes keep being announced."""
+_UNHEARD_AFTER = 1.2
+"""Seconds after which a neighbour's own announcement has arrived, however long its answer to ours takes."""
+_MAX_WAIT = timeouts.CENSUS.seconds
+_MAX_ARRIVAL_STEPS = 2
+"""Timeouts after the last server's list at which discovery is complete, even if further nodes keep being announced."""
 _QUIET_REDUCTION = 0.3
 """`settle` minus these seconds is how long after a new peer further ones are expected."""
-_SERVICES_DELAY = 0.3
-"""Seconds to wait for the services of a peer that entered by a connection, because they follow its HELLO."""
 _MDNS_AFTER = 0.35
 """Seconds after the start at which beacons have had their chance, because their initial burst is over."""
 _REFRESH_INTERVAL, _REFRESH_FANOUT = 0.25, 3
@@ -79,7 +79,9 @@ class Completeness:
         self._quiet_period = max(0.0, settle - _QUIET_REDUCTION)
         self._loop = asyncio.get_running_loop()
         self._started_at = self._listed_at = self._refreshed_at = self._loop.time()
-        self._entered_at = self._connected_at = -inf
+        self._entered_at = self._services_due = -inf
+        self._link_round_trip = 0.0
+        """The slowest round trip to a neighbour, when it entered."""
         self._has_found_all = False
         """Set once only servers are left to wait for. Nodes that start later do not make discovery incomplete."""
         self._is_confirmed = self._is_closed = self._has_warned = False
@@ -111,13 +113,20 @@ class Completeness:
         reasons = [gap.reason for gap in self._check(self._loop.time()) if gap.is_certain or not is_certain]
         dialing = self._connections.membership.dialing
         # On a slow path, a connection can outlast all waits.
-        if not reasons and (late := dialing.count_connecting(self._listed_at + _MAX_ARRIVAL_TIME)):
+        if not reasons and (late := dialing.count_connecting(self._arrivals_end())):
             reasons.append(f"{_count(late, 'announced node')} not been reached")
         return reasons
 
-    def warn_of_missing(self) -> None:
-        """Log, at most once, that a result may lack the nodes or servers that have not answered."""
-        if not self._has_warned and (missing := self.missing(is_certain=True)):
+    def warn_of_missing(self, *, includes_overdue: bool = False) -> None:
+        """Log, at most once, that a result may lack the nodes or servers that have not answered.
+
+        Args:
+            includes_overdue: whether to include listed nodes that have stayed silent, although most of them are dead.
+        """
+        missing = self.missing(is_certain=True)
+        if includes_overdue and not missing and (overdue := self._connections.arrivals.count_overdue()):
+            missing.append(f"{_count(overdue, 'announced node')} not been reached")
+        if missing and not self._has_warned:
             self._has_warned = True
             _log.warning("some nodes may be missing: %s", "; ".join(missing))
 
@@ -138,6 +147,20 @@ class Completeness:
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 await self._wait(is_strict=True)
+
+    async def wait_for_neighbours(self) -> None:
+        """Wait for the nodes on the link that are known to exist. A new node without peers first listens for one."""
+        connections = self._connections
+        while not self._is_closed and (now := self._loop.time()) < self._neighbours_end():
+            peers = connections.table.peers
+            is_unanswered = self._census.count_missing(peers) or connections.announcer.has_unverified()
+            is_too_early = not peers and self._settle > 0 and now < self._started_at + _UNHEARD_AFTER
+            if not (is_unanswered or is_too_early):
+                return
+            self._refresh_census(now)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_POLL_INTERVAL):
+                    await self._changed.wait()
 
     async def _wait(self, *, is_strict: bool) -> None:
         while not self._is_closed:
@@ -168,8 +191,11 @@ class Completeness:
             uuid, now = event.peer.uuid, self._loop.time()
             if uuid not in self._census.senders:
                 self._entered_at = now
+            round_trip = self._connections.table.round_trip(uuid)
+            if event.peer.via == "beacon":
+                self._link_round_trip = max(self._link_round_trip, round_trip)
             if self._connections.is_connected(uuid):
-                self._connected_at = now
+                self._services_due = max(self._services_due, now + timeouts.SERVICES.at(round_trip))
         if isinstance(event, Entered | Exited):
             self._wake()
 
@@ -203,8 +229,18 @@ class Completeness:
             self._census.close()
         return servers + gaps
 
+    def _neighbours_end(self) -> float:
+        """Return until when members on the link that do not answer are waited for."""
+        return self._started_at + timeouts.CENSUS.at(self._link_round_trip)
+
+    def _arrivals_end(self) -> float:
+        """Return until when the nodes in the servers' lists are waited for."""
+        return self._listed_at + _MAX_ARRIVAL_STEPS * timeouts.ARRIVAL.at(self._sources.round_trip())
+
     def _neighbour_gaps(self, now: float) -> Iterator[_Gap]:
-        census, start, limit = self._census, self._started_at, self._started_at + _MAX_WAIT
+        census = self._census
+        start = self._started_at
+        limit = self._neighbours_end()
         peers = self._connections.table.peers
         absent = census.count_missing(peers) if now < limit + _MAX_WAIT else 0
         if absent:
@@ -212,6 +248,8 @@ class Completeness:
             self._refresh_census(now)
         elif now < limit and (queried := len(self._connections.announcer.being_verified())):
             yield _Gap(f"{_count(queried, 'new node')} not answered", limit, limit)
+        elif now < limit and not peers and self._connections.announcer.has_unverified():
+            yield _Gap("a new node has not answered", limit, limit)  # The whole link may be slow.
         quiet_at = min(max(start, self._entered_at) + self._quiet_period, limit)
         if not census.senders:
             wait_until = max(quiet_at, min(start + self._settle, limit))
@@ -229,10 +267,10 @@ class Completeness:
                 yield _Gap("mDNS is still searching", end, end)
 
     def _arrival_gaps(self, now: float) -> Iterator[_Gap]:
-        arrivals, limit = self._connections.arrivals, self._listed_at + _MAX_ARRIVAL_TIME
+        arrivals, limit = self._connections.arrivals, self._arrivals_end()
         if arrivals and not arrivals.expects_seeds and now < limit:
             yield _Gap(f"{_count(len(arrivals.expected()), 'announced node')} not been reached", limit, limit)
-        if now < (end := min(self._connected_at + _SERVICES_DELAY, limit + _SERVICES_DELAY)):
+        if now < (end := min(self._services_due, limit + timeouts.SERVICES.seconds)):
             yield _Gap("a new peer has not listed its services", end, end)
 
     def _refresh_census(self, now: float) -> None:

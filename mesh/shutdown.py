@@ -1,38 +1,60 @@
-"""Graceful shutdown: decides how long a leaving node waits for its peers before it says goodbye."""
+"""Graceful shutdown: decides how long a leaving node waits for its peers before it says goodbye.
+
+::
+
+    a leaving node waits for         if                                      at most
+    seeds and the nodes they list    it has published                        ARRIVAL for each step
+    nodes on its link                it has published with `wait=True`       CENSUS after its start
+    subscribers to connect           the same, or if they are distant        SUBSCRIBE
+    distant peers to be connected    whispers or shouts wait for them        LAST_WHISPERS
+    all that is still missing        always                                  `Timings.leaving` plus CLOSING
+    acknowledgements                 it has published with `wait=True`       while they make progress
+
+The names are those of `covey.timeouts`. A cancelled or interrupted program gets only the fifth row.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from math import inf
 from uuid import UUID
 
+from covey import timeouts
+
+from .completeness import Completeness
 from .connections.manager import Connections
 
 _log = logging.getLogger(__name__)
 _QUIET_PERIOD = 0.1
 """Seconds without a new peer after which a leaving node stops waiting for further subscribers."""
-_DIAL_BACK_TIME = 3.0
-"""Seconds that a leaving node allows for a connection through a hub, if whispers or shouts wait for it."""
+_DISTANT_ROUND_TRIP = 0.05
+"""Seconds of a round trip from which a connection may not fit into `Timings.leaving`."""
 _FLUSH_RESERVE = 0.2
 """Seconds of `Timings.leaving` that are reserved for sending queued messages."""
-_POLL_INTERVAL = 0.02
+_POLL_INTERVAL = 0.01
 
 
 class Shutdown:
-    """Limits shutdown to `timeout` seconds, plus the time for remote subscribers and `wait=True` messages."""
+    """Limits shutdown to `timeout` seconds, plus the time for distant peers and `wait=True` messages.
 
-    def __init__(self, timeout: float, has_all_peers: Callable[[], bool]) -> None:
+    Attributes:
+        missed: the names of the subscribing peers that were waited for in vain; known once the node has left.
+    """
+
+    def __init__(self, timeout: float) -> None:
+        self.missed: list[str] = []
         self._timeout = timeout
-        self._has_all_peers = has_all_peers
-        """Returns whether established members have confirmed that no further peer is about to enter."""
         self._loop = asyncio.get_running_loop()
         self._last_peer_at = 0.0
         self._is_cancelled = False
         self._deadline = inf
+        self._reserve = _FLUSH_RESERVE
+        self._awaited: dict[UUID, tuple[str, float]] = {}
+        """The name of each subscriber that has not connected, and since when it is waited for."""
 
     @property
     def has_begun(self) -> bool:
@@ -42,7 +64,7 @@ class Shutdown:
     @property
     def time_to_close(self) -> float:
         """Seconds that are left for sending queued messages and closing the connections."""
-        return max(_FLUSH_RESERVE, self._deadline - self._loop.time())
+        return max(self._reserve, self._deadline - self._loop.time())
 
     def peer_entered(self) -> None:
         """Record that a peer that may subscribe has entered; more may follow."""
@@ -60,45 +82,127 @@ class Shutdown:
             await asyncio.sleep(_POLL_INTERVAL)
         self._deadline += self._loop.time() - started_at
 
-    async def say_goodbye(self, connections: Connections, farewell: Callable[[], float]) -> None:
+    async def say_goodbye(
+        self, connections: Connections, discovery: Completeness, farewell: Callable[[], float]
+    ) -> None:
         """Wait for subscribers and queued messages, then send GOODBYE. Reserve `farewell()` seconds for discovery."""
         if not connections.is_open:
             return
+        topics = connections.topics
+        has_published = topics.counters().published > 0
+        is_reliable = topics.publisher.table.has_reliable
+
         if not self._is_cancelled:
-            await self._wait_for_remote_peers(connections)
+            started_at = self._loop.time()
+            if has_published:
+                await self.wait_for_subscribers(connections, discovery, is_reliable=is_reliable)
+            await _wait_for_distant_peers(connections, started_at)
+            closing = timeouts.CLOSING.at(_slowest(connections, connections.table.peers))
+            self._reserve += closing
+            self._deadline += closing + self._loop.time() - started_at
+
         with suppress(TimeoutError):
-            async with asyncio.timeout_at(self._deadline - _FLUSH_RESERVE - farewell()):
-                await connections.topics.wait_for_newcomers(self._expects_peers)
+            async with asyncio.timeout_at(self._deadline - self._reserve - farewell()):
+                await topics.wait_for_newcomers(partial(self._expects_peers, discovery))
                 await connections.outgoing.wait_reached(connections.table.is_alive)
-        if connections.topics.counters().published and connections.topics.lacks_subscribers():
-            _log.warning("peers that subscribe to topics did not connect in time, and miss the last messages")
-        started_at = self._loop.time()
+        if has_published:
+            self._warn_of_unconnected(connections)
+        if is_reliable:
+            discovery.warn_of_missing(includes_overdue=True)
+
         try:
             if not self._is_cancelled:
-                await connections.topics.drain()
+                started_at = self._loop.time()
+                lost_before = topics.publisher.lost_receivers
+                await topics.drain()
+                if lost := topics.publisher.lost_receivers - lost_before:
+                    _log.warning("subscribers that have not confirmed the messages with wait=True: %d", lost)
                 self._deadline += self._loop.time() - started_at
         finally:
             connections.core.say_goodbye()
             connections.process_actions()
 
-    def _expects_peers(self) -> bool:
+    def _expects_peers(self, discovery: Completeness) -> bool:
         is_quiet = self._last_peer_at and self._loop.time() >= self._last_peer_at + _QUIET_PERIOD
-        return not is_quiet and not self._has_all_peers()
+        return not is_quiet and not discovery.is_confirmed
 
-    async def _wait_for_remote_peers(self, connections: Connections) -> None:
-        """Wait for nodes that are not reached yet, and for peers behind routers, on top of the usual limit."""
-        started_at, has_published = self._loop.time(), connections.topics.counters().published
-        if has_published:
-            await connections.arrivals.wait()
-        peers = connections.table.peers.values()
-        if any(record.connection.is_remote or record.path.is_indirect or record.path.hub for record in peers):
-            if has_published:
-                await connections.topics.wait_for_newcomers(lambda: False)
-            with suppress(TimeoutError):
-                async with asyncio.timeout_at(started_at + _DIAL_BACK_TIME):
-                    await connections.outgoing.wait_reached(partial(_needs_dial_back, connections))
-        self._deadline += self._loop.time() - started_at
+    async def wait_for_subscribers(
+        self, connections: Connections, discovery: Completeness, *, is_reliable: bool
+    ) -> None:
+        """Wait for the nodes that are known to exist, and until those that subscribe to topics have connected.
+
+        Each subscriber gets its time only once, however often this is called.
+
+        Args:
+            is_reliable: whether to wait for nodes on a fast link too, and for evasive ones.
+        """
+        table = connections.table
+        await connections.arrivals.wait()
+        if is_reliable:
+            await discovery.wait_for_neighbours()
+            await connections.arrivals.wait()  # The ports of those that have answered are being checked.
+        # Peers that enter later were not running when the messages were published.
+        peers = {uuid for uuid in table.peers if is_reliable or _is_distant(connections, uuid)}
+        while True:
+            now = self._loop.time()
+            subscribers = table.subscribers(now, includes_evasive=is_reliable)
+            unconnected = peers.intersection(connections.topics.unconnected(subscribers))
+            for uuid in self._awaited.keys() - unconnected:
+                if not _is_lost(connections, uuid):
+                    del self._awaited[uuid]
+            is_waiting = False
+            for uuid in unconnected:
+                _, since = self._awaited.setdefault(uuid, (table.peers[uuid].name, now))
+                is_waiting |= now < since + timeouts.SUBSCRIBE.at(table.round_trip(uuid))
+            if not is_waiting:
+                return
+            await asyncio.sleep(_POLL_INTERVAL)
+
+    def _warn_of_unconnected(self, connections: Connections) -> None:
+        table = connections.table
+        unconnected = connections.topics.unconnected(
+            table.subscribers(self._loop.time(), includes_evasive=True)
+        )
+        for uuid, (name, _) in self._awaited.items():
+            if uuid in unconnected or _is_lost(connections, uuid):
+                self.missed.append(name)
+        for record in table.records.values():
+            # It has announced its subscriptions, but no connection works, so it has not entered.
+            if record.place and record.path.failure and not (record.is_ready or record.has_no_subscriptions):
+                self.missed.append(record.name)
+        others = [
+            table.peers[uuid].name
+            for uuid in unconnected
+            if uuid not in self._awaited and table.is_alive(uuid)
+        ]
+        if self.missed or others:
+            _log.warning(
+                "peers that subscribe to topics did not connect in time, and miss the last messages: %s",
+                ", ".join(map(repr, self.missed + others)),
+            )
 
 
-def _needs_dial_back(connections: Connections, uuid: UUID) -> bool:
-    return connections.table.is_alive(uuid) and connections.table.records[uuid].path.is_indirect
+async def _wait_for_distant_peers(connections: Connections, since: float) -> None:
+    """Wait for the connections to distant peers that have whispers or shouts queued."""
+    table = connections.table
+    distant = {uuid for uuid in table.peers if _is_distant(connections, uuid)}
+    with suppress(TimeoutError):
+        async with asyncio.timeout_at(since + timeouts.LAST_WHISPERS.at(_slowest(connections, distant))):
+            await connections.outgoing.wait_reached(lambda uuid: uuid in distant and table.is_alive(uuid))
+
+
+def _is_distant(connections: Connections, uuid: UUID) -> bool:
+    """Whether a connection with a peer may need a dial-back, in either direction, or has a slow path."""
+    record = connections.table.peers[uuid]
+    if record.is_off_link or record.connection.is_remote or record.path.is_indirect:
+        return True
+    return connections.table.round_trip(uuid) > _DISTANT_ROUND_TRIP
+
+
+def _is_lost(connections: Connections, uuid: UUID) -> bool:
+    """Whether a former peer may well be running. No path is kept to one that has left, or has certainly died."""
+    return uuid not in connections.table and uuid in connections.table.paths
+
+
+def _slowest(connections: Connections, peers: Iterable[UUID]) -> float:
+    return max(map(connections.table.round_trip, peers), default=0.0)

@@ -21,9 +21,6 @@ if TYPE_CHECKING:
     from covey.security.mechanism import Security
     from covey.transports.transport import StreamTransport
 
-_UNKNOWN_SUBSCRIBER_GRACE = 1.0
-"""Seconds for which a peer that does not say whether it subscribes is waited for. A subscriber connects by then."""
-
 
 class NodeTopicHost(TopicHost):
     """The `TopicHost` of a running node; the base class documents the methods."""
@@ -61,11 +58,12 @@ class NodeTopicHost(TopicHost):
         await self._wait_for_discovery()
 
     def subscribing_peers(self) -> Collection[UUID]:
-        table, cutoff = self._connections.table, asyncio.get_running_loop().time() - _UNKNOWN_SUBSCRIBER_GRACE
-        records = (table.records[uuid] for uuid in table.subscribers())
-        peers = [record.uuid for record in records if record.subscriptions_unknown_since > cutoff]
+        peers = self._connections.table.subscribers(asyncio.get_running_loop().time())
         # Nodes that are not reached yet may subscribe, too.
         return [*peers, *self._connections.arrivals.expected()]
+
+    def round_trip(self, uuid: UUID) -> float:
+        return self._connections.table.round_trip(uuid)
 
     def may_subscribe(self, uuid: UUID) -> bool:
         record = self._connections.table.records.get(uuid)

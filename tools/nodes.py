@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from covey import timeouts
+
 if TYPE_CHECKING:
     from covey.mesh.catalog.catalog import Catalog
     from covey.mesh.node import Node
@@ -106,6 +108,13 @@ async def wait_until_complete(node: Node, wait: float) -> None:
 async def wait_for_announced(node: Node) -> None:
     """Wait until the nodes that were announced have entered, or have turned out to be unreachable."""
     await node._running.connections.arrivals.wait()
+
+
+def on_path(node: Node, seconds: float) -> float:
+    """Return a timeout for a LAN, plus the round trips that a new connection to the most distant peer takes."""
+    table = node._running.connections.table
+    round_trip = max([table.seed_round_trip(), *map(table.round_trip, table.peers)])
+    return timeouts.SUBSCRIBE._replace(seconds=seconds).at(round_trip)
 
 
 def incomplete_text(node: Node) -> str:

@@ -190,6 +190,16 @@ def _set_tcp(sock: socket.socket, options: StreamOptions) -> None:
         set_user_timeout(sock, options.tcp_maxrt)
 
 
+def with_slack(options: StreamOptions, seconds: float) -> StreamOptions:
+    """Return options with which the kernel takes this much longer to give up on a silent path."""
+    if options.tcp_maxrt:
+        options = replace(options, tcp_maxrt=options.tcp_maxrt + int(1000 * seconds))
+    if options.tcp_keepalive_cnt > 0 and options.tcp_keepalive_intvl > 0:
+        probes = int(seconds / options.tcp_keepalive_intvl)
+        options = replace(options, tcp_keepalive_cnt=options.tcp_keepalive_cnt + probes)
+    return options
+
+
 def watch_path(sock: socket.socket) -> None:
     """Keep an idle connection's NAT mappings alive, and close it six seconds after its path has died.
 

@@ -11,6 +11,7 @@ reports a verified one to the `AnnouncementListener`, and `_handle_known` handle
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from math import inf
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -40,6 +41,9 @@ _FOREIGN = 30.0
 """Seconds for which a node of another open mesh is ignored."""
 _HANDSHAKE_TIME, _HUB_HANDSHAKE_TIME = 5.0, 30.0
 """Seconds after meeting a node in which its challenges may be retries, rather than a sign that it dropped us."""
+_TIMED_TOKENS = 3
+_MAX_ROUND_TRIP = 8.0
+"""Seconds after which a reply shows that its sender was stopped or cut off, rather than that the path is slow."""
 _REJOIN_LIMIT = (0.1, 1.0)
 """Rate per second and burst of `AnnouncementListener.rejoined`."""
 
@@ -97,8 +101,8 @@ class Announcer:
         self._challenges: BoundedTable[UUID, Challenge] = BoundedTable(_MAX_CHALLENGES)
         self._off_link: BoundedTable[UUID, None] = BoundedTable(_MAX_KNOWN)
         """The nodes that were introduced by others, and whose broadcasts have not arrived since."""
-        self._timed: BoundedTable[int, tuple[bytes, float | None]] = BoundedTable(_MAX_CHALLENGES)
-        """By `UUID.int`, the token of the last query, and when it was first sent there; None once it is echoed."""
+        self._timed: BoundedTable[int, dict[bytes, float]] = BoundedTable(_MAX_CHALLENGES)
+        """By `UUID.int`, the tokens of the last queries, and when each was first sent there, until it is echoed."""
         self._departed = DepartedNodes(_MAX_KNOWN)
         self._outgoing: list[tuple[Place, bytes]] = []
         self._content = b""
@@ -169,6 +173,10 @@ class Announcer:
     def being_verified(self) -> list[UUID]:
         """Return the nodes that have just announced themselves, and are about to prove their presence."""
         return [uuid for uuid, challenge in self._challenges.items() if challenge.is_promising]
+
+    def has_unverified(self) -> bool:
+        """Whether a node has announced itself and is still being queried, even if its answer is overdue."""
+        return any(one.echo != NO_TOKEN and not one.has_failed for one in self._challenges.values())
 
     def is_outdated(self, uuid: UUID) -> bool:
         """Whether a known node has not yet replied to a datagram that was sent after the last `repeat`."""
@@ -369,7 +377,7 @@ class Announcer:
             return
         is_proven = self._tokens.is_recent(notice.echo, now)
         if is_proven:
-            self._time_reply(notice, now)
+            self._time_reply(notice, place, now)
         if notice.kind == wire.KIND_ADVERTISEMENT:
             self.census.handle_request(notice)
         if known is not None:
@@ -406,13 +414,24 @@ class Announcer:
         others = (known.place for known in self._known.values() if known.place.host == place.host)
         return place.relay is None and any(other.port == place.port for other in others)
 
-    def _time_reply(self, notice: Notice, now: float) -> None:
-        """Time the first echo of a token. A query that has one may be the answer to a broadcast instead."""
-        token, sent_at = self._timed.get(notice.uuid.int, (NO_TOKEN, None))
-        if sent_at is not None and token == notice.echo:
-            self._timed[notice.uuid.int] = token, None
-            if not notice.flags & WANTS_REPLY:
-                self.listener.timed(notice.uuid, now - sent_at)
+    def _time_query(self, uuid: UUID, now: float) -> None:
+        """Note the first query with a token. On a slow path, the reply to the previous token may still be due."""
+        token = self._tokens.current(now)
+        queries = self._timed.get(uuid.int, {})
+        if token not in queries:
+            self._timed[uuid.int] = dict([*queries.items(), (token, now)][-_TIMED_TOKENS:])
+
+    def _time_reply(self, notice: Notice, place: Place, now: float) -> None:
+        """Time the first echo of a token."""
+        queries = self._timed.get(notice.uuid.int, {})
+        sent_at = queries.get(notice.echo, -inf)
+        if now - sent_at > _MAX_ROUND_TRIP:
+            return
+        queries[notice.echo] = -inf
+        # On the link, a query that has the token may be the answer to an earlier broadcast instead.
+        is_off_link = notice.uuid in self._off_link or place.relay is not None
+        if is_off_link or not notice.flags & WANTS_REPLY:
+            self.listener.timed(notice.uuid, now - sent_at)
 
     def _handle_stale(self, known: ProvenNode | None, notice: Notice, place: Place, now: float) -> None:
         """Discard a replayed or reordered datagram, except a goodbye, or a recent one that opens the path by a hub."""
@@ -605,8 +624,8 @@ class Announcer:
 
     def _send_advertisement(self, uuid: UUID, place: Place, flags: int, echo: bytes, now: float) -> None:
         flags, content = flags | self._flags, self._content
-        if flags & WANTS_REPLY and (token := self._tokens.current(now)) not in self._timed.get(uuid.int, ()):
-            self._timed[uuid.int] = token, now
+        if flags & WANTS_REPLY:
+            self._time_query(uuid, now)
         if echo != NO_TOKEN and (census := self.census.census_for(uuid, place, self._census_room, now)):
             flags, content = flags | wire.HAS_CENSUS, content + wire.encode_census(census)
         self._post(uuid, place, self._body(wire.KIND_ADVERTISEMENT, flags, echo, content, now))

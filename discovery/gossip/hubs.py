@@ -10,20 +10,26 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import count
 from math import inf
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
+from covey import timeouts
 from covey.endpoint import TcpAddress
 from covey.errors import CoveyError
 from covey.messaging.dealer_router import Dealer
 from covey.messaging.events import Disconnected, HandshakeSucceeded, Retried
+from covey.system.descriptors import closing_on_error
 from covey.timers import wait_event
 from covey.transports.connector import Backoff
 from covey.transports.lookup import SocketAddress, lookup
-from covey.transports.tcp import WATCHED_PATH
+from covey.transports.tcp import WATCHED_PATH, TcpTransport, with_slack
+from covey.transports.transport import StreamOptions, StreamTransport
 from covey.unexpected import contained
 
 from ..reach import source_towards
@@ -59,7 +65,6 @@ _PING, _PONG = encode(ControlMessage.PING), encode(ControlMessage.PONG)
 _CLIENT_OPTIONS: dict[str, Any] = {
     "immediate": True,
     "reconnect_ivl_max": 1000,
-    "connect_timeout": 3000,
     "heartbeat_ivl": 2500,  # This starts `tcp_maxrt` soon after the path has died.
     "heartbeat_timeout": 18_000,
 }
@@ -68,6 +73,10 @@ _LOOKUP_INTERVAL = 30.0
 """Seconds between DNS lookups; while no hub responds, it is 0.5 to 10 seconds instead."""
 _FIRST_VISIT, _MAX_VISIT_INTERVAL, _VISIT_TIME = 5.0, 600.0, 5.0
 """First and longest delay in seconds between visits to a name's other addresses, and the duration of a visit."""
+_FULL_QUEUE = 2.0
+"""The round trip in seconds that a long connection attempt assumes. Its timeout outlasts a queue of several seconds."""
+_LONG_ATTEMPT_EVERY = 4
+"""The others are short, because the kernel repeats a SYN ever more rarely, which delays the return after an outage."""
 _ADDRESS_TTL = 300.0
 """Seconds that an address stays valid after DNS omits it, because some servers return only part of the list."""
 _TARGET_HUBS = 2
@@ -123,6 +132,42 @@ class HubChoice:
         return address not in self.found, address[0], str(address[1])
 
 
+class _TimedTransport(TcpTransport):
+    """Connects to a hub, and takes the time. That is the first thing that a node learns about its path."""
+
+    def __init__(self) -> None:
+        self.round_trip = 0.0
+        self._timeouts = 0
+
+    async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
+        # Nothing tells a full queue from an outage, so some attempts allow for one.
+        assumed = _FULL_QUEUE if self._timeouts % _LONG_ATTEMPT_EVERY == 1 else self.round_trip
+        longer = with_slack(options, timeouts.DEAD_PATH.at(assumed))
+        clock = asyncio.get_running_loop().time
+        started_at = clock()
+        try:
+            sock = await super().dial(endpoint, replace(longer, connect_timeout=timeouts.CONNECT.at(assumed)))
+        except TimeoutError:
+            self._timeouts += 1
+            raise
+        self._timeouts = 0
+        self.round_trip = clock() - started_at
+        with closing_on_error(sock):
+            self.prepare(sock, with_slack(options, timeouts.DEAD_PATH.at(self.round_trip)))
+        return sock
+
+
+class _HubDealer(Dealer):
+    """A DEALER that connects by the given transport."""
+
+    def __init__(self, transport: StreamTransport) -> None:
+        super().__init__(**_CLIENT_OPTIONS, **CONNECTION_OPTIONS)
+        self._hub_transport = transport
+
+    def transport_to(self, endpoint: str) -> StreamTransport:
+        return self._hub_transport
+
+
 class _Client:
     """A connection to one address of a hub."""
 
@@ -135,11 +180,12 @@ class _Client:
         """Our own address on this connection; if it changes, the connection is dead."""
         self.process: bytes | None = None
         """The ID of the hub's process, empty if it has none; None while disconnected."""
+        self.transport = _TimedTransport()
         self.dealer: Dealer
         self.subtasks: asyncio.TaskGroup
         self.task: asyncio.Task[None]
-        self.is_syncing = False
-        """Whether the hub is still sending the tuples that it had when this node connected."""
+        self.syncing_since: float | None = None
+        """Since when the hub has been sending the tuples that it had when this node connected."""
         self.relay: tuple[Hub, asyncio.Task[None]] | None = None
         """The hub's relay, and the task that registers this node there."""
 
@@ -191,6 +237,11 @@ class HubConnections:
     def addresses(self) -> list[SocketAddress]:
         """The addresses of the connected hubs."""
         return [client.address for client in self._clients.values() if client.process is not None]
+
+    @property
+    def round_trip(self) -> float:
+        """The seconds of a round trip to the most distant hub; 0 if none has accepted a connection."""
+        return max((client.transport.round_trip for client in self._clients.values()), default=0.0)
 
     @property
     def is_connected(self) -> bool:
@@ -283,7 +334,7 @@ class HubConnections:
         try:
             with self._contained:
                 async with (
-                    Dealer(**_CLIENT_OPTIONS, **CONNECTION_OPTIONS) as client.dealer,
+                    _HubDealer(client.transport) as client.dealer,
                     asyncio.TaskGroup() as client.subtasks,
                 ):
                     client.dealer.warns_of_unsent = False  # The next session repeats all gossip.
@@ -308,8 +359,11 @@ class HubConnections:
                 if client.relay is not None:
                     with self._contained:
                         self._relays.handle_message(client.relay[0], frames[0])
-            elif client.is_syncing and frames == [_PONG]:
-                client.is_syncing = False
+            elif client.syncing_since is not None and frames == [_PONG]:
+                # A lost SYN has made the round trip seem longer.
+                seconds = asyncio.get_running_loop().time() - client.syncing_since
+                client.transport.round_trip = min(client.transport.round_trip, seconds)
+                client.syncing_since = None
                 self.has_answer = True
                 if not client.is_visit:
                     self._synced()
@@ -356,7 +410,7 @@ class HubConnections:
         now = asyncio.get_running_loop().time()
         self._core.remote_connected(client.number, now, client.process, accepts_interest=UPSTREAM in metadata)
         self._flush()
-        client.is_syncing = True
+        client.syncing_since = now
         client.try_send(_PING)  # Its answer follows the hub's tuples.
 
     def _use_relay(self, client: _Client, relays: RelayClient, metadata: Mapping[str, bytes]) -> None:

@@ -160,6 +160,11 @@ class GossipSource:
         names = ", ".join(endpoint.removeprefix("tcp://") for endpoint in self.network.connect)
         return f"no seed or hub has answered at {names}"
 
+    @property
+    def round_trip(self) -> float:
+        """The seconds of a round trip to the most distant hub; 0 if none has accepted a connection."""
+        return self.hubs.round_trip
+
     def _publish(self, node: Announcement, host: str) -> None:
         self._core.publish(*self._codec.encode(node, host), self._now(), _TTL)
 

@@ -11,6 +11,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
+from covey import timeouts
 from covey.errors import ProtocolError
 from covey.system.descriptors import closing_on_error
 from covey.transports.lookup import SocketAddress, lookup
@@ -21,17 +22,11 @@ from .answers import Answers
 from .hub import RelayHub, RelayMember
 from .sequences import ReplayWindow
 from .sockets import abandon, connect, first_connected, read_exactly, send_request
-from .switchboard import ANSWER_TIMEOUT
 from .wire import UNKNOWN_NONCE, CallAnswer, Notification, Seen, Target
 
 _log = logging.getLogger(__name__)
-_DIAL_BACK_TIMEOUT = 0.3
-"""Seconds that a callee tries to connect to its caller directly before it uses the relay."""
 _NEXT_HUB_DELAY = 0.25
 """Seconds before the next hub is tried as well, unless the previous one fails sooner."""
-_CONNECT_TIMEOUT = 3.0
-_CALL_TIMEOUT = ANSWER_TIMEOUT + 1.0
-"""Longer than the hub waits, so that its verdict arrives."""
 _REFUSAL_TIME, _MAX_REFUSAL_TIME = 0.1, 1.0
 """Seconds, plus two round trips, in which a running hub refuses a call. A lost SYN makes the round trip seem long."""
 _MAX_ANSWERS = 64
@@ -169,27 +164,27 @@ class RelayClient:
 
     async def _answer(self, hub: Hub, notification: Notification) -> None:
         """Connect to a caller, directly if possible and otherwise through the hub."""
+        round_trip = self.own.round_trip(notification.caller)
         try:
-            if not await self._dial_back(hub, notification):
-                async with asyncio.timeout(ANSWER_TIMEOUT):
+            if not await self._dial_back(hub, notification, round_trip):
+                async with asyncio.timeout(timeouts.RELAY_ANSWER.at(round_trip)):
                     await self._present_ticket(await connect(hub.address), notification)
         except (OSError, EOFError) as error:
             _log.debug("a call of %s by %s: %s", notification.caller, hub.host, error or type(error).__name__)
 
-    async def _dial_back(self, hub: Hub, notification: Notification) -> bool:
+    async def _dial_back(self, hub: Hub, notification: Notification, round_trip: float) -> bool:
         if self.is_out_of_reach(notification.caller):
             return False
         is_on_hub = notification.address.startswith("127.") or notification.address == "::1"
         host = hub.host if is_on_hub else notification.address
         try:
-            async with asyncio.timeout(_DIAL_BACK_TIMEOUT):
+            async with asyncio.timeout(timeouts.HEAD_START.at(round_trip)):
                 sock = await connect((await lookup(host, notification.port))[0])
         except OSError:
             self._direct_answers.back_off(notification.caller, asyncio.get_running_loop().time())
             return False
-        # The caller's machine has accepted, so its program gets more time: it may be busy.
         with suppress(OSError, EOFError):
-            async with asyncio.timeout(ANSWER_TIMEOUT / 2):
+            async with asyncio.timeout(timeouts.TICKET.at(round_trip)):
                 await self._present_ticket(sock, notification)
             return True
         return False
@@ -231,7 +226,9 @@ class RelayClient:
             return wire.encode(call, own.sealing)
 
         with self._answers.expect(confirm=True) as (ticket, dialed_back):
-            relayed = asyncio.create_task(_call_through(hubs, callee, request, notified))
+            relayed = asyncio.create_task(
+                _call_through(hubs, callee, request, notified, own.round_trip(callee))
+            )
             try:
                 await asyncio.wait((dialed_back, relayed), return_when=asyncio.FIRST_COMPLETED)
             except BaseException:
@@ -247,7 +244,11 @@ class RelayClient:
 
 
 async def _call_through(
-    hubs: Sequence[Hub], callee: UUID, request: Callable[[bytes], bytes], notified: Callable[[], None]
+    hubs: Sequence[Hub],
+    callee: UUID,
+    request: Callable[[bytes], bytes],
+    notified: Callable[[], None],
+    round_trip: float,
 ) -> tuple[socket.socket, Hub]:
     """Try the hubs with staggered starts, and return the first connection that is joined."""
     turns = [asyncio.Event() for _ in range(len(hubs) + 1)]
@@ -258,7 +259,7 @@ async def _call_through(
         await turns[number].wait()
         timer = asyncio.get_running_loop().call_later(_NEXT_HUB_DELAY, turns[number + 1].set)
         try:
-            return await _call_at(hubs[number], callee, request, notified), hubs[number]
+            return await _call_at(hubs[number], callee, request, notified, round_trip), hubs[number]
         except OSError as error:
             errors.append(error)
             turns[number + 1].set()
@@ -275,18 +276,18 @@ async def _call_through(
 
 
 async def _call_at(
-    hub: Hub, callee: UUID, request: Callable[[bytes], bytes], notified: Callable[[], None]
+    hub: Hub, callee: UUID, request: Callable[[bytes], bytes], notified: Callable[[], None], round_trip: float
 ) -> socket.socket:
     answer, loop = None, asyncio.get_running_loop()
     started_at = loop.time()
-    async with asyncio.timeout(_CONNECT_TIMEOUT):
+    async with asyncio.timeout(timeouts.CONNECT.at(round_trip)):
         sock = await connect(hub.address)
-    gives_up_at = loop.time() + ANSWER_TIMEOUT / 2
+    gives_up_at = loop.time() + timeouts.RELAY_ANSWER.at(round_trip) / 2
     # A stopped hub confirms nothing, but its kernel accepts. A successor on its port accepts too, and then refuses.
     delay = min(_REFUSAL_TIME + 2 * (loop.time() - started_at), _MAX_REFUSAL_TIME)
     stalled = loop.call_later(delay, notified if hub.uuid == callee else lambda: None)
     try:
-        async with asyncio.timeout(_CALL_TIMEOUT):
+        async with asyncio.timeout(timeouts.RELAY_CALL.at(round_trip)):
             answer = await send_request(sock, request, hub.nonce)
             if answer == CallAnswer.WAITING:
                 notified()

@@ -17,6 +17,7 @@ from uuid import UUID
 
 from msgspec import field
 
+from covey import timeouts
 from covey.bounded import BoundedTable
 from covey.errors import CoveyError, ProtocolError
 from covey.values import Value
@@ -26,7 +27,7 @@ from .datagrams import DatagramClient, DatagramSwitch
 from .passing import Splice, WorkShare
 from .sequences import SequenceNumbers
 from .sockets import Reception
-from .switchboard import ANSWER_TIMEOUT, MAX_PAIRS, MAX_PENDING_CALLS, Invitations, Switchboard
+from .switchboard import MAX_PAIRS, MAX_PENDING_CALLS, Invitations, Switchboard
 from .wire import HEAD_SIZE, CallAnswer, CallMember, HubSealing, Invite, Target, Wait, decode, encode
 
 _INVITATION_TIMEOUT = 600.0
@@ -55,6 +56,8 @@ class RelayMember(Value):
     datagrams: DatagramClient = field(default_factory=DatagramClient)
     """Exchanges announcements with other members through the hubs; by default this node opts out."""
     sequence: Callable[[], int] = field(default_factory=SequenceNumbers)
+    round_trip: Callable[[UUID], float] = lambda _member: 0.0
+    """Returns the seconds of a round trip to a member, for `covey.timeouts`."""
 
 
 class RelayHub(Reception):
@@ -64,7 +67,7 @@ class RelayHub(Reception):
         send: sends a message to a gossip client.
         silence: returns for how long a gossip client's host has been silent, if data to it is unacknowledged.
         backlog: returns the number of unsent messages for a gossip client.
-        answer_timeout: seconds for which a call waits for its callee.
+        answer_timeout: how long a call waits for its callee.
 
     Attributes:
         datagrams: forwards announcements between members.
@@ -78,7 +81,7 @@ class RelayHub(Reception):
         send: Callable[[bytes, bytes], None],
         silence: Callable[[bytes], float] = lambda _client: 0.0,
         backlog: Callable[[bytes], int] = lambda _client: 0,
-        answer_timeout: float = ANSWER_TIMEOUT,
+        answer_timeout: timeouts.Timeout = timeouts.RELAY_ANSWER,
     ) -> None:
         super().__init__(self._handle_connection)
         self.datagrams = DatagramSwitch(own.uuid, self._send_datagram, own.datagrams)
@@ -228,7 +231,8 @@ class RelayHub(Reception):
             if call.nonce is not None:  # Older members would take WAITING for a refusal.
                 confirming = asyncio.create_task(self._confirm(sock, call.callee), name="notice to a callee")
                 stack.callback(confirming.cancel)
-            other = await _wait_for_partner(sock, partner, self._answer_timeout)
+            timeout = self._answer_timeout.at(self._own.round_trip(call.callee))
+            other = await _wait_for_partner(sock, partner, timeout)
         if other is None:
             await _refuse(sock, CallAnswer.UNKNOWN)
         else:

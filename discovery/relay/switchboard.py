@@ -16,7 +16,6 @@ MAX_PAIRS = 1000
 MAX_PAIRS_PER_MEMBER = 64
 MAX_PENDING_CALLS = 256
 """Calls that wait for their callee."""
-ANSWER_TIMEOUT = 5.0
 _MAX_MEMBERS = 20_000
 _MAX_REGISTRATIONS = 4
 """Gossip connections of one member to this hub."""

@@ -7,56 +7,83 @@ give up without such a node waits here first: `get`, `call`, `wait_for_listeners
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from itertools import takewhile
 from math import inf
 from uuid import UUID, uuid4
 
+from covey import timeouts
 from covey.bounded import BoundedTable
 from covey.discovery.sighting import announces
 
-_TIMEOUT = 3.0
-"""Seconds without progress after which a node or seed is no longer waited for."""
 _MAX_NODES = 20_000
+_OVERDUE_MEMORY = 30.0
+"""Seconds after which a node that has never answered is taken for dead."""
 
 
 class Arrivals:
-    """Tracks the nodes that are about to enter, and the seeds that are about to announce some."""
+    """Tracks the nodes that are about to enter, and the seeds that are about to announce some.
 
-    def __init__(self) -> None:
+    Args:
+        round_trip: returns the seconds of a round trip to a node, or to the seeds if the node is unknown.
+        timeout: the time without progress after which a node or seed is no longer waited for.
+    """
+
+    def __init__(
+        self, round_trip: Callable[[UUID], float], timeout: timeouts.Timeout = timeouts.ARRIVAL
+    ) -> None:
+        self._round_trip = round_trip
+        self._timeout = timeout
         self._loop = asyncio.get_running_loop()
-        self._deadlines: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
-        """Ordered by deadline."""
+        self._progress_at: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
+        """The expected nodes and seeds, and when each last made progress."""
         self._announced_at: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
+        self._overdue_at: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
         self._seeds: set[UUID] = set()
         self._changed = asyncio.Event()
 
     def __bool__(self) -> bool:
-        return next(reversed(self._deadlines.values()), 0.0) > self._loop.time()
+        return any(map(self._is_expected, reversed(self._progress_at)))
 
     @property
     def expects_seeds(self) -> bool:
         """Whether a seed is about to announce its nodes."""
-        now = self._loop.time()
-        return any(self._deadlines.get(key, 0.0) > now for key in self._seeds)
+        return any(map(self._is_expected, self._seeds))
+
+    def _deadline(self, key: UUID) -> float:
+        return self._progress_at.get(key, -inf) + self._timeout.at(self._round_trip(key))
+
+    def _is_expected(self, key: UUID) -> bool:
+        return self._loop.time() < self._deadline(key)
 
     def expected(self) -> list[UUID]:
         """Return the expected nodes; a seed that has not answered yet has a random uuid."""
-        now = self._loop.time()
-        return list(takewhile(lambda uuid: self._deadlines[uuid] > now, reversed(self._deadlines)))
+        expected = []
+        for key in list(self._progress_at):
+            if self._is_expected(key):
+                expected.append(key)
+            elif key not in self._seeds:  # A seed's time grows once its round trip is known.
+                self._overdue_at[key] = self._deadline(key)
+                del self._progress_at[key]
+        return expected
+
+    def count_overdue(self) -> int:
+        """Return how many nodes have just run out of time, without entering or turning out to be unreachable."""
+        self.expected()
+        since = self._loop.time() - _OVERDUE_MEMORY
+        return sum(at > since for at in self._overdue_at.values())
 
     def announced(self, uuid: UUID) -> None:
         """Expect a covey node on its first announcement only, so that attempts to find a lost node delay no caller."""
         if announces(uuid) and uuid not in self._announced_at:
-            self._announced_at[uuid] = self._loop.time()
-            self._expect(uuid)
+            self._announced_at[uuid] = self._progress_at[uuid] = self._loop.time()
 
     def expect_seeds(self, answers: Iterable[asyncio.Future[None]]) -> None:
         """Expect announcements from each seed until its future is done."""
         for answer in answers:
-            self._expect(key := uuid4())
+            key = uuid4()
+            self._progress_at[key] = self._loop.time()
             self._seeds.add(key)
             answer.add_done_callback(partial(self._seed_answered, key))
 
@@ -64,22 +91,22 @@ class Arrivals:
         self._seeds.discard(key)
         self.resolve(key)
 
-    def _expect(self, uuid: UUID) -> None:
-        self._deadlines[uuid] = self._loop.time() + _TIMEOUT
-
     def progressed(self, uuid: UUID) -> None:
         """Extend a node's deadline, but only early on: a node that keeps reconnecting may never enter."""
-        if uuid in self._deadlines and self._loop.time() < self._announced_at.get(uuid, -inf) + _TIMEOUT:
-            self._expect(uuid)
+        now = self._loop.time()
+        early_until = self._announced_at.get(uuid, -inf) + self._timeout.at(self._round_trip(uuid))
+        if uuid in self._progress_at and now < early_until:
+            self._progress_at[uuid] = now
 
     def resolve(self, uuid: UUID) -> None:
         """Stop expecting a node, because it has entered or cannot be reached."""
-        self._deadlines.pop(uuid, None)
+        self._progress_at.pop(uuid, None)
+        self._overdue_at.pop(uuid, None)
         self._changed.set()
 
     def close(self) -> None:
         """End all waits."""
-        self._deadlines.clear()
+        self._progress_at.clear()
         self._changed.set()
 
     async def wait(self) -> None:
@@ -87,13 +114,13 @@ class Arrivals:
 
         Nodes that are announced later do not prolong the wait; a mesh with short-lived programs always has some.
         """
-        await self._wait_for([key for key in self.expected() if key not in self._announced_at])
+        await self._wait_for(list(self._seeds))
         await self._wait_for(self.expected())
 
     async def _wait_for(self, keys: list[UUID]) -> None:
         for key in keys:
-            while (deadline := self._deadlines.get(key, 0.0)) > self._loop.time():
+            while self._is_expected(key):
                 self._changed.clear()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout_at(deadline):
+                    async with asyncio.timeout_at(self._deadline(key)):
                         await self._changed.wait()

@@ -17,13 +17,14 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from covey import timeouts
 from covey.discovery.relay.sockets import abandon, connect, first_connected
 from covey.discovery.relay.wire import Target, encode
 from covey.endpoint import parse_tcp
 from covey.system.descriptors import closing_on_error
 from covey.timers import wait_event
 from covey.transports.lookup import lookup
-from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport
+from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport, with_slack
 from covey.transports.transport import StreamOptions, StreamTransport
 
 from ..peers.actions import Evidence
@@ -40,8 +41,6 @@ if TYPE_CHECKING:
 _PortProbe = Callable[[], Awaitable[Evidence]]
 _Notified = Callable[[], None]
 _Interim = Callable[[Evidence], None]
-_DIAL_BACK_TIMEOUT = 2.0
-"""Seconds for a dial-back by datagram, both to wait for the connection and to make it."""
 _LOOKUP_INTERVAL = 1.0
 """Seconds between the lookups of an evasive peer that a hub knows, although its port is closed."""
 _POLL_INTERVAL = 0.3
@@ -67,7 +66,7 @@ class Dialer:
         self,
         uuid: UUID,
         target: Target,
-        timeout: float = _DIAL_BACK_TIMEOUT,
+        timeout: float,
         notified: _Notified = lambda: None,
         *,
         asks_peers: bool = True,
@@ -94,11 +93,11 @@ class Dialer:
             async with asyncio.timeout(timeout):
                 return await answered, None
 
-    async def answer(self, caller: str, ticket: bytes, target: int) -> None:
-        """Connect to the mailbox of a caller that has asked by datagram, given its endpoint."""
-        address = parse_tcp(caller, for_bind=False)
+    async def answer(self, caller: PeerRecord, ticket: bytes, target: int) -> None:
+        """Connect to the mailbox of a caller that has asked by datagram."""
+        address = parse_tcp(caller.endpoint, for_bind=False)
         with suppress(OSError):
-            async with asyncio.timeout(_DIAL_BACK_TIMEOUT):
+            async with asyncio.timeout(timeouts.DIAL_BACK.at(self.driver.table.round_trip(caller.uuid))):
                 sock = await connect((await lookup(address.host, address.port))[0], encode(ticket))
             self.driver.adopt(sock, target, str(address))
 
@@ -227,7 +226,9 @@ class _PeerTransport(TcpTransport):
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
         uuid, direct_failed = self._uuid, asyncio.Event()
         delay, head_start = self._dialing.delays(uuid, self._direct_at)
-        connecting = self._connect(endpoint, options, delay, direct_failed)
+        round_trip = self._driver.table.round_trip(uuid)
+        timed = replace(options, connect_timeout=timeouts.CONNECT.at(round_trip))
+        connecting = self._connect(endpoint, timed, delay, direct_failed)
         routes = [connecting, self._dial_back(head_start, direct_failed)]
         try:
             sock, (is_direct, hub) = await first_connected(routes)
@@ -245,8 +246,9 @@ class _PeerTransport(TcpTransport):
             # These options find a dead path within seconds. A user timeout overrides keepalive, so it shrinks, too.
             options = replace(options, **WATCHED_PATH, tcp_maxrt=min(options.tcp_maxrt, WATCHED_MAXRT))
         if sock.family in (socket.AF_INET, socket.AF_INET6):
+            slack = timeouts.DEAD_PATH.at(self._driver.table.round_trip(uuid))
             with closing_on_error(sock):
-                self.prepare(sock, options)
+                self.prepare(sock, with_slack(options, slack))
         return sock
 
     async def _connect(
@@ -276,7 +278,8 @@ class _PeerTransport(TcpTransport):
         while True:
             try:
                 if self._dialing.may_dial_back(self._uuid):
-                    sock, hub = await self._dialer.dial_back(self._uuid, self._target)
+                    timeout = timeouts.DIAL_BACK.at(self._driver.table.round_trip(self._uuid))
+                    sock, hub = await self._dialer.dial_back(self._uuid, self._target, timeout)
                     # Only a dial-back is progress: the kernel accepts direct connections even for a stopped program.
                     self._driver.arrivals.progressed(self._uuid)
                     return sock, (False, hub)

@@ -12,6 +12,7 @@ from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from covey import timeouts
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.sighting import Place
@@ -38,8 +39,6 @@ if TYPE_CHECKING:
 NewAnnouncer = Callable[[AnnouncementListener], Announcer]
 _BACKLOG_TIME = 10.0
 """Seconds allowed for reading the datagrams that piled up while the process was stalled."""
-_GOODBYE_TIMEOUT = 1.0
-"""Seconds for the hubs to confirm the goodbyes, even after a retransmission. A reset would discard them."""
 _MAX_PORT_CHECKS = 128
 """Maximum concurrent port checks, each of which needs a file descriptor; the rest are queued."""
 
@@ -68,11 +67,11 @@ class PeerDriver(MembershipHost, ABC):
         self.clock = asyncio.get_running_loop().time
         self.is_protected = config.trust is not None
         self.is_open = self._is_reporting = False
-        self.arrivals = Arrivals()
         self.relays: RelayClient | None = None
         self.timer = EarliestTimer(self._on_timer, config.timings.late)
         self.membership = Membership(config.uuid, config.mesh, config.timings, self, new_announcer)
         self.table, self.announcer = self.membership.table, self.membership.announcer
+        self.arrivals = Arrivals(self.table.round_trip)
         self.publishers = Publishers(self.table)
         self._background: dict[str, dict[object, asyncio.Task[None]]] = {}
         self._port_checks = asyncio.Semaphore(_MAX_PORT_CHECKS)
@@ -197,7 +196,14 @@ class PeerDriver(MembershipHost, ABC):
 
             sealing = Unsealed() if self.config.trust is None else self.config.trust.requests()
             datagrams = self.membership.use_hubs().datagrams
-            own = RelayMember(self.config.uuid, sealing, self.adopt, self.table.__contains__, datagrams)
+            own = RelayMember(
+                self.config.uuid,
+                sealing,
+                self.adopt,
+                self.table.__contains__,
+                datagrams,
+                round_trip=self.table.round_trip,
+            )
             self.relays = RelayClient(own, self.ports.port, self.answers, self.announcer.retries)
         return self.relays
 
@@ -206,7 +212,7 @@ class PeerDriver(MembershipHost, ABC):
         if (forwarding := self.membership.forwarding) is not None and forwarding.close():
             confirmed = asyncio.Event()
             forwarding.await_confirmations(confirmed.set)
-            await wait_event(confirmed, _GOODBYE_TIMEOUT)
+            await wait_event(confirmed, timeouts.GOODBYE.at(self.table.seed_round_trip()))
 
     # -- `MembershipHost`, which documents these methods
     # ruff: noqa: D102

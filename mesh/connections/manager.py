@@ -356,9 +356,9 @@ class Connections(PeerDriver):
         elif self.is_open:
             self.zre_io.reroute(record)
 
-    def dial_back(self, endpoint: str, ticket: bytes, target: int) -> None:
+    def dial_back(self, caller: PeerRecord, ticket: bytes, target: int) -> None:
         if self.config.relay:
-            answering = partial(self.open().dialer.answer, endpoint, ticket, target)
+            answering = partial(self.open().dialer.answer, caller, ticket, target)
             self._spawn("a reverse connection", ticket, answering, _MAX_DIAL_BACKS)
 
     def ask_hubs(self, uuid: UUID, on_found: Callable[[], None], *, asks_peers: bool) -> None:

@@ -11,6 +11,9 @@ from math import inf
 from typing import Any
 from uuid import UUID
 
+from msgspec.structs import replace
+
+from covey import timeouts
 from covey.discovery.sighting import announces
 from covey.messaging import Dealer
 from covey.messaging.events import SocketEvent
@@ -19,12 +22,12 @@ from covey.security.mechanism import Security
 from covey.timers import EarliestTimer
 from covey.transports.stream import StreamLink
 from covey.transports.transport import StreamTransport
+from covey.transports.zmtp.connection import ConnectionConfig
 from covey.transports.zmtp.constants import LISTENER
 from covey.unexpected import keep_running
 
 from ..events import is_application_message
 from ..peers.actions import Action, Connect, Disconnect, Redial, Send
-from ..topics.host import CONNECT_TIMEOUT
 
 QUEUE_LIMIT = 3000
 """Queue length at which whispers to a peer wait and shouts skip it (RFC 36: 100 per second of expiry time).
@@ -39,8 +42,6 @@ _MAX_RETAINED, _MAX_RETAINED_BYTES = 1000, 1 << 18
 """Maximum messages and bytes retained for retransmission after the kernel has accepted them."""
 _HELLO_ID, _ID_FIELD = b"\1", slice(2, 3)
 """The id of HELLO, and its position in the first frame."""
-_HANDSHAKE_TIMEOUT_MS = 6000
-"""Handshake timeout in milliseconds; generous, because TCP retransmits with exponential backoff."""
 _BUSY_AFTER = 3.0
 """Seconds of silence after which a missing connection is attributed to a busy peer rather than a firewall."""
 _BLOCKED_AFTER = 1.0
@@ -68,6 +69,15 @@ class _PeerDealer(Dealer):
 
     def transport_to(self, endpoint: str) -> StreamTransport:
         return self._owner.pool.transport_for(self._owner.uuid, super().transport_to(endpoint))
+
+    def connection_config(self, usual: ConnectionConfig) -> ConnectionConfig:
+        timeout = timeouts.HANDSHAKE.at(self._owner.pool.round_trip(self._owner.uuid))
+        return replace(usual, handshake_timeout=timeout, times_handshake_steps=True)
+
+    @property
+    def is_handshaking(self) -> bool:
+        """Whether a handshake is in progress."""
+        return bool(self._connections.handshakes.waiting)
 
     def pipe_opened(self, pipe: Pipe) -> None:
         super().pipe_opened(pipe)
@@ -206,6 +216,10 @@ class OutgoingConnection:
         link = self._dealer.pipe.link if self._dealer is not None and self._dealer.pipe is not None else None
         return not self._is_up or not isinstance(link, StreamLink) or link.is_unacknowledged
 
+    def is_handshaking_with(self, endpoint: str) -> bool:
+        """Whether a handshake with this endpoint is in progress."""
+        return endpoint == self.endpoint and self._dealer is not None and self._dealer.is_handshaking
+
     def can_retransmit(self, count: int) -> bool:
         """Whether the connection is established, and a new one could retransmit the last `count` messages."""
         return self._is_up and len(self._sent) + len(self._queue) >= count
@@ -277,8 +291,6 @@ class OutgoingConnection:
             sndhwm_bytes=_MAX_DEALER_BYTES,
             linger=0,
             reconnect_ivl_max=1000,
-            connect_timeout=CONNECT_TIMEOUT,
-            handshake_ivl=_HANDSHAKE_TIMEOUT_MS,
         ) as dealer:
             self._dealer = dealer
             await dealer.connect(self.endpoint)
@@ -295,7 +307,8 @@ class OutgoingConnection:
                 self._lingering, self._is_up = None, False
 
     def _start_warning_timer(self) -> None:
-        self._warning_timer.set(asyncio.get_running_loop().time() + self._warn_after)
+        timeout = timeouts.RECONNECT._replace(seconds=self._warn_after).at(self.pool.round_trip(self.uuid))
+        self._warning_timer.set(asyncio.get_running_loop().time() + timeout)
 
     def _warn(self) -> None:
         """Warn that messages wait for a peer that announces itself, but accepts no connections."""
@@ -325,6 +338,7 @@ class OutgoingConnections:
         on_event: called with the events of connections that are created from now on.
         transport_for: returns the transport by which a peer is reached, given the default one.
         silent_for: returns the seconds since a peer's last sign of life.
+        round_trip: returns the seconds of a round trip to a peer.
         readdress: updates this node's address in a queued HELLO, given the peer's endpoint.
     """
 
@@ -346,6 +360,7 @@ class OutgoingConnections:
         self.on_event: Callable[[SocketEvent], None] | None = None
         self.transport_for: Callable[[UUID, StreamTransport], StreamTransport] = lambda _, usual: usual
         self.silent_for: Callable[[UUID], float] = lambda _uuid: 0.0
+        self.round_trip: Callable[[UUID], float] = lambda _uuid: 0.0
         self.readdress: Callable[[bytes, str], list[bytes]] = lambda hello, _: [hello]
         self._connections: dict[UUID, OutgoingConnection] = {}
         self._running: set[asyncio.Task[None]] = set()
@@ -361,6 +376,8 @@ class OutgoingConnections:
                 connection.switch_to(endpoint)
             case Connect():
                 self._connect(action)
+            case Redial(endpoint=endpoint) if connection and connection.is_handshaking_with(endpoint):
+                pass  # It ends by itself once it makes no progress.
             case Redial(endpoint=endpoint) if connection and connection.is_dead:
                 connection.redial(endpoint)
             case Redial() if connection:

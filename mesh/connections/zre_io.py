@@ -76,7 +76,9 @@ class ZreIo:
         core.outbound.set_subscribing(subscribes=False)
         self.dialer = Dialer(driver)
         outgoing.transport_for = lambda uuid, direct: self.dialer.transport(uuid, Target.MAILBOX, direct)
-        outgoing.silent_for, outgoing.readdress = self._silent_for, core.outbound.readdress
+        outgoing.silent_for = self._silent_for
+        outgoing.round_trip = self._table.round_trip
+        outgoing.readdress = core.outbound.readdress
         listener.router.shares_port = MAGIC, self._accept_relay_message
 
     def _accept_relay_message(self, sock: socket.socket) -> None:

@@ -137,6 +137,10 @@ class Sources:
         """Return a phrase for each backend whose servers have never answered."""
         return [reason for source in self._running if (reason := getattr(source, "unanswered", ""))]
 
+    def round_trip(self) -> float:
+        """Return the seconds of a round trip to the most distant server; 0 if none has accepted a connection."""
+        return max((getattr(source, "round_trip", 0.0) for source in self._running), default=0.0)
+
     @property
     def has_list(self) -> bool:
         """Whether a server has sent its list of nodes."""

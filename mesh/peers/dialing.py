@@ -10,6 +10,8 @@ from __future__ import annotations
 from math import inf
 from uuid import UUID
 
+from covey import timeouts
+from covey.discovery.announce.announcer import Announcer
 from covey.discovery.sighting import announces
 from covey.values import Value
 
@@ -19,15 +21,8 @@ from .path import MAILBOX, Relay
 from .record import ConnectionState, PeerRecord, PeerState
 from .table import PeerTable
 
-# fmt: off
-#                        seconds
-_HEAD_START = 0.3      # that the more promising route gets before the other one is tried, too
-_SHORT_LIVED = 5.0     # within which a direct connection that ends may have led to another machine with that address
-_OWNER_TIMEOUT = 1.0   # for a port to say whose it is, plus two round trips
-_LOOKUP_TIMEOUT = 0.5  # for a hub to say that it knows a peer whose port is closed, plus four round trips
-_REACHED_WITHIN = 1.2  # within which a node is usually reached after it was announced
-_RELAYED_WITHIN = 2.5  # likewise through hubs. Commands wait less, because hubs may list exited ones for a minute
-# fmt: on
+_SHORT_LIVED = 5.0
+"""Seconds within which a direct connection that ends may have led to another machine with that address."""
 _MAX_HUBS = 4
 """Maximum number of peers that are used as hubs for one dial-back."""
 
@@ -48,17 +43,22 @@ class ProbePlan(Value):
 class Dialing:
     """Plans the dials and probes that the host makes, and takes their results."""
 
-    def __init__(self, table: PeerTable, host: MembershipHost) -> None:
-        self._table, self._detector, self._retries, self._host = table, table.detector, table.retries, host
+    def __init__(self, table: PeerTable, announcer: Announcer, host: MembershipHost) -> None:
+        self._table = table
+        self._detector = table.detector
+        self._retries = table.retries
+        self._announcer = announcer
+        self._host = host
 
     def delays(self, uuid: UUID, last_direct_at: float) -> tuple[float, float]:
         """Return the seconds before the direct attempt, and before the dial-back unless that attempt fails sooner."""
+        head_start = timeouts.HEAD_START.at(self._table.round_trip(uuid))
         if self._host.clock() < last_direct_at + _SHORT_LIVED:
-            return (0.0 if self._detector.hubs is None else _HEAD_START), 0.0
-        if (record := self._table.records.get(uuid)) is None:
-            return 0.0, _HEAD_START
-        has_failed = record.path.is_indirect or record.path.failure is not None
-        return 0.0, 0.0 if has_failed else _HEAD_START + record.path.rtt
+            return (0.0 if self._detector.hubs is None else head_start), 0.0
+        record = self._table.records.get(uuid)
+        if record is not None and (record.path.is_indirect or record.path.failure is not None):
+            return 0.0, 0.0
+        return 0.0, head_start
 
     def may_dial_back(self, uuid: UUID) -> bool:
         """Whether to request a dial-back now. Those to a reported node that has never answered back off."""
@@ -75,7 +75,7 @@ class Dialing:
         is_heard_there = record.health.interval is not None and record.path.is_direct
         if is_heard_there and not record.is_evasive and last_direct_at == -inf:
             return None
-        return record.endpoint, uuid, _OWNER_TIMEOUT + 2 * record.path.rtt
+        return record.endpoint, uuid, timeouts.OWNER_QUERY.at(self._table.round_trip(uuid))
 
     def hubs_among_peers(self) -> list[tuple[PeerRecord, int]]:
         """Return a few peers that run a hub which this node can connect to, each with the hub's port."""
@@ -108,6 +108,10 @@ class Dialing:
         """Handle a dial for which no route has worked."""
         if (record := self._table.records.get(uuid)) is not None:
             record.path.set_failure(error)
+            if isinstance(error, TimeoutError) and record.path.is_direct and not record.is_evasive:
+                # The path may have become slow, and the next attempt should allow for that.
+                self._announcer.time_round_trip(uuid, self._host.clock())
+                self._announcer.transmit()
             if uuid in self._retries.find and not (record.speaks_covey or record.hello_size):
                 self._table.drop(record)  # The schedule has its next attempt, so it needs no reconnecting.
                 self._host.flush()
@@ -115,13 +119,16 @@ class Dialing:
 
     def unreached(self) -> list[PeerRecord]:
         """Return the nodes that were announced some time ago, and cannot be reached or do not connect back."""
-        before = self._host.clock() - (_RELAYED_WITHIN if self._host.has_relays() else _REACHED_WITHIN)
-        return [
-            record
-            for record in self._table.records.values()
-            if record.state is PeerState.SIGHTED and record.met_at < before
-            if record.path.failure is not None or record.connection.state is ConnectionState.UP
-        ]
+        now = self._host.clock()
+        usual = timeouts.RELAYED_WITHIN if self._host.has_relays() else timeouts.REACHED_WITHIN
+        unreached = []
+        for record in self._table.records.values():
+            if record.state is not PeerState.SIGHTED:
+                continue
+            is_late = now > record.met_at + usual.at(self._table.round_trip(record.uuid))
+            if is_late and (record.path.failure is not None or record.connection.state is ConnectionState.UP):
+                unreached.append(record)
+        return unreached
 
     def count_connecting(self, met_before: float) -> int:
         """Return how many nodes that were met before a time are not peers yet, although no attempt has failed."""
@@ -144,7 +151,7 @@ class Dialing:
     def lookup_timeout(self, record: PeerRecord, foreign_rtts: list[float]) -> float:
         """Return how long a closed port may await the word of the hubs, which may be stopped or out of reach."""
         rtts = [hub.path.rtt for hub in self._table.peers.values() if HEADER_HUB in hub.headers]
-        return _LOOKUP_TIMEOUT + 4 * max([record.path.rtt, *rtts, *foreign_rtts])
+        return timeouts.HUB_LOOKUP.at(max([record.path.rtt, *rtts, *foreign_rtts]))
 
     def is_lookup_conclusive(self, due: float) -> bool:
         """Whether a failed lookup shows that a peer is dead. With stalled hubs it fails too, but only after `due`."""

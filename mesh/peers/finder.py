@@ -22,6 +22,7 @@ from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from covey import timeouts
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.beacon.pace import phase_of
 from covey.discovery.sighting import Place, Sighting, announces, udp_place
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 # fmt: off
 #                            unit        meaning
-_PORT_TIMEOUT = 0.4        # seconds     for a port check, plus two round trips
 _MAX_QUERIES = 5           # queries     through a hub before a node gets a connection instead
 _PROMPT_REPLY = 0.3        # seconds     within which the reply to a repeated query shows that its hub has no queue
 _URGENT_RETRY = 6.0        # seconds     at most between attempts to find a node that may well be alive
@@ -157,8 +157,8 @@ class Finder:
     ) -> None:
         if place is not None:
             owner = path.uuid if asks_owner else None
-            rtt = path.fastest if path.is_indirect else path.rtt
-            self._host.check_port(place, _PORT_TIMEOUT + 2 * rtt, owner, then)
+            timeout = timeouts.PORT_CHECK.at(self._table.round_trip(path.uuid))
+            self._host.check_port(place, timeout, owner, then)
 
     def _check_unproven(self, sighting: Sighting, place: Place | None, *, asks_owner: bool = True) -> None:
         if place is not None and sighting.uuid not in self._checking:

@@ -65,7 +65,7 @@ class MembershipHost:
     def reroute(self, record: PeerRecord, *, only_topics: bool = False) -> None:
         """Replace the connections to a peer whose port has become reachable or unreachable, or whose relay fails."""
 
-    def dial_back(self, endpoint: str, ticket: bytes, target: int) -> None:
+    def dial_back(self, caller: PeerRecord, ticket: bytes, target: int) -> None:
         """Connect to a peer that cannot connect to this node."""
 
     def has_relays(self, besides: UUID | None = None) -> bool:

@@ -63,7 +63,7 @@ class Membership(AnnouncementListener):
         self.table = PeerTable(mesh, timings, intervals, host.wall_offset, rtt, own=own, retries=retries)
         self.own_groups = OwnGroups()
         self.finder = Finder(self.table, announcer, host)
-        self.dialing = Dialing(self.table, host)
+        self.dialing = Dialing(self.table, announcer, host)
         self.forwarding: Forwarding | None = None
         self._timings, self._host, self._clock = timings, host, host.clock
         self._detector = self.table.detector
@@ -302,10 +302,16 @@ class Membership(AnnouncementListener):
 
     def timed(self, uuid: UUID, seconds: float) -> None:
         """Handle a measured round trip. During an overload, a slow one does not confirm that the node is distant."""
-        path, now = self.table.path_to(uuid), self._clock()
-        if is_overloaded := seconds > SLOW_RTT and self.announcer.rtt.delay(now) > SLOW_RTT:
+        path = self.table.path_to(uuid)
+        now = self._clock()
+        is_slow = seconds > SLOW_RTT
+        if is_slow and self.announcer.rtt.delay(now) > SLOW_RTT:
             self._overloaded_at = now
-        path.timed(None if is_overloaded and path.round_trips else seconds, now)
+            path.timed(None if path.round_trips else seconds, now)
+            return
+        if is_slow and not path.round_trips and (to_seed := self.table.seed_round_trip()) > SLOW_RTT:
+            path.timed(to_seed, now)  # This node's own link is slow, which confirms the first sample.
+        path.timed(seconds, now)
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Handle the new address of a peer."""
@@ -334,7 +340,7 @@ class Membership(AnnouncementListener):
     def dial_back_requested(self, caller: UUID, ticket: bytes, target: int) -> None:
         """Connect to a node that cannot connect to this one."""
         if (record := self.table.records.get(caller)) is not None:
-            self._host.dial_back(record.endpoint, ticket, target)
+            self._host.dial_back(record, ticket, target)
 
     def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
         """Verify another member's report about a peer."""

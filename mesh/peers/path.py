@@ -117,6 +117,11 @@ class Path:
         """Its fastest recent round trip. `rtt` needs two, since the first query is often lost or meets an overload."""
 
     @property
+    def recent(self) -> float:
+        """Its current round trip, for timeouts: the faster of the last two, as a lost query prolongs one."""
+        return min(self.round_trips[:2], default=0.0)
+
+    @property
     def is_direct(self) -> bool:
         """Whether neither its datagrams nor its connections need help."""
         return self.hub is None and not self.is_indirect

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
+from math import inf
 from types import MappingProxyType
 from uuid import UUID
 
@@ -56,6 +57,8 @@ _GRACEFUL = frozenset({"goodbye", "withdrawn"})
 """The exit reasons of a graceful departure."""
 _MAX_EARLY, _MAX_EARLY_BYTES = 10_000, 16 << 20
 """Maximum messages and bytes buffered from a node that we have not reached yet. Beyond that, it enters anyway."""
+_UNKNOWN_SUBSCRIBER_GRACE = 1.0
+"""Seconds for which a peer that does not say whether it subscribes is waited for. A subscriber connects by then."""
 _NOBODY = UUID(int=0)
 _ALIVE, _GONE = Liveness.ALIVE, PeerState.GONE
 
@@ -73,6 +76,7 @@ class PeerTable:
         paths: the paths to the peers, and to the nodes that are reported or lost.
         former_sessions: the session number and the last sequence of peers that are gone.
         on_details: called with a peer whose details have changed, which causes no event.
+        seed_round_trip: returns the seconds of a round trip to this node's seeds; 0 if none has answered.
     """
 
     def __init__(
@@ -95,6 +99,7 @@ class PeerTable:
         self.paths: BoundedTable[UUID, Path] = BoundedTable(_MAX_PATHS)
         self.peers: dict[UUID, PeerRecord] = {}
         self.on_details: Callable[[UUID], None] = lambda _uuid: None
+        self.seed_round_trip: Callable[[], float] = float
         self.detector = FailureDetector(
             self, own, timings, intervals or OwnIntervals(), rtt or RttEstimator()
         )
@@ -135,13 +140,30 @@ class PeerTable:
         found = [one.uuid for one in self.peers.values() if peer in (one.name, str(one.uuid), one.uuid.hex)]
         return found[0] if len(found) == 1 else None
 
-    def subscribers(self) -> list[UUID]:
-        """Return the non-evasive peers that subscribe to topics, including those that do not say whether they do."""
-        return [
-            record.uuid
-            for record in self.peers.values()
-            if not (record.has_no_subscriptions or record.is_evasive) and HEADER_TOPICS in record.headers
-        ]
+    def subscribers(self, now: float = -inf, *, includes_evasive: bool = False) -> list[UUID]:
+        """Return the peers that subscribe to topics, and those that do not say whether they do but are new `now`."""
+        subscribers = []
+        for record in self.peers.values():
+            if record.has_no_subscriptions or HEADER_TOPICS not in record.headers:
+                continue
+            if record.is_evasive and not includes_evasive:
+                continue
+            if now < record.subscriptions_unknown_since + _UNKNOWN_SUBSCRIBER_GRACE:
+                subscribers.append(record.uuid)
+        return subscribers
+
+    def round_trip(self, uuid: UUID) -> float:
+        """Return the seconds of a round trip to a node, from which `covey.timeouts` derives every wait for it.
+
+        Beyond the link, that to the seeds is the minimum. It is known first, and the path may lead through them.
+        """
+        record = self.records.get(uuid)
+        path = self.paths.get(uuid) if record is None else record.path
+        if path is None:
+            return self.seed_round_trip()
+        if path.datagrams is Datagrams.LINK:
+            return path.recent
+        return max(path.recent, self.seed_round_trip())
 
     def is_alive(self, uuid: UUID) -> bool:
         """Whether a node is a peer and not evasive."""

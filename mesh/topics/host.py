@@ -19,9 +19,6 @@ if TYPE_CHECKING:
     from covey.transports.transport import StreamTransport
     from covey.transports.zmtp.events import PeerProperties
 
-CONNECT_TIMEOUT = 3000
-"""Milliseconds for one connection attempt. The kernel would retry for two minutes, at growing intervals, and from an
-address that this node may have lost."""
 Count = Annotated[int, msgspec.Meta(ge=0, le=MAX_TIME)]
 """A counter in a traffic report. A peer that sends a value outside this range is disconnected."""
 
@@ -79,6 +76,10 @@ class TopicHost:
     def subscribing_peers(self) -> Collection[UUID]:
         """Return the peers that announce at least one subscription."""
         return ()
+
+    def round_trip(self, uuid: UUID) -> float:
+        """Return the seconds of a round trip to a node, for `covey.timeouts`."""
+        return 0.0
 
     def may_subscribe(self, uuid: UUID) -> bool:
         """Whether a node is a peer, even an evasive one, that has not ended its subscriptions."""

@@ -14,6 +14,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from covey import timeouts
 from covey.errors import OptionError
 from covey.security.mechanism import Security
 
@@ -39,9 +40,6 @@ _LOOKBACK = 2.0
 entered. Programs that start together thus get each other's first messages, even on a busy machine."""
 _FIRST_MESSAGE_GRACE = 1.0
 """Seconds after its first message during which a leaving node waits for subscribers to connect."""
-_CONNECT_TIMEOUT = 5.0
-"""Seconds to wait for subscribers to connect when `wait=True` messages are first about to overflow the replay
-buffer."""
 _MAX_REQUEST_BYTES = 1 << 17
 """Largest frame that a subscriber may send. A pattern is at most half as long."""
 _SUBSCRIBER_QUEUE_LENGTH = 10_000
@@ -154,8 +152,9 @@ class Topics:
 
     async def _wait_for_first_subscribers(self) -> None:
         await self._host.wait_for_discovery()
+        round_trip = max(map(self._host.round_trip, self._host.subscribing_peers()), default=0.0)
         with suppress(TimeoutError):
-            async with asyncio.timeout(_CONNECT_TIMEOUT):
+            async with asyncio.timeout(timeouts.FIRST_SUBSCRIBERS.at(round_trip)):
                 await self.publisher.wait_while(self.lacks_subscribers)
 
     async def flush(self, timeout: float | None) -> None:
@@ -242,17 +241,25 @@ class Topics:
 
     def lacks_subscribers(self) -> bool:
         """Return whether a peer announces subscriptions but has not connected yet."""
-        return self._count_unconnected(absence.node for absence in self.publisher.table.away.values()) > 0
+        return bool(self.unconnected(self._host.subscribing_peers()))
 
-    def _count_unconnected(self, excused: Iterable[bytes] = ()) -> int:
-        """Return the number of peers that announce subscriptions but have none at this node."""
-        subscribers = self.publisher.table.subscribers.values()
-        subscribed = [
-            subscriber.node for subscriber in subscribers if subscriber.patterns and subscriber.node
-        ]
-        known = {*subscribed, *excused}
+    def _count_unconnected(self) -> int:
+        return len(self.unconnected(self._host.subscribing_peers(), includes_away=True))
+
+    def unconnected(self, peers: Iterable[UUID], *, includes_away: bool = False) -> list[UUID]:
+        """Return those of these peers that have no subscription at this node.
+
+        Args:
+            includes_away: whether to include peers whose connection has broken.
+        """
+        table = self.publisher.table
+        subscribed = [one.node for one in table.subscribers.values() if one.patterns and one.node]
+        known = set(subscribed)
+        if not includes_away:
+            known.update(absence.node for absence in table.away.values())
+        # Older nodes do not say who they are, so each of their connections stands for any one peer.
         anonymous = self.publisher.listeners() - len(subscribed)
-        return sum(uuid.bytes not in known for uuid in self._host.subscribing_peers()) - anonymous
+        return [uuid for uuid in peers if uuid.bytes not in known][anonymous:]
 
     # -- subscribing
 

@@ -16,6 +16,7 @@ import logging
 from math import inf
 from uuid import UUID
 
+from covey import timeouts
 from covey.unexpected import note
 
 from ..peer import Timings
@@ -25,12 +26,6 @@ from ..peers.session import PeerSession
 from .outbound import Outbound
 
 _log = logging.getLogger(__name__)
-_PING_TIMEOUT = 2.0
-"""PING timeout in seconds after an event that may have broken the connection."""
-_IDLE_PING_TIMEOUT = 5.0
-"""PING timeout in seconds for a routine check, which allows for slow TCP on a lossy link."""
-_RECONNECT_TIMEOUT = 10.0
-"""Seconds after which a stalled connection attempt to a live peer is restarted."""
 _IDLE_CHECK, _UNACKED_CHECK = 15.0, 0.1
 """Idle seconds after which a connection is checked. The second value applies while application messages are
 unacknowledged; they count as undelivered if the peer is lost."""
@@ -153,10 +148,13 @@ class Connector:
 
     # -- checks
 
-    def check(self, record: PeerRecord, now: float, timeout: float = _PING_TIMEOUT) -> None:
+    def check(self, record: PeerRecord, now: float, timeout: timeouts.Timeout = timeouts.PING) -> None:
         """Start a check, unless one that ends sooner is outstanding."""
-        if now + timeout < (connection := record.connection).answer_by:
-            connection.checked_at, connection.answer_by = now, now + timeout
+        connection = record.connection
+        answer_by = now + timeout.at(self._table.round_trip(record.uuid))
+        if answer_by < connection.answer_by:
+            connection.checked_at = now
+            connection.answer_by = answer_by
             connection.ping = self._outbound.ping(record)
             self._table.detector.expect_reply(record, now)
             self.wake_for(record)
@@ -191,7 +189,8 @@ class Connector:
         if not (record.is_ready and record.speaks_covey):
             return connection.answer_by
         if connection.state is not ConnectionState.UP:
-            return min(connection.answer_by, connection.since + _RECONNECT_TIMEOUT)
+            timeout = timeouts.RECONNECT.at(self._table.round_trip(record.uuid))
+            return min(connection.answer_by, connection.since + timeout)
         if connection.answer_by < inf:
             return connection.answer_by
         idle = _IDLE_CHECK if record.session.is_confirmed else _UNACKED_CHECK
@@ -205,7 +204,8 @@ class Connector:
         """Return when to try the next endpoint for a connection that is not established yet, or infinity."""
         if record.connection.state is not ConnectionState.CONNECTING or len(record.endpoints.candidates) == 1:
             return inf
-        return record.connection.since + self._timings.retry * (self._turns.delay(record.uuid) or 1)
+        timeout = self._timings.retry + timeouts.NEXT_ENDPOINT.at(self._table.round_trip(record.uuid))
+        return record.connection.since + timeout * (self._turns.delay(record.uuid) or 1)
 
     def handle_timeout(self, now: float) -> None:
         """Try further endpoints, check idle connections, and act on checks that have timed out."""
@@ -228,7 +228,7 @@ class Connector:
         if now >= record.connection.answer_by:
             self._conclude(record, now)
         elif now >= self._check_at(record) and record.connection.state is ConnectionState.UP:
-            self.check(record, now, _IDLE_PING_TIMEOUT)
+            self.check(record, now, timeouts.IDLE_PING)
         elif now >= self._check_at(record):
             self._reconnect(record, now)
         if record.state is not PeerState.GONE:

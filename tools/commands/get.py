@@ -9,7 +9,14 @@ import click
 
 from covey.tools.durations import Duration
 from covey.tools.message_reports import age_text, message_fields, message_line
-from covey.tools.nodes import incomplete_text, no_peers_text, open_node, wait_until_found
+from covey.tools.nodes import (
+    incomplete_text,
+    no_peers_text,
+    on_path,
+    open_node,
+    wait_for_announced,
+    wait_until_found,
+)
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import json_line, write_line, write_notice
 from covey.tools.patterns import max_age_option, pattern_options, timestamps_option
@@ -56,9 +63,11 @@ def command(
     async def get() -> int:
         async with node:
             await wait_until_found(node, wait)
+            if not node.peers():
+                await wait_for_announced(node)  # On a slow link, the seed may only just have answered.
             start = None if since is None else time.time() - since
             # History may be large, so there is no timeout: it streams for as long as its keeper is alive.
-            timeout = max(wait, 0.1) if start is None else None
+            timeout = on_path(node, max(wait, 0.1)) if start is None else None
             messages = await node.get(topic, exact=exact, since=start, max_age=max_age, timeout=timeout)
             why, incomplete = no_peers_text(node), incomplete_text(node)
         for message in messages:

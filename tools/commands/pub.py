@@ -14,7 +14,13 @@ import msgspec
 
 from covey.tools.advice import printable
 from covey.tools.input import messages_from
-from covey.tools.nodes import no_peers_text, open_node, require_publish_permission, wait_until_found
+from covey.tools.nodes import (
+    incomplete_text,
+    no_peers_text,
+    open_node,
+    require_publish_permission,
+    wait_until_found,
+)
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import write_json, write_line, write_notice, write_progress
 from covey.tools.signals import run_daemon, run_interruptible
@@ -39,6 +45,8 @@ class Receipt(msgspec.Struct):
     """Copies that were dropped because a receiver was too slow, cut off or gone."""
     lost_receivers: int = 0
     """Receivers that died or stopped answering, and may lack any number of messages."""
+    unreached: list[str] = []
+    """The names of the nodes that subscribe to some topic, but have not connected."""
 
     def note(self, receivers: int) -> None:
         """Count one message."""
@@ -49,24 +57,23 @@ class Receipt(msgspec.Struct):
 
     @property
     def is_success(self) -> bool:
-        """Whether each message reached a node, and nothing was lost."""
-        return bool(self.fewest or not self.messages) and not (self.dropped or self.lost_receivers)
+        """Whether each message reached a node, and no subscriber may lack one."""
+        if not self.messages:
+            return True
+        return self.fewest > 0 and not (self.dropped or self.lost_receivers or self.unreached)
 
     def line(self) -> str:
         """Return the receipt as a line of text."""
         what = f"{self.messages} message{'s' * (self.messages != 1)} on {printable(self.topic)}"
         receivers = str(self.fewest) if self.fewest == self.most else f"{self.fewest} to {self.most}"
-        dropped = (
-            f"; {self.dropped} copies dropped because a receiver was too slow, cut off or gone"
-            if self.dropped
-            else ""
-        )
-        lost = (
-            f"; {self.lost_receivers} died or stopped answering, and may lack messages"
-            if self.lost_receivers
-            else ""
-        )
-        return f"{what}, received by {receivers} node{'s' * (self.most != 1)}{dropped}{lost}"
+        parts = [f"{what}, received by {receivers} node{'s' * (self.most != 1)}"]
+        if self.dropped:
+            parts.append(f"{self.dropped} copies dropped because a receiver was too slow, cut off or gone")
+        if self.lost_receivers:
+            parts.append(f"{self.lost_receivers} died or stopped answering, and may lack messages")
+        if self.unreached:
+            parts.append(f"{len(self.unreached)} may subscribe, but did not connect")
+        return "; ".join(parts)
 
 
 @click.command(cls=MeshCommand, short_help="Publish messages.")
@@ -80,39 +87,52 @@ def command(topic: str, data: str, options: MeshOptions, wait: float, *, keep: b
     """Publish DATA on TOPIC and print how many nodes received it.
 
     DATA is JSON, such as 21.5 or '{"x": 1}', or any other text; `-` publishes each line of standard input as
-    one message. Without DATA the message is empty. The command first waits up to --wait seconds until all
-    subscribing nodes have connected and one of them subscribes to TOPIC. Lines are sent only as fast as the slowest
-    subscriber reads them. The exit status is 1 if a message reached no node or was lost on its way to any, or if a
-    subscriber died or stopped answering before it had confirmed the lines. A node that connects only after --wait may
-    still get a message, but is not counted.
+    one message. Without DATA the message is empty. The command first waits up to --wait seconds for a subscriber of
+    TOPIC, and longer for nodes that it knows of but that are still connecting, as on a slow link. Lines are sent only
+    as fast as the slowest subscriber reads them. The exit status is 1 if a message reached no node, or if a subscriber
+    did not connect or did not confirm every message.
     """
     node = open_node(options, explains_itself=True)
 
-    async def publish() -> int:
-        async with node:
-            publisher = node._running.topics.publisher
-            require_publish_permission(node, topic)
-            if not keep:
-                deadline = time.monotonic() + wait
-                await wait_for_subscribers(node, wait)
-                await wait_for_late_subscriber(node, topic, deadline - time.monotonic())
-            receipt = await publish_all(
-                node, topic, messages_from(data, sys.stdin), keep=keep, wait=data == "-"
-            )
-            if keep:
-                write_notice("later subscribers get the last value, too; press Ctrl-C to stop")
-                await asyncio.Event().wait()
-            why = "" if receipt.most or not receipt.messages else no_receivers_text(node, topic)
-        # Leaving waits for the subscribers, so only now are all losses known.
-        receipt.dropped, receipt.lost_receivers = node.statistics().publish_dropped, publisher.lost_receivers
+    async def run() -> int:
+        receipt, why = await publish(node, topic, messages_from(data, sys.stdin), wait, keep=keep)
         report(receipt, why, as_json=as_json)
         return 0 if receipt.is_success else 1
 
-    return run_daemon(publish) if keep else run_interruptible(publish)
+    return run_daemon(run) if keep else run_interruptible(run)
+
+
+async def publish(
+    node: Node, topic: str, messages: AsyncIterator[bytes], wait: float, *, keep: bool = False
+) -> tuple[Receipt, str]:
+    """Enter the mesh, publish and leave; return the receipt, and why nodes may lack the messages."""
+    async with node:
+        running = node._running
+        require_publish_permission(node, topic)
+        if not keep:
+            deadline = time.monotonic() + wait
+            await wait_for_subscribers(node, wait)
+            await wait_for_late_subscriber(node, topic, deadline - time.monotonic())
+            # Leaving would wait for these as well, but the receipt counts only those that are connected by now.
+            await running.shutdown.wait_for_subscribers(
+                running.connections, running.discovery, is_reliable=True
+            )
+        receipt = await publish_all(node, topic, messages, keep=keep, wait=True)
+        if keep:
+            write_notice("later subscribers get the last value, too; press Ctrl-C to stop")
+            await asyncio.Event().wait()
+        is_unheard = receipt.messages > 0 and receipt.most == 0
+        why = no_receivers_text(node, topic) if is_unheard else incomplete_text(node)
+        publisher = running.topics.publisher
+    # Leaving waits for the subscribers, so only now are all losses known.
+    receipt.dropped = node.statistics().publish_dropped
+    receipt.lost_receivers = publisher.lost_receivers
+    receipt.unreached = running.shutdown.missed
+    return receipt, why
 
 
 def report(receipt: Receipt, why: str, *, as_json: bool) -> None:
-    """Print the receipt, and `why` no node received the messages."""
+    """Print the receipt, and `why` nodes may lack the messages."""
     if as_json:
         write_json(
             {
@@ -122,6 +142,7 @@ def report(receipt: Receipt, why: str, *, as_json: bool) -> None:
                 "deliveries": receipt.deliveries,
                 "dropped": receipt.dropped,
                 "lost_receivers": receipt.lost_receivers,
+                "unreached": len(receipt.unreached),
             }
         )
     else:

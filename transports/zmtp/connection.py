@@ -66,6 +66,8 @@ class ConnectionConfig(Value):
     peer_types: frozenset[str]
     """Socket types that are accepted at the other end."""
     handshake_timeout: float = 30.0
+    times_handshake_steps: bool = False
+    """Whether that timeout starts over with each step of the peer. Only for connections that this end opens."""
     heartbeat_interval: float = 0.0
     heartbeat_timeout: float = 0.0
     heartbeat_ttl: float = 0.0
@@ -194,6 +196,7 @@ class Connection:
     def _advance_handshake(self, now: float) -> None:
         try:
             if self.state is ConnectionState.GREETING:
+                self._note_handshake_step(now)
                 self._receive_greeting()
             if self._legacy_peer is not None and self.state is ConnectionState.HANDSHAKE:
                 self._receive_legacy_identity(self._legacy_peer)
@@ -204,6 +207,7 @@ class Connection:
                 and (frame := split_handshake(self._early, self._mechanism)) is not None
             ):
                 body, self._early = frame
+                self._note_handshake_step(now)
                 self._handshake_command(body)
             if self.state is ConnectionState.TRAFFIC:
                 self._heartbeat.start(now)
@@ -219,6 +223,10 @@ class Connection:
         except ProtocolError as error:
             self.state = ConnectionState.CLOSED
             raise HandshakeFailed(str(error)) from error
+
+    def _note_handshake_step(self, now: float) -> None:
+        if self._config.times_handshake_steps and self._timeout_at is not None:
+            self._timeout_at = now + self._config.handshake_timeout
 
     def _receive_greeting(self) -> None:
         out, version = self._exchange.receive(self._early)

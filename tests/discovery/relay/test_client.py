@@ -10,8 +10,9 @@ from uuid import UUID
 
 import pytest
 
+from covey import timeouts
 from covey.discovery.announce.retry_schedule import RetrySchedule
-from covey.discovery.relay import client, switchboard
+from covey.discovery.relay import client
 from covey.discovery.relay.answers import Answers
 from covey.discovery.relay.client import Hub, RelayClient
 from covey.discovery.relay.hub import RelayHub, RelayMember
@@ -74,7 +75,7 @@ class Network:
 
 @pytest.fixture
 def answer_timeout():
-    return switchboard.ANSWER_TIMEOUT
+    return timeouts.RELAY_ANSWER
 
 
 @pytest.fixture
@@ -121,7 +122,7 @@ async def test_a_member_that_no_hub_knows_is_refused(network):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("answer_timeout", [0.2])
+@pytest.mark.parametrize("answer_timeout", [timeouts.Timeout(0.2, 0)])
 async def test_a_registered_callee_that_does_not_answer_is_still_present(network):
     caller, callee = network.join(1, is_open=True), network.join(2, is_open=True)
     callee.handle_message, rings = lambda *_: None, []

@@ -15,6 +15,8 @@ MTU = 1500
 _HEADER_SIZE = 66
 _LOOPBACK_DELAY = 2e-5
 _MAX_HOPS = 8
+_LONG_HOP = 0.02
+"""Seconds on its way from which a packet is routed only when it reaches the router; each such step costs an event."""
 _SHORT_QUEUE = 1e-4
 
 
@@ -194,7 +196,14 @@ class Network:
             return
         if not interface.host.is_router:
             self._deliver(packet, interface, when)
-        elif interface.host.forward(packet, interface):
+        elif when > self._loop.now + _LONG_HOP:
+            # Routed now, it would take its place on the next link, and hold up the packets of faster paths.
+            self._loop.schedule(when, self._forward, when, packet, interface, hops)
+        else:
+            self._forward(when, packet, interface, hops)
+
+    def _forward(self, when, packet, interface, hops):
+        if interface.host.forward(packet, interface):
             self._route(when, packet, interface.host, hops + 1)
 
     def _continue_at(self, when, step, *arguments):

@@ -1,0 +1,86 @@
+"""The timeouts that depend on the path: what a step may take on a LAN, plus some round trips.
+
+`PeerTable.round_trip` measures the path. These timeouts end only waits that fail, so they are generous. The failure
+detector has intervals of its own (`mesh/peers/ping_schedule.py`). Limits on connections that others open do not follow
+the path, because a stranger can make it as slow as it likes.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Timeout(NamedTuple):
+    """A timeout that grows with the round trip."""
+
+    seconds: float
+    round_trips: float
+
+    def at(self, round_trip: float) -> float:
+        """Return the seconds to wait on a path with this round trip, in seconds."""
+        return self.seconds + self.round_trips * round_trip
+
+
+# -- connecting
+
+CONNECT = Timeout(3.0, 2)
+"""One TCP connection attempt. The kernel would retry for two minutes, from an address that may be lost by then."""
+HANDSHAKE = Timeout(6.0, 3)
+"""The next step of an outgoing handshake. TCP retransmits with exponential backoff."""
+RECONNECT = Timeout(10.0, 12)
+"""All steps of a connection to a live peer, after which it starts over."""
+NEXT_ENDPOINT = Timeout(0.0, 6)
+"""The addition to `Timings.retry`, after which a node's next endpoint is tried."""
+PORT_CHECK = Timeout(0.4, 2)
+"""The check whether a node's port is open."""
+OWNER_QUERY = Timeout(1.0, 3)
+"""A port's answer to the question whose it is."""
+DEAD_PATH = Timeout(0.0, 3)
+"""The addition to the kernel's limit for unacknowledged data and keepalive probes."""
+PING = Timeout(2.0, 2)
+"""The reply to a PING after an event that may have broken the connection."""
+IDLE_PING = Timeout(5.0, 3)
+"""The reply to a routine PING, which allows for slow TCP on a lossy link."""
+
+# -- dial-backs and relays
+
+HEAD_START = Timeout(0.3, 1.5)
+"""A direct connection, before a hub is used as well."""
+DIAL_BACK = Timeout(2.0, 3)
+"""A dial-back by datagram, both to wait for the connection and to make it."""
+HUB_LOOKUP = Timeout(0.5, 4)
+"""A hub's word that it knows a peer whose port is closed."""
+TICKET = Timeout(2.5, 2)
+"""A caller's confirmation of a dial-back. Its machine has accepted the connection, but the program may be busy."""
+RELAY_ANSWER = Timeout(5.0, 5)
+"""A callee's connection to the hub, which follows the notification and an attempt to dial back."""
+RELAY_CALL = Timeout(6.0, 7)
+"""The hub's verdict on a call; longer than `RELAY_ANSWER`, so that it arrives."""
+
+# -- discovery
+
+ARRIVAL = Timeout(3.0, 8)
+"""The next step of a seed that is about to send its list, or of a listed node that is about to enter."""
+REACHED_WITHIN = Timeout(1.2, 8)
+"""The time in which a listed node is usually reached; after that, a failed attempt is reported."""
+RELAYED_WITHIN = Timeout(2.5, 8)
+"""The same through hubs."""
+CENSUS = Timeout(3.0, 3)
+"""The answers of the members on the link, from the start of a node."""
+SERVICES = Timeout(0.3, 1)
+"""The services of a peer that entered by a connection, which follow its HELLO."""
+FIRST_MESSAGE = Timeout(10.0, 24)
+"""The age of the oldest message that a subscriber wants from a new publisher, which had to find it and be connected."""
+
+# -- leaving
+
+SUBSCRIBE = Timeout(3.0, 16)
+"""A subscriber's connection and its subscriptions, through a hub if necessary."""
+FIRST_SUBSCRIBERS = Timeout(5.0, 16)
+"""The same, when messages with `wait=True` are first about to overflow the replay buffer."""
+LAST_WHISPERS = Timeout(3.0, 12)
+"""A connection to a distant peer, if whispers or shouts wait for it."""
+CLOSING = Timeout(0.0, 3)
+"""The addition to `Timings.leaving` for the last messages and their acknowledgements."""
+GOODBYE = Timeout(1.0, 3)
+"""The hubs' confirmation of the goodbyes, even after a retransmission. A reset would discard them."""

@@ -1,0 +1,153 @@
+"""Members on mobile and satellite links: every wait follows the round trip, and a short program delivers or says so."""
+
+import asyncio
+import logging
+import time
+
+import pytest
+
+import covey
+from covey.tools.commands import pub
+from tests.simulation import TCP, simulated
+
+LAYOUTS = ["seed", "public", "both behind NAT", "slow subscriber", "same link"]
+"""Where the running node is, as seen from a newcomer on the slow link. In the fourth, they swap links."""
+
+
+class Site:
+    """A running node, and a host for a newcomer, with a slow path between them."""
+
+    @classmethod
+    async def build(cls, world, layout, round_trip):
+        site = cls()
+        site.options = {"secret": covey.Secret.generate()}
+        latency = round_trip / 2 - 0.01
+        if layout == "same link":
+            near = far = world.link(latency=latency, jitter=0.005)
+        else:
+            seed = await world.host("seed", world.backbone).start_node(
+                gossip_bind="tcp://*:5670", **site.options
+            )
+            site.options["seeds"] = "seed"
+            far = world.link(nat="cone", latency=latency, jitter=0.005)
+            near = world.link(nat="cone") if layout == "both behind NAT" else world.link(routed=True)
+        if layout == "slow subscriber":
+            near, far = far, near
+        site.running = seed if layout == "seed" else await world.host("base", near).start_node(**site.options)
+        site.host = world.host("sensor", far)
+        site.received = []
+        subscription = site.running.call(site.running.node.subscribe, "reading")
+        await site.running.enter(site.running.call(subscription.on_message, site.received.append))
+        await site.running.enter(site.running.node.serve("echo", lambda call: call.value))
+        await asyncio.sleep(10 + 10 * round_trip)
+        return site
+
+    async def publish_and_exit(self):
+        sensor = await self.host.start_node(**self.options)
+        await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
+        await sensor.exit()
+        await asyncio.sleep(10)
+
+    async def run_pub(self):
+        async def messages():
+            yield b"21.5"
+
+        async def command():
+            return await pub.publish(covey.Node("sensor", **self.options), "reading", messages(), wait=2.0)
+
+        receipt, _ = await self.host.process().run(command())
+        await asyncio.sleep(10)
+        return receipt
+
+
+def warnings_in(caplog):
+    return [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
+
+
+@pytest.mark.parametrize("round_trip", [0.15, 2.0])
+@pytest.mark.parametrize("layout", LAYOUTS)
+@simulated
+async def test_a_short_program_delivers_on_a_slow_path(world, caplog, layout, round_trip):
+    site = await Site.build(world, layout, round_trip)
+    await site.publish_and_exit()
+    assert [message.value for message in site.received] == [21.5]
+    assert not warnings_in(caplog)
+
+
+@pytest.mark.parametrize("round_trip", [0.6, 2.0])
+@pytest.mark.parametrize("layout", LAYOUTS)
+@simulated
+async def test_pub_succeeds_on_a_slow_path(world, layout, round_trip):
+    site = await Site.build(world, layout, round_trip)
+    receipt = await site.run_pub()
+    assert len(site.received) == receipt.fewest == 1
+    assert receipt.is_success
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+@simulated
+async def test_a_first_call_succeeds_at_a_round_trip_of_two_seconds(world, layout):
+    site = await Site.build(world, layout, 2.0)
+    caller = await site.host.start_node(**site.options)
+    assert await caller.run(caller.node.call("echo", 1, timeout=60)) == 1
+
+
+@simulated
+async def test_a_subscriber_that_cannot_connect_is_named_and_fails_the_command(world, caplog):
+    site = await Site.build(world, "same link", 0.021)
+    other = await world.host("other", site.host.interface.link).start_node(**site.options)
+    await other.enter(other.call(other.node.subscribe, "reading"))
+    world.cut(site.host, other.host, protocol=TCP)
+    receipt = await site.run_pub()
+    assert (receipt.fewest, receipt.is_success) == (1, False)
+    assert any("'other'" in warning for warning in warnings_in(caplog))
+
+
+@simulated
+async def test_a_short_program_warns_if_its_seed_does_not_answer(world, caplog):
+    site = await Site.build(world, "public", 0.15)
+    world.cut(site.host, world.hosts["seed"])
+    await site.publish_and_exit()
+    assert any("no seed or hub has answered" in warning for warning in warnings_in(caplog))
+
+
+@pytest.mark.parametrize("layout", ["same link", "seed"])
+@simulated
+async def test_a_new_caller_reaches_a_robot_whose_radio_is_full(world, layout):
+    site = await Site.build(world, layout, 0.04)
+    robot = await site.host.start_node(**site.options)
+    await robot.enter(robot.node.serve("stop", lambda _: "stopped"))
+    viewer = site.running.call(site.running.node.subscribe, "camera")
+    await site.running.enter(site.running.call(viewer.on_message, lambda _: None))
+
+    async def film():
+        while True:
+            await robot.node.publish("camera", bytes(10_000))
+            await asyncio.sleep(0.1)
+
+    await asyncio.sleep(3)
+    site.host.interface.bandwidth = 250_000 // 8
+    robot.run(film())
+    await asyncio.sleep(40)
+    link = site.host.interface.link if layout == "same link" else world.link(routed=True)
+    caller = await world.host("caller", link).start_node(**site.options)
+    await caller.run(caller.node.wait_for_service("stop", timeout=60))
+    assert await caller.run(caller.node.call("stop", timeout=120)) == "stopped"
+
+
+@pytest.mark.parametrize("seconds", [2.5])
+@simulated
+async def test_a_new_caller_reaches_a_worker_that_is_kept_busy(world, seconds):
+    lan, secret = world.link(), covey.Secret.generate()
+    worker, boss = [await world.host(name, lan).start_node(secret=secret) for name in ("worker", "boss")]
+    await worker.enter(worker.node.serve("job", lambda _: time.sleep(seconds)))
+
+    async def keep_busy():
+        while True:
+            await boss.node.call("job", 1, timeout=None)
+
+    boss.run(keep_busy())
+    await asyncio.sleep(10)
+    newcomer = await world.host("newcomer", lan).start_node(secret=secret)
+    await newcomer.run(newcomer.node.wait_for_service("job", timeout=30))
+    await newcomer.run(newcomer.node.call("job", 1, timeout=90))
