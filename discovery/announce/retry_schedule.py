@@ -39,20 +39,26 @@ class RetrySchedule:
         """Query all lost nodes once no more return on the link. Until then, their announcements are cheaper."""
         self.meet = Retries(4.0, budget=(0.5, 4.0))
         """Repeat a query through a hub. TCP seldom loses one, so many unanswered ones mean an overloaded hub."""
-        self.check_port = Retries(5.0, budget=(0.2, 1.0))
+        self.check_port = Retries(5.0, budget=(0.2, 1.0), needs_record=True)
         """Check whether a peer's port is still unreachable. The peers take turns, which keeps idle traffic constant."""
-        self.query_udp = Retries(1.0, 5.0, backoff=5.0, budget=(0.4, 8.0))
+        self.query_udp = Retries(1.0, 5.0, backoff=5.0, budget=(0.4, 8.0), needs_record=True)
         """Query a peer by UDP. Its reply moves the pings of both ends away from the hub or the connection."""
-        self.query_client = Retries(5.0)
+        self.query_client = Retries(5.0, needs_record=True)
         """Query a client of this node's hub over TCP, because its UDP is blocked."""
-        self.detour = Retries(2.0)
+        self.detour = Retries(2.0, needs_record=True)
         """Query a peer through the hubs, because it is silent on its direct path."""
-        self.dial_back = Retries(0.25, 10.0, backoff=2.0)
+        self.dial_back = Retries(0.25, 10.0, backoff=2.0, needs_record=True)
         """Ask a reported node that has never answered for a connection. A seed may list a dead one for a minute."""
-        self.direct_answer = Retries(10.0)
+        self.direct_answer = Retries(10.0, needs_record=True)
         """Answer a node's call through a hub by connecting to it, after that has failed; until then the hub relays."""
-        self.next_endpoint = Retries(2.0, 8.0, backoff=2.0)
+        self.next_endpoint = Retries(2.0, 8.0, backoff=2.0, needs_record=True)
         """Try a node's next endpoint once all have failed, in units of `Timings.retry`. The path may be slow."""
+
+    def cancel_for_record(self, uuid: UUID) -> None:
+        """Cancel the attempts that improve the path to a node, because it is gone. Those that look for it go on."""
+        for retries in vars(self).values():
+            if retries.needs_record:
+                retries.cancel(uuid)
 
     def forget(self, uuid: UUID) -> None:
         """Cancel the attempts for a node. A challenge goes on, because the node may be about to answer it."""
@@ -76,6 +82,7 @@ class Retries:
     Args:
         first: the first delay. It is multiplied by `backoff` after each attempt, up to `longest`.
         budget: the rate per second and the burst of the planned attempts for all nodes together.
+        needs_record: whether the attempts end when the node exits, or is given up.
 
     Attributes:
         wake_at: when to call `pop_due`; infinite for never.
@@ -88,7 +95,9 @@ class Retries:
         *,
         backoff: float = 1.0,
         budget: tuple[float, float] = (1e6, 1e6),
+        needs_record: bool = False,
     ) -> None:
+        self.needs_record = needs_record
         self.first, self._longest, self._backoff = first, longest or first, backoff
         self.wake_at = inf
         self._entries: BoundedTable[UUID, _Entry] = BoundedTable(_MAX_NODES)

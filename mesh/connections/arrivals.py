@@ -13,9 +13,9 @@ from functools import partial
 from math import inf
 from uuid import UUID, uuid4
 
-from covey import timeouts
 from covey.bounded import BoundedTable
 from covey.discovery.sighting import announces
+from covey.timeouts import Timeout
 
 _MAX_NODES = 20_000
 _OVERDUE_MEMORY = 30.0
@@ -30,9 +30,7 @@ class Arrivals:
         timeout: the time without progress after which a node or seed is no longer waited for.
     """
 
-    def __init__(
-        self, round_trip: Callable[[UUID], float], timeout: timeouts.Timeout = timeouts.ARRIVAL
-    ) -> None:
+    def __init__(self, round_trip: Callable[[UUID], float], timeout: Timeout) -> None:
         self._round_trip = round_trip
         self._timeout = timeout
         self._loop = asyncio.get_running_loop()

@@ -71,7 +71,7 @@ class PeerDriver(MembershipHost, ABC):
         self.timer = EarliestTimer(self._on_timer, config.timings.late)
         self.membership = Membership(config.uuid, config.mesh, config.timings, self, new_announcer)
         self.table, self.announcer = self.membership.table, self.membership.announcer
-        self.arrivals = Arrivals(self.table.round_trip)
+        self.arrivals = Arrivals(self.table.round_trip, timeouts.ARRIVAL)
         self.publishers = Publishers(self.table)
         self._background: dict[str, dict[object, asyncio.Task[None]]] = {}
         self._port_checks = asyncio.Semaphore(_MAX_PORT_CHECKS)

@@ -17,6 +17,8 @@ debug level, in lines that start with the node's UUID.
     EVASIVE  pings are unanswered, or its connection broke; any packet makes it ALIVE again (`failure_detector.py`)
     GONE     `departures.py` has chosen a reason, and `Membership._release` has freed all but its path
 
+`meeting.py` has the stages before ALIVE. `suspicion.py` has those after a silence, and the rules that declare it dead.
+
 **Why it exits, and when it is tried again**::
 
     goodbye          it said so, and has not refuted that               never; it is ignored for 3 s

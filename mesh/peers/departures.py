@@ -189,7 +189,7 @@ class Departures:
         if self.is_leaving(record, now):
             self.left(record.uuid, now)
         else:
-            is_lost = record.is_broken or record.silence.evidence is Evidence.REFUSED
+            is_lost = record.is_broken or record.silence.is_closed
             self._exit(record, "link lost" if is_lost else "expired")
 
     def connection_dead(self, record: PeerRecord) -> None:

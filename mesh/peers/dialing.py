@@ -17,6 +17,7 @@ from covey.values import Value
 
 from ..headers import HEADER_HUB
 from .host import MembershipHost
+from .meeting import Meeting
 from .path import MAILBOX, Relay
 from .record import ConnectionState, PeerRecord, PeerState
 from .table import PeerTable
@@ -132,7 +133,7 @@ class Dialing:
 
     def count_connecting(self, met_before: float) -> int:
         """Return how many nodes that were met before a time are not peers yet, although no attempt has failed."""
-        pending = (one for one in self._table.records.values() if one.is_connected and not one.is_ready)
+        pending = (one for one in self._table.records.values() if one.path.meeting is Meeting.CONNECTING)
         return sum(one.path.failure is None and one.met_at < met_before for one in pending)
 
     def plan_probe(self, record: PeerRecord) -> ProbePlan:

@@ -3,7 +3,7 @@
 A silent peer is pinged, by datagram or over its connection (`ping_schedule.py`, `pinger.py`). If it stays silent, it
 becomes evasive (suspect). Its TCP port is then probed, and other members are asked whether they still hear it.
 The peer's kernel gives the strongest evidence: it refuses connections if the process is dead, and accepts them
-if the process is merely stopped.
+if the process is merely stopped. `suspicion.py` has the stages, and the rules by which a peer is declared dead.
 
 Each node monitors only its neighbours on the ring (`ring.py`), and reports their failures to everyone
 (`reporter.py`). A report is never believed. It makes the receiver ping and probe at once, and each of up to two
@@ -44,9 +44,10 @@ from .ping_schedule import (
     has_fixed_times,
 )
 from .pinger import PROBE_TIMEOUT, REPORTED_RETRY, Pinger
-from .record import ConnectionState, PeerRecord, PeerState, Silence
+from .record import ConnectionState, PeerRecord, PeerState
 from .reporter import FailureReporter
 from .ring import Ring
+from .suspicion import Silence, Stage, Step, Verdict
 from .timer_heap import TimerHeap
 
 _log = logging.getLogger(__name__)
@@ -73,6 +74,12 @@ _BATCH_DELAY = 0.05      # seconds      between those batches
 _PAUSED = 0.5            # seconds      of timer lateness after which this process counts as having been paused
 # fmt: on
 _LOST = ConnectionState.LOST
+_PROBE_STEPS = {
+    Evidence.SILENT: Step.NO_ANSWER,
+    Evidence.ACCEPTS: Step.ACCEPTED,
+    Evidence.GREETS: Step.GREETED,
+    Evidence.REFUSED: Step.REFUSED,
+}
 
 
 class Peers(Protocol):
@@ -130,7 +137,9 @@ class FailureDetector:
         self.has_calls: Callable[[UUID], bool] = lambda _uuid: False
         self.hubs: Hubs | None = None
         self.ring = Ring(own)
-        self._peers, self._timings, self._rtt = peers, timings, rtt
+        self._peers = peers
+        self._timings = timings
+        self._rtt = rtt
         self.schedule = PingSchedule(own, self.ring, timings, intervals)
         self._reporter = FailureReporter(self.ring, self.schedule, peers.records, peers.actions)
         self._pinger = Pinger(self.ring, self.schedule, peers.records, peers.actions)
@@ -217,7 +226,8 @@ class FailureDetector:
         health.steadiness = self.schedule.steadiness(record, now) if is_pinging else 0
         self._reporter.heard_any_at = health.heard_at = health.silent_since = now
         # The packet may be older than the break of its connection, so another one has to follow.
-        health.is_pinged, health.awaited_since = False, now if record.connection.state is _LOST else inf
+        health.awaited_since = now if record.connection.state is _LOST else inf
+        health.is_pinged = False
         if record.is_routine and not health.needs_ping and not record.is_evasive:
             return
         self._peers.departures.answered(record)
@@ -225,7 +235,8 @@ class FailureDetector:
             return
         if record.silence.pings and not record.is_evasive and not record.is_connected:
             # A distant peer has longer timeouts of its own, and must not prolong those of the others.
-            self._rtt.answered(health.pinged_at + record.path.rtt * (record.path.rtt > SLOW_RTT), now)
+            distance = record.path.rtt if record.path.rtt > SLOW_RTT else 0.0
+            self._rtt.answered(health.pinged_at + distance, now)
         if record.silence.reporters:
             self._mass_failure.refuted(now)
         record.silence = Silence()
@@ -313,7 +324,8 @@ class FailureDetector:
     def hung_up(self, record: PeerRecord, now: float) -> None:
         """Check a member whose connection to this node's hub has ended, unless another one will break, too."""
         if record in self.ring.hub_clients and not record.is_connected:
-            record.silence.has_hung_up, record.silence.broken_at = True, now
+            record.silence.has_hung_up = True
+            record.silence.broken_at = now
             if not record.is_evasive:  # Otherwise `expired=` would start to count again.
                 record.health.silent_since = now  # That other members heard it earlier is no evidence.
             self.reported(record.uuid, "hub", Suspicion.UNREACHABLE, now)
@@ -340,7 +352,8 @@ class FailureDetector:
             return
         if suspicion is Suspicion.UNREACHABLE and len(record.silence.reporters) < _MAX_REPORTERS:
             if not record.silence.reporters:
-                record.silence.report, record.health.reported_at = suspicion, now
+                record.silence.report = suspicion
+                record.health.reported_at = now
                 self._plan_by(record, now)
             record.silence.reporters += (reporter,)
 
@@ -354,15 +367,18 @@ class FailureDetector:
         member = self._peers.records.get(reporter) if isinstance(reporter, UUID) else None
         if member is not None and not member.health.report_limit.take(now):
             return False
-        silence.report, record.health.reported_at = suspicion, now
+        silence.report = suspicion
+        record.health.reported_at = now
         interval = self.schedule.interval(record)
         _log.debug("%s: reported as %s by %s", record.uuid, suspicion.name.lower(), reporter)
         is_excess = suspicion is Suspicion.UNREACHABLE and self._mass_failure.count_report(now)
         if not record.is_evasive:
             record.health.silent_since = max(record.health.silent_since, now - SUSPECT_AFTER * interval)
-            silence.is_check_brief = is_excess and not record.is_watched
+            silence.take(
+                Step.MASS_REPORT if is_excess and not record.is_watched else Step.REPORT, record.uuid
+            )
             # A healthy peer answers the first ping before that.
-            silence.probe_at = now + (_BRIEF_CHECK if silence.is_check_brief else RETRY) * interval
+            silence.probe_at = now + (_BRIEF_CHECK if silence.stage is Stage.BRIEF else RETRY) * interval
         self._plan_by(record, now)
         return True
 
@@ -374,23 +390,31 @@ class FailureDetector:
         record = self._peers.records.get(uuid)
         if record is None or self._peers.departures.probed(record, found, now):
             return
+        silence = record.silence
         if has_fixed_times(record):
             if found is Evidence.REFUSED and record.is_ready and record.is_broken:
+                silence.verdict = Verdict.PORT_CLOSED
                 self._peers.departures.failed(record, now)
-        elif record.is_suspect or (record.silence.pings and found is Evidence.REFUSED):
-            record.silence.evidence, record.silence.probe_at, record.silence.report_stall_at = found, inf, inf
-            if found is Evidence.REFUSED:
-                self._port_closed(record, now)
-            elif found is Evidence.SILENT:
-                self._probe_failed(record, now)
-            else:
-                self._port_open(record, now)
+            return
+        is_early_refusal = found is Evidence.REFUSED and silence.pings > 0
+        if not (record.is_suspect or is_early_refusal):
+            return  # It has been heard since the probe began.
+
+        silence.take(_PROBE_STEPS[found], uuid)
+        silence.probe_at = silence.report_stall_at = inf
+        if silence.stage is Stage.CLOSED:
+            self._port_closed(record, now)
+        elif silence.stage is Stage.SILENT:
+            self._probe_failed(record, now)
+        else:
+            self._port_open(record, now)
 
     def _port_closed(self, record: PeerRecord, now: float) -> None:
         """Remove a peer. A connected one that was heard recently gets a moment to announce a new address."""
-        silence, recently = record.silence, (SUSPECT_AFTER - _MOVE_GRACE) * (record.health.interval or 0.0)
+        silence = record.silence
+        recently = (SUSPECT_AFTER - _MOVE_GRACE) * (record.health.interval or 0.0)
         if not record.is_connected or now - record.health.heard_at >= recently:
-            self._declare_dead(record, now)
+            self._declare_dead(record, Verdict.PORT_CLOSED, now)
             return
         if not record.is_evasive:
             self._suspect(record, now)
@@ -401,15 +425,17 @@ class FailureDetector:
         silence = record.silence
         silence.failed_probes += 1
         self._try_detour(record)
-        if self._is_unreachable(record, now):
-            self._declare_dead(record, now)
+        if (verdict := self._verdict(record, now)) is not None:
+            self._declare_dead(record, verdict, now)
             return
         # A process that was killed behind NAT refuses no connection; the only sign is the broken connection.
         has_hung_up = record.is_broken and record.path.hub is None and record in self.ring.hub_clients
         # The brief checks of other nodes need a second report.
         is_awaited = bool(silence.reporters) and self._mass_failure.is_ongoing(now)
-        if record.health.is_neighbour and (has_hung_up or is_awaited or silence.failed_probes == _PROBES - 1):
-            self._report(record, now)  # All nodes then make the last probe together.
+        # All nodes make the last probe together.
+        is_last_due = silence.failed_probes == _PROBES - 1
+        if record.health.is_neighbour and (has_hung_up or is_awaited or is_last_due):
+            self._report(record, now)
         interval = self.schedule.interval(record)
         if silence.failed_probes >= _PROBES and now < self._kept_until(record):
             silence.probe_at = now + _AFTER_GREETING * interval
@@ -423,13 +449,14 @@ class FailureDetector:
 
     def _port_open(self, record: PeerRecord, now: float) -> None:
         silence = record.silence
-        silence.failed_probes, interval = 0, self.schedule.interval(record)
+        silence.failed_probes = 0
         if silence.reporters:
             self._mass_failure.refuted(now)
-        if silence.evidence is Evidence.GREETS:
+        if silence.stage is Stage.GREETING:
             silence.greetings += 1
-            silence.report, silence.reporters = None, ()
-            silence.probe_at = now + _AFTER_GREETING * interval
+            silence.report = None
+            silence.reporters = ()
+            silence.probe_at = now + _AFTER_GREETING * self.schedule.interval(record)
             # A running process that never answers may be another one, or ignore this node.
             if silence.greetings == 1:
                 record.health.suspected_at = now
@@ -455,16 +482,21 @@ class FailureDetector:
         record = self._peers.records.get(uuid)
         if record is None or not record.is_evasive or has_fixed_times(record):
             return
-        silence, health, interval = record.silence, record.health, self.schedule.interval(record)
+        silence = record.silence
+        health = record.health
+        interval = self.schedule.interval(record)
         known_at = max(health.silent_since, silence.indirect_ack_at) + _NEWER * interval
         if silence.reporters and record.path.is_indirect and record.path.hub is None:
             # A hub reports a peer that has hung up after one probe, so older news does not refute that.
             known_at = max(known_at, health.reported_at - PROBE_TIMEOUT * interval)
-        if heard_at > known_at and silence.evidence is not Evidence.REFUSED:
-            silence.failed_probes, silence.indirect_ack_at, silence.reporters = 0, heard_at, ()
-            self._try_detour(record)
-            last = health.silent_since + 2 * self._timings.expired
-            silence.deadline = max(silence.deadline, min(heard_at + self._timings.expired, last))
+        if heard_at <= known_at or silence.is_closed:
+            return
+        silence.failed_probes = 0
+        silence.reporters = ()
+        silence.indirect_ack_at = heard_at
+        self._try_detour(record)
+        last = health.silent_since + 2 * self._timings.expired
+        silence.deadline = max(silence.deadline, min(heard_at + self._timings.expired, last))
 
     # -- verdicts
 
@@ -478,7 +510,8 @@ class FailureDetector:
             timeout = max(_RECONNECT, interval)
         else:
             timeout = max(self._timings.expired, _PROBES * PROBE_TIMEOUT * interval)
-        record.health.suspected_at, record.silence.deadline = now, now + timeout
+        record.health.suspected_at = now
+        record.silence.deadline = now + timeout
         self.plan(record, now + RETRY * interval)
         self._show_if_due(record, now)
         if record.silence.report is None:
@@ -493,25 +526,32 @@ class FailureDetector:
 
     def _kept_until(self, record: PeerRecord) -> float:
         """Return until when only a closed port removes a peer: `expired=` says so, or its hub may be restarting."""
-        if record.silence.evidence is Evidence.REFUSED:
+        if record.silence.is_closed:
             return -inf
         until = record.health.silent_since + self._timings.min_expired
         return until if self.hubs is None else max(until, self.hubs.kept_until(record))
 
-    def _is_unreachable(self, record: PeerRecord, now: float) -> bool:
-        """Whether enough probes and pings have failed. Only the time since a report counts towards its discount."""
+    def _verdict(self, record: PeerRecord, now: float) -> Verdict | None:
+        """Return the rule by which enough probes and pings have failed; None if the peer stays for now."""
         silence = record.silence
-        if not (silence.failed_probes or silence.reporters) or now < self._kept_until(record):
-            return False
-        if silence.is_check_brief and not record.is_left_to_hub:
-            return self._is_corroborated(record, now) and self.schedule.was_pinged(record, _BRIEF_PINGS)
-        needed = _PROBES - len(silence.reporters)
-        is_verified = now >= self._verified_at(record)
+        if not (silence.failed_probes or silence.reporters):
+            return None
+        if now < self._kept_until(record):
+            return None
+        # Only the time since a report counts towards its discount.
+        is_verified = bool(silence.reporters) and now >= self._verified_at(record)
+
         if record.is_left_to_hub:
-            return is_verified and bool(silence.reporters and silence.pings)
-        if not is_verified:
-            needed = _PROBES
-        return silence.failed_probes >= needed and self.schedule.was_pinged(record, needed * _PINGS_PER_PROBE)
+            # This node cannot probe it, so the hub's word counts once the peer has had time to object.
+            return Verdict.HUB_REPORT if is_verified and silence.pings else None
+        if silence.stage is Stage.BRIEF:
+            is_settled = self._is_corroborated(record, now) and self.schedule.was_pinged(record, _BRIEF_PINGS)
+            return Verdict.MASS_FAILURE if is_settled else None
+
+        needed = _PROBES - len(silence.reporters) if is_verified else _PROBES
+        if silence.failed_probes < needed or not self.schedule.was_pinged(record, needed * _PINGS_PER_PROBE):
+            return None
+        return Verdict.REPORT_VERIFIED if is_verified else Verdict.PROBES_FAILED
 
     def _verified_at(self, record: PeerRecord) -> float:
         """Return when a reported peer has had as much time as the probes that the reports do not replace."""
@@ -520,23 +560,31 @@ class FailureDetector:
 
     def _handle_deadline(self, record: PeerRecord, now: float) -> None:
         """Remove an evasive peer, unless it may be computing: its port is open, and calls are pending."""
+        silence = record.silence
         if now < (kept_until := self._kept_until(record)):
-            record.silence.deadline = kept_until
+            silence.deadline = kept_until
             self._retry(record, now)
-        elif record.silence.is_open and record.silence.greetings <= 1 and self.has_calls(record.uuid):
-            record.silence.evidence = None
-            record.silence.deadline = now + min(self._timings.expired, _BUSY_PROBE)
+        elif silence.is_open and silence.greetings <= 1 and self.has_calls(record.uuid):
+            silence.take(Step.BUSY, record.uuid)
+            silence.deadline = now + min(self._timings.expired, _BUSY_PROBE)
             self._probe(record)
             self.plan(record, self._ping(record, now))
+        elif silence.is_closed:
+            self._declare_dead(record, Verdict.PORT_CLOSED, now)
+        elif silence.is_open:
+            self._declare_dead(record, Verdict.STALLED, now)
+        elif record.is_broken:
+            self._declare_dead(record, Verdict.NOT_RECONNECTED, now)
         else:
-            self._declare_dead(record, now)
+            self._declare_dead(record, Verdict.TIMED_OUT, now)
 
-    def _declare_dead(self, record: PeerRecord, now: float) -> None:
+    def _declare_dead(self, record: PeerRecord, verdict: Verdict, now: float) -> None:
+        record.silence.verdict = verdict
         if self._peers.departures.is_leaving(record, now):
             self._peers.departures.failed(record, now)
             return
         self._peers.suspect(record)  # Applications see `Evasive` before every failure.
-        is_lost = record.is_broken or record.silence.evidence is Evidence.REFUSED
+        is_lost = record.is_broken or record.silence.is_closed
         # Nobody else may monitor the peers at its site, which may have failed with it.
         is_unreported = record.is_off_link and not (record.silence.reporters or is_lost)
         self._report(record, now)
@@ -602,7 +650,8 @@ class FailureDetector:
 
     def _advance(self, record: PeerRecord, now: float) -> None:
         """Advance a peer by one step on the way from silence to its exit."""
-        leaving, is_routine = record.leaving, record.is_routine and not record.health.needs_ping
+        leaving = record.leaving
+        is_routine = record.is_routine and not record.health.needs_ping
         if leaving.confirm_at < inf:
             self._peers.departures.advance(record, now)
             if record.is_ready:  # One PING suffices over a connection.
@@ -611,8 +660,8 @@ class FailureDetector:
             self._advance_fixed(record, now)
         elif now >= record.silence.deadline:
             self._handle_deadline(record, now)
-        elif self._is_unreachable(record, now):
-            self._declare_dead(record, now)
+        elif (verdict := self._verdict(record, now)) is not None:
+            self._declare_dead(record, verdict, now)
         elif is_routine and now < (due := self.schedule.first_ping_at(record)):
             self.plan(record, min(due, record.silence.deadline))
         elif not record.is_evasive and self._is_overdue(record, now):
@@ -628,7 +677,7 @@ class FailureDetector:
 
     def _retry(self, record: PeerRecord, now: float) -> None:
         silence = record.silence
-        if not (silence.is_check_brief and self._is_corroborated(record, now)):
+        if not (silence.stage is Stage.BRIEF and self._is_corroborated(record, now)):
             if now >= silence.probe_at and not record.is_left_to_neighbours:
                 self._probe(record)
             else:
@@ -636,7 +685,8 @@ class FailureDetector:
         if record.is_evasive:
             self._show_if_due(record, now)
         # The verdict on a reported peer may follow its first failed probe, or need none.
-        if silence.reporters and silence.pings >= (1 if silence.is_check_brief else _REPORTED_PINGS - 1):
+        pings_before_detour = 1 if silence.stage is Stage.BRIEF else _REPORTED_PINGS - 1
+        if silence.reporters and silence.pings >= pings_before_detour:
             self._try_detour(record)
         if now >= silence.report_stall_at:
             silence.report_stall_at = inf
@@ -649,18 +699,21 @@ class FailureDetector:
 
     def _ping(self, record: PeerRecord, now: float) -> float:
         """Ping a peer, and return when to check it again."""
-        health, due = record.health, now + self.schedule.delay
+        health = record.health
+        due = now + self.schedule.delay
         if record.is_routine:
             # Silence does not count while this process was paused, or expected nothing from the peer.
             grace = PING_AFTER * self.schedule.interval(record)
             health.silent_since = max(health.silent_since, now - grace)
             due = due if health.needs_ping else max(due, health.silent_since + grace)
         record.silence.pings += 1
-        health.pinged_at, health.needs_ping = now, False
+        record.silence.take(Step.PING, record.uuid)
+        health.pinged_at = now
+        health.needs_ping = False
         return self._pinger.ping(record, now, due)
 
     def _probe(self, record: PeerRecord) -> None:
-        record.silence.is_check_brief = False
+        record.silence.take(Step.PROBE, record.uuid)
         # While the hub is asked instead, the probe stays due. The peer may get a connection or a direct path.
         record.silence.probe_at = -inf if record.is_left_to_hub else inf
         # The hub's report does not overrule `expired=`, but a closed port does.
@@ -672,6 +725,7 @@ class FailureDetector:
             if record.early and record.place and not self._peers.departures.is_leaving(record, now):
                 self._peers.enter(record, now)  # It has proved its presence, and may only be stopped.
             else:
+                record.silence.verdict = Verdict.FIXED_TIMEOUT
                 self._peers.departures.failed(record, now)
             return
         if now >= ping_at:

@@ -30,8 +30,8 @@ from covey.rate_limits import TokenBucket
 from covey.unexpected import contained
 
 from ..headers import HEADER_TOPICS
-from .actions import Evidence
 from .host import MembershipHost, PortReport
+from .meeting import Attempt
 from .path import Cause, Datagrams, Path
 from .record import PeerRecord
 from .table import PeerTable
@@ -67,7 +67,10 @@ class Finder:
     def __init__(self, table: PeerTable, announcer: Announcer, host: MembershipHost) -> None:
         self.forwarding: Forwarding | None = None
         self.retries = announcer.retries
-        self._table, self._announcer, self._host, self._clock = table, announcer, host, host.clock
+        self._table = table
+        self._announcer = announcer
+        self._host = host
+        self._clock = host.clock
         self._referrals: Referrals | None = None
         self._referrals_due, self._reported_at = inf, -inf
         self._checking: set[UUID] = set()
@@ -91,6 +94,10 @@ class Finder:
     @property
     def _has_hub(self) -> bool:
         return self.forwarding is not None and self.forwarding.has_hub
+
+    def _note(self, uuid: UUID, attempt: Attempt) -> None:
+        if (path := self._table.paths.get(uuid)) is not None:
+            path.attempt(attempt)
 
     # -- reported nodes
 
@@ -136,6 +143,8 @@ class Finder:
         if sighting.via != "beacon" and not announcer.knows(uuid, now) and not announcer.has_met(uuid):
             self._host.expect(uuid)
         is_asked = self._referrals.take(sighting, now)
+        if is_asked:
+            self._note(uuid, Attempt.QUERY)
         self._referrals_due = min(self._referrals_due, self._referrals.next_timeout(now))
         return is_asked
 
@@ -156,6 +165,7 @@ class Finder:
         self, path: Path, place: Place | None, then: PortReport, *, asks_owner: bool = True
     ) -> None:
         if place is not None:
+            path.attempt(Attempt.CHECK_PORT)
             owner = path.uuid if asks_owner else None
             timeout = timeouts.PORT_CHECK.at(self._table.round_trip(path.uuid))
             self._host.check_port(place, timeout, owner, then)
@@ -224,6 +234,7 @@ class Finder:
             return False
         if uuid not in self.retries.meet:
             self.retries.meet.add(uuid, now)
+            self._note(uuid, Attempt.ASK_HUB)
             # After a partition, the nodes that UDP does not reach come first.
             if not (can_wait and self.retries.find.is_retrying_all(now)):
                 self._query_through_hub(uuid, 0, now)
@@ -416,7 +427,7 @@ class Finder:
 
     def lost(self, record: PeerRecord, on_link: Place | None, now: float) -> str:
         """Plan to find a peer again that has exited without a goodbye; return when, for the log."""
-        path, is_dead = record.path, record.silence.evidence is Evidence.REFUSED
+        path, is_dead = record.path, record.silence.is_closed
         sources = {sighting.via for sighting in path.sightings} | {record.via}
         path.lost(on_link, now)
         self.retries.referral_reply.cancel(record.uuid)  # A short-lived node would seem to have ignored it.
@@ -435,13 +446,6 @@ class Finder:
             self.retries.query_lost.add(record.uuid, now)
         return f"in {self.retries.find.first:.0f} s"
 
-    def closed(self, uuid: UUID) -> None:
-        """Stop the attempts that concern a node's record, which is gone."""
-        kinds = self.retries
-        dials = kinds.dial_back, kinds.direct_answer, kinds.next_endpoint
-        for kind in kinds.check_port, kinds.query_udp, kinds.query_client, kinds.detour, *dials:
-            kind.cancel(uuid)
-
     def forget(self, uuid: UUID) -> None:
         """Stop looking for a node that has left."""
         self.retries.forget(uuid)
@@ -455,6 +459,8 @@ class Finder:
         if (path := self._table.paths.get(uuid)) is None or not path.sightings:
             self.retries.find.cancel(uuid)
             return
+        if uuid not in self._table.records:
+            path.attempt(Attempt.END)  # The previous attempt has failed.
         is_refused = isinstance(path.failure, ConnectionRefusedError)
         is_dead = is_refused and not path.is_indirect
         is_suggested = path.reported_at >= path.lost_at
@@ -495,9 +501,16 @@ class Finder:
 
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`; infinite for never."""
-        find_all, find, lost, meet, port, udp = self._attempts  # No loop: this runs for every message.
-        due = min(find_all.wake_at, find.wake_at, lost.wake_at, meet.wake_at, port.wake_at, udp.wake_at)
-        return min(due, self._referrals_due)
+        retries = self.retries
+        return min(  # These are the keys of `_attempts`. A loop is too slow, as this runs for every message.
+            retries.find_all.wake_at,
+            retries.find.wake_at,
+            retries.query_lost.wake_at,
+            retries.meet.wake_at,
+            retries.check_port.wake_at,
+            retries.query_udp.wake_at,
+            self._referrals_due,
+        )
 
     def handle_timeout(self, now: float) -> None:
         """Make the attempts that are due. An error in one does not stop the others."""

@@ -19,8 +19,8 @@ from covey.discovery.sighting import Sighting, udp_place
 from covey.fields import Fields
 from covey.rate_limits import TokenBucket
 
-from .actions import Evidence
 from .record import PeerRecord
+from .suspicion import Stage
 from .table import PeerTable
 
 _log = logging.getLogger(__name__)
@@ -106,7 +106,7 @@ class MemberQueries:
 
 
 def _may_have_moved(peer: PeerRecord) -> bool:
-    return peer.silence.evidence is Evidence.SILENT and not peer.path.is_indirect
+    return peer.silence.stage is Stage.SILENT and not peer.path.is_indirect
 
 
 def _is_routable(endpoint: str) -> bool:

@@ -19,7 +19,7 @@ from covey.rate_limits import TokenBucket
 from covey.unexpected import contained
 
 from ..peer import ExitReason, Peer, Timings
-from .actions import Action, Evidence, SendIndirectProbe, SendPing, SendReport
+from .actions import Action, SendIndirectProbe, SendPing, SendReport
 from .departures import FINAL_REASONS
 from .dialing import Dialing
 from .finder import Finder
@@ -27,6 +27,7 @@ from .host import MembershipHost
 from .path import Cause, Datagrams, Relay
 from .ping_schedule import SLOW_RTT, OwnIntervals
 from .record import ConnectionState, OwnGroups, PeerRecord, PeerState
+from .suspicion import Stage
 from .table import PeerTable
 
 if TYPE_CHECKING:
@@ -146,7 +147,7 @@ class Membership(AnnouncementListener):
         place = announcer.direct_place(uuid)
         announcer.forget(uuid, now + (self._timings.departed if reason == "goodbye" else 0.0))
         self._host.stop_expecting(uuid)
-        self.finder.closed(uuid)
+        self.finder.retries.cancel_for_record(uuid)
         when = "when it is reported again, or contacts this node"
         if reason in FINAL_REASONS or not record.path.sightings:
             self.finder.forget(uuid)
@@ -177,7 +178,7 @@ class Membership(AnnouncementListener):
         record = self.table.records.get(uuid)
         if record is not None and record.is_evasive and record.silence.greetings > 1:
             self._host.reach(uuid)
-        elif record is not None and record.silence.evidence is Evidence.SILENT:
+        elif record is not None and record.silence.stage is Stage.SILENT:
             self.finder.look_elsewhere(record, self._clock())
         self._host.flush()
 

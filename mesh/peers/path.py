@@ -16,6 +16,8 @@ from uuid import UUID
 
 from covey.discovery.sighting import Place, Sighting
 
+from .meeting import Attempt, Meeting, after
+
 _log = logging.getLogger(__name__)
 MAILBOX, TOPICS = 0, 1
 """The relay protocol's numbers for the two connections to a node."""
@@ -83,6 +85,7 @@ class Relay(NamedTuple):
 class Path:
     """What this node knows about reaching another one. All times are monotonic seconds."""
 
+    meeting = Meeting.IDLE
     hub: UUID | None = None
     """The hub that forwards its datagrams."""
     udp_returns = 0
@@ -148,6 +151,13 @@ class Path:
             self.connections, self.is_indirect = state, state not in (Route.UNKNOWN, Route.DIRECT)
             self._describe()
 
+    def attempt(self, attempt: Attempt) -> None:
+        """Follow the table of `meeting.py`."""
+        stage = after(self.meeting, attempt)
+        if stage is not self.meeting:
+            _log.debug("%s: meeting %s -> %s: %s", self.uuid, self.meeting, stage, attempt)
+            self.meeting = stage
+
     def _describe(self) -> None:
         self.text = f"{self.datagrams}/{Route.RELAYED if self.relays else self.connections}"
 
@@ -185,6 +195,7 @@ class Path:
     def close(self) -> None:
         """Handle the removal of its record."""
         self.relays = {}
+        self.attempt(Attempt.END)
         self.heard_by(Datagrams.NONE)
         self.change(Cause.LOST)
 

@@ -10,6 +10,7 @@ from .actions import Action, Probe, SendIndirectProbe, SendPing
 from .ping_schedule import RETRY, PingSchedule
 from .record import PeerRecord, PeerState
 from .ring import Ring
+from .suspicion import Stage
 
 # fmt: off
 #                          unit         meaning
@@ -102,5 +103,5 @@ def _retry_delay(record: PeerRecord) -> float:
         awaits_hub = record.is_left_to_hub and record.is_evasive and not record.silence.reporters
         return 1.0 if awaits_hub else _RELAYED_RETRY
     if record.silence.report is not None:
-        return _BRIEF_RETRY if record.silence.is_check_brief else REPORTED_RETRY
+        return _BRIEF_RETRY if record.silence.stage is Stage.BRIEF else REPORTED_RETRY
     return _FIRST_RETRY if record.silence.pings == 1 and record.health.is_on_ring else RETRY

@@ -15,8 +15,8 @@ from covey.discovery.announce.wire import Suspicion
 from covey.rate_limits import TokenBucket
 
 from ..headers import HEADER_MESH
-from .actions import Evidence
 from .path import Datagrams, Path
+from .suspicion import Silence
 
 if TYPE_CHECKING:
     from covey.discovery.sighting import Sighting
@@ -99,35 +99,6 @@ class Health(Struct, eq=False):
     """Limits the checks that its reports start, because each makes every node ping a peer."""
 
 
-class Silence(Struct, eq=False):
-    """What has been tried and learned since a peer was last heard."""
-
-    pings: int = 0
-    failed_probes: int = 0
-    greetings: int = 0
-    """Unanswered pings, consecutive unanswered probes, and probes that it has answered."""
-    evidence: Evidence | None = None
-    """The result of the last probe."""
-    report: Suspicion | None = None
-    """What other members have reported about it."""
-    reporters: tuple[UUID | str, ...] = ()
-    was_reported_by_us: bool = False
-    has_hung_up: bool = False
-    """Whether its connections to the hubs have ended."""
-    is_check_brief: bool = False
-    """Whether its port probe is postponed, because a second report would make it unnecessary."""
-    deadline: float = inf
-    probe_at: float = inf
-    report_stall_at: float = inf
-    indirect_ack_at: float = -inf
-    broken_at: float = -inf
-
-    @property
-    def is_open(self) -> bool:
-        """Whether its port was open at the last probe."""
-        return self.evidence is Evidence.ACCEPTS or self.evidence is Evidence.GREETS
-
-
 class Leaving:
     """The verification of a peer's goodbye."""
 
@@ -192,13 +163,20 @@ class PeerRecord:
     def __init__(
         self, uuid: UUID, endpoint: str, now: float, via: str = "hello", key: bytes | None = None
     ) -> None:
-        self.uuid, self.public_key, self.via, self.met_at = uuid, key, via, now
+        self.uuid = uuid
+        self.public_key = key
+        self.via = via
+        self.met_at = now
         self.state = PeerState.SIGHTED
         self.groups: set[str] = set()
         self.early: list[Event] = []
         """Messages received since its HELLO, buffered until this node can reach it."""
-        self.endpoints, self.path, self.connection = Endpoints(endpoint), Path(uuid), Connection()
-        self.health, self.silence, self.leaving = Health(), Silence(), Leaving()
+        self.endpoints = Endpoints(endpoint)
+        self.path = Path(uuid)
+        self.connection = Connection()
+        self.health = Health()
+        self.silence = Silence()
+        self.leaving = Leaving()
 
     @property
     def endpoint(self) -> str:
@@ -274,13 +252,19 @@ class PeerRecord:
     def describe(self) -> str:
         """Return what is known about its silence, for the log."""
         silence = self.silence
-        probe = "no probe" if silence.evidence is None else f"last probe: {silence.evidence.value}"
-        reporters = ", ".join(map(str, silence.reporters)) or "nobody"
-        probe += ", its connections to the hubs have ended" if silence.has_hung_up else ""
-        return (
-            f"path {self.path.text}, connection {self.connection.state.value}, {silence.pings} pings unanswered, "
-            f"{silence.failed_probes} probes failed, {probe}, reported by {reporters}"
-        )
+        facts = [
+            f"stage {silence.stage if self.is_ready else self.path.meeting}",
+            f"path {self.path.text}",
+            f"connection {self.connection.state.value}",
+            f"{silence.pings} pings unanswered",
+            f"{silence.failed_probes} probes failed",
+        ]
+        if silence.has_hung_up:
+            facts.append("its connections to the hubs have ended")
+        if silence.reporters:
+            facts.append(f"reported by {' and '.join(map(str, silence.reporters))}")
+        text = ", ".join(facts)
+        return text if silence.verdict is None else f"{silence.verdict} ({text})"
 
 
 class OwnGroups:

@@ -15,7 +15,7 @@ from uuid import UUID
 
 from covey.discovery.announce.wire import Suspicion
 
-from .actions import Action, Evidence, SendReport
+from .actions import Action, SendReport
 from .ping_schedule import RETRY, SUSPECT_AFTER, PingSchedule
 from .record import PeerRecord, PeerState
 from .ring import Ring
@@ -84,7 +84,7 @@ class FailureReporter:
     def _is_credible(self, record: PeerRecord, now: float) -> bool:
         """Whether this node's own network works; a node that hears nobody is probably the one that failed."""
         silence = SUSPECT_AFTER * self._schedule.interval(record) + self._schedule.delay
-        return record.silence.evidence is Evidence.REFUSED or now - self.heard_any_at < silence
+        return record.silence.is_closed or now - self.heard_any_at < silence
 
     def tell_everyone(self, uuid: UUID, suspicion: Suspicion) -> None:
         """Report a peer by one broadcast on the link, and by unicast beyond it.

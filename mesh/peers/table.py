@@ -45,6 +45,7 @@ from ..peer import ExitReason, Liveness, Peer, Timings
 from .actions import Action, Disconnect
 from .departures import FINAL_REASONS, Departures
 from .failure_detector import FailureDetector
+from .meeting import Attempt
 from .path import Datagrams, Path
 from .ping_schedule import OwnIntervals
 from .record import ConnectionState, PeerRecord, PeerState
@@ -191,7 +192,9 @@ class PeerTable:
 
     def enter(self, record: PeerRecord, now: float) -> None:
         """Report a node as a peer, and start watching it."""
-        self.peers[record.uuid], record.state = self.records[record.uuid], PeerState.ALIVE
+        self.peers[record.uuid] = self.records[record.uuid]
+        record.state = PeerState.ALIVE
+        record.path.attempt(Attempt.ENTER)
         _log.debug("%s (%s) enters by %s; path %s", record.uuid, record.name, record.via, record.path.text)
         self.changes.append((record, PeerState.ALIVE, None))
         self.detector.watch(record, now)

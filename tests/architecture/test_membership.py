@@ -12,7 +12,7 @@ from tests.architecture.tree import modules
 WRITERS = {
     ("peers.record", "PeerRecord"): "peers.table",
     ("peers.record", "Health"): "peers.failure_detector",
-    ("peers.record", "Silence"): "peers.failure_detector",
+    ("peers.suspicion", "Silence"): "peers.failure_detector",
     ("peers.record", "Leaving"): "peers.departures",
     ("peers.record", "Connection"): "zre.connector",
     ("peers.record", "Endpoints"): None,
@@ -37,7 +37,14 @@ def sources():
         for name, text in texts.items()
         if any(
             word in text
-            for word in ("PeerRecord", "table.records", "table.peers", "class Path", "PeerSession")
+            for word in (
+                "PeerRecord",
+                "table.records",
+                "table.peers",
+                "class Path",
+                "PeerSession",
+                "class Silence",
+            )
         )
     }
 

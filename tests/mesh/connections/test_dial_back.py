@@ -34,12 +34,13 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
             taken.put_nowait((sock, target))
 
         def ask(uuid: UUID, ticket: bytes, target: int, _now: float) -> bool:
-            endpoint = f"tcp://127.0.0.1:{mailbox.getsockname()[1]}"
-            answering.append(asyncio.create_task(Dialer(Mock(adopt=adopt)).answer(endpoint, ticket, target)))
+            caller = Mock(endpoint=f"tcp://127.0.0.1:{mailbox.getsockname()[1]}")
+            callee = Dialer(Mock(adopt=adopt, table=Mock(round_trip=lambda _: 0.0)))
+            answering.append(asyncio.create_task(callee.answer(caller, ticket, target)))
             return uuid == CALLEE
 
         caller = dialer(ask, answers := Answers())
-        calling = asyncio.create_task(caller.dial_back(CALLEE, Target.TOPICS))
+        calling = asyncio.create_task(caller.dial_back(CALLEE, Target.TOPICS, 60))
         came, _ = await loop.sock_accept(mailbox)
         other, target = await taken.get()
         answers.accept(came)
@@ -53,7 +54,7 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
 async def test_without_a_datagram_or_a_ticket_there_is_no_connection() -> None:
     calls = dialer(lambda *_: False, answers := Answers())
     with pytest.raises(ConnectionRefusedError):
-        await calls.dial_back(CALLEE, Target.MAILBOX)
+        await calls.dial_back(CALLEE, Target.MAILBOX, 60)
     one, other = socket.socketpair()
     with one, other:
         one.setblocking(False)

@@ -8,11 +8,11 @@ import socket
 import pytest
 from msgspec.structs import replace
 
+from covey import timeouts
 from covey.discovery.gossip.hubs import HubConnections
 from covey.discovery.relay import hub as hub_module
 from covey.discovery.relay.passing import Splice
 from covey.mesh import Node, Whisper
-from covey.mesh.connections import arrivals
 from covey.mesh.zre import connector, messages
 from tests.mesh.paths import firewall, pair, path
 from tests.waiting import event_of, until
@@ -74,7 +74,7 @@ async def test_a_peer_that_does_not_say_whether_it_subscribes_is_not_waited_for_
 async def test_a_short_lived_program_waits_for_a_member_that_is_slow_to_reach(
     firewall, enter, loopback, monkeypatch
 ):
-    monkeypatch.setattr(arrivals, "_TIMEOUT", 60)
+    monkeypatch.setattr(timeouts, "ARRIVAL", timeouts.Timeout(60, 0))
     await enter("hub", **firewall.hub_options)
     robot = await enter("robot", **firewall.options())
     await robot.wait_for_peers(1)
@@ -104,7 +104,7 @@ async def test_a_short_lived_program_waits_for_a_member_that_is_slow_to_reach(
 @pytest.mark.parametrize("path", ["relayed"])
 async def test_messages_flow_again_when_the_hub_acknowledges_data_but_forwards_none(pair, monkeypatch):
     monkeypatch.setattr(connector, "_REMOTE_CHECK", 0.1)
-    monkeypatch.setattr(connector, "_IDLE_PING_TIMEOUT", 0.5)
+    monkeypatch.setattr(timeouts, "IDLE_PING", timeouts.Timeout(0.5, 0))
     splices, begin = [], Splice.__init__
     monkeypatch.setattr(Splice, "__init__", lambda self, *rest: (begin(self, *rest), splices.append(self))[0])
     first, second = await pair(evasive=0.5)

@@ -1,0 +1,57 @@
+"""The stages of a node that is not a peer: from its first report, or its exit, until it enters.
+
+`finder.py` takes the steps. Its attempts overlap, because each cheaper one may still succeed, so a stage names the most
+expensive one that has begun. Every transition is logged at debug level.
+"""
+
+from __future__ import annotations
+
+import enum
+
+
+class Meeting(enum.StrEnum):
+    """How far this node has come in meeting another one."""
+
+    IDLE = "idle"
+    """Nothing is being tried: it is unknown, or waits for its next attempt."""
+    QUERIED = "queried"
+    """It is asked by datagram to prove its presence."""
+    CHECKING = "checking"
+    """Its port is being checked."""
+    AT_HUB = "at hub"
+    """Its port is unreachable, so it is queried through a hub."""
+    CONNECTING = "connecting"
+    """It is being connected to, directly or by a dial-back, and enters with its HELLO."""
+    MET = "met"
+    """It is a peer."""
+
+
+class Attempt(enum.StrEnum):
+    """What changes `Meeting`."""
+
+    QUERY = "it is queried"
+    CHECK_PORT = "its port is checked"
+    ASK_HUB = "it is queried through a hub"
+    CONNECT = "it is connected to"
+    ENTER = "it enters"
+    END = "it is gone, or was not reached"
+
+
+_IDLE, _QUERIED, _CHECKING, _AT_HUB, _CONNECTING, _MET = Meeting
+# fmt: off
+_TRANSITIONS = {
+    # from               IDLE         QUERIED      CHECKING     AT_HUB       CONNECTING   MET
+    Attempt.QUERY:      (_QUERIED,    _QUERIED,    _CHECKING,   _AT_HUB,     _CONNECTING, _MET),
+    Attempt.CHECK_PORT: (_CHECKING,   _CHECKING,   _CHECKING,   _AT_HUB,     _CONNECTING, _MET),
+    Attempt.ASK_HUB:    (_AT_HUB,     _AT_HUB,     _AT_HUB,     _AT_HUB,     _CONNECTING, _MET),
+    Attempt.CONNECT:    (_CONNECTING, _CONNECTING, _CONNECTING, _CONNECTING, _CONNECTING, _MET),
+    Attempt.ENTER:      (_MET,        _MET,        _MET,        _MET,        _MET,        _MET),
+    Attempt.END:        (_IDLE,       _IDLE,       _IDLE,       _IDLE,       _IDLE,       _IDLE),
+}
+# fmt: on
+_COLUMNS = {stage: column for column, stage in enumerate(Meeting)}
+
+
+def after(stage: Meeting, attempt: Attempt) -> Meeting:
+    """Return the stage that follows an attempt."""
+    return _TRANSITIONS[attempt][_COLUMNS[stage]]
