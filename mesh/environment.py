@@ -67,6 +67,8 @@ VARIABLES: Final = {
     "etcd": "COVEY_ETCD",
     "multicast": "COVEY_MULTICAST",
     "ports": "COVEY_PORTS",
+    "evasive": "COVEY_EVASIVE",
+    "expired": "COVEY_EXPIRED",
 }
 """The environment variable for each setting."""
 ETCD_VARIABLES: Final = {
@@ -108,6 +110,8 @@ class MeshOptions(Value):
     mesh_is_given: bool = True
     """If false, the mesh in the node's certificate takes precedence."""
     ports: PortRange = DEFAULT_PORTS
+    evasive: float | None = None
+    expired: float | None = None
 
     def node_arguments(self) -> dict[str, Any]:
         """Load the credentials and return the arguments for `Node`. Raises like `TrustOptions.choice`."""
@@ -125,6 +129,8 @@ class MeshOptions(Value):
             "relay": self.relay,
             "multicast": self.multicast,
             "ports": str(self.ports) if self.ports.is_explicit else None,
+            "evasive": self.evasive,
+            "expired": self.expired,
         }
 
 
@@ -156,6 +162,8 @@ def read_options(given: Mapping[str, Any], passphrase: Callable[[str], bytes] | 
         relay=_switch_setting(given, "relay") is not False,
         multicast=read_multicast(given.get("multicast")),
         ports=read_ports(given.get("ports")),
+        evasive=_seconds_setting(given, "evasive"),
+        expired=_seconds_setting(given, "expired"),
         name_is_given=bool(given.get("name")),
         mesh_is_given=named_mesh is not None,
     )
@@ -274,6 +282,16 @@ def _switch_setting(given: Mapping[str, Any], key: str) -> bool | None:
     return text in _TRUE if text else None
 
 
+def _seconds_setting(given: Mapping[str, Any], key: str) -> float | None:
+    value = _setting(given, key)
+    if not isinstance(value, str):
+        return value  # type: ignore[no-any-return]
+    try:
+        return float(value)
+    except ValueError:
+        raise OptionError(key, f"{VARIABLES[key]} must be a number of seconds; got {value!r}") from None
+
+
 def read_multicast(given: object) -> bool | None:
     """Return the `multicast` setting. Its variable also applies to `Node` itself, because it protects the network."""
     if given not in (None, False, True):
@@ -317,6 +335,8 @@ def arguments_from_environment(name: str | None, arguments: Mapping[str, Any]) -
         "relay": given.get("relay"),
         "multicast": given.get("multicast"),
         "ports": given.get("ports"),
+        "evasive": given.get("evasive"),
+        "expired": given.get("expired"),
     }
     found = read_options(settings).node_arguments()
     if has_credentials:

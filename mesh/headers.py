@@ -27,6 +27,11 @@ HEADER_VERSION = "X-COVEY-VERSION"
 """Announcement and HELLO header: the sender's version of covey."""
 HEADER_WIFI = "X-COVEY-WIFI"
 """Announcement and HELLO header: the sender's addresses on Wi-Fi, separated by spaces."""
+HEADER_SILENCE = "X-COVEY-SILENCE"
+"""Announcement and HELLO header: the milliseconds of silence before the sender may be reported as evasive, and dead."""
+
+MAX_SILENCE = 600.0
+"""Maximum seconds of announced silence that a node grants to a peer."""
 
 MAX_FRAME_SIZE = 256 << 20
 """Maximum frame size in bytes. A node closes a connection that sends a larger frame."""
@@ -57,6 +62,23 @@ def list_number_in(headers: Mapping[str, str]) -> int:
     """Return the number in `HEADER_REVOCATIONS`; 0 if there is none."""
     text = headers.get(HEADER_REVOCATIONS, "")
     return int(text) if text.isascii() and text.isdigit() and len(text) < 20 else 0
+
+
+def silence_text(evasive: float, expired: float) -> str:
+    """Return the value of `HEADER_SILENCE` for these seconds."""
+    return " ".join(str(round(1000 * min(seconds, MAX_SILENCE))) for seconds in (evasive, expired))
+
+
+def silence_in(headers: Mapping[str, str]) -> tuple[float, float]:
+    """Return the two times in `HEADER_SILENCE` in seconds, at most `MAX_SILENCE`; zeros if it is absent or invalid."""
+    fields = headers.get(HEADER_SILENCE, "").split(maxsplit=2)[:2]
+    is_valid = len(fields) == 2 and all(
+        text.isascii() and text.isdigit() and len(text) < 20 for text in fields
+    )
+    if not is_valid:
+        return 0.0, 0.0
+    evasive, expired = (min(int(text) / 1000, MAX_SILENCE) for text in fields)
+    return evasive, expired
 
 
 @lru_cache(2048)

@@ -54,6 +54,7 @@ ExitReason: TypeAlias = Literal[
     "not responding",
     "restarted",
     "replaced",
+    "refused",  # it no longer accepts this node's key
     ExpulsionReason,
 ]
 """Why a peer is gone."""

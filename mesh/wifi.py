@@ -1,4 +1,4 @@
-"""Tracks which members use Wi-Fi, because multicast topics that a switch floods could saturate it.
+"""Tracks which members use Wi-Fi: they fall silent while they roam, and flooded multicast could saturate their link.
 
 A node lists the addresses of its Wi-Fi interfaces in a header. These tell others which of its links are wireless,
 so a robot with Wi-Fi to the office may still use multicast on its internal Ethernet.
@@ -6,30 +6,52 @@ so a robot with Wi-Fi to the office may still use multicast on its internal Ethe
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 
 from covey.system.interface import Flag, Hardware
 from covey.system.interfaces import interface_addresses, is_wireless
 
-from .headers import HEADER_WIFI
+from .headers import HEADER_SILENCE, HEADER_WIFI, silence_text
+from .peer import Timings
 from .peers.record import PeerRecord
 
 _MAX_ADDRESSES = 8
+ROAMING_TIME = 10.0
+"""Seconds of silence that a member on Wi-Fi announces by default. Moving to another access point takes a few."""
+LINK_HEADERS = (HEADER_WIFI, HEADER_SILENCE)
 
 
-def wifi_headers() -> dict[str, str]:
-    """Return the header that lists this machine's addresses on Wi-Fi or on links of unknown type, if it has any."""
-    addresses, answers = [], dict[int, bool | None]()
+def link_headers(timings: Timings, used: Collection[str]) -> dict[str, str]:
+    """Return the headers with the addresses that may be on Wi-Fi, and with this node's silence, if they apply.
+
+    Args:
+        used: the names or addresses of the node's interfaces; empty for all.
+    """
+    addresses = []
+    is_on_wifi = False
+    answers: dict[int, bool | None] = {}
     with suppress(OSError):  # The process has no free descriptors.
         # IPv4 comes first, because temporary IPv6 addresses could fill the header.
         for interface in sorted(interface_addresses(), key=lambda interface: interface.family):
-            if interface.hardware == Hardware.ETHERNET and interface.has(Flag.RUNNING):
-                if interface.index not in answers:
-                    answers[interface.index] = is_wireless(interface)
-                if answers[interface.index] is not False:
-                    addresses.append(interface.address)
-    return {HEADER_WIFI: " ".join(addresses[:_MAX_ADDRESSES])} if addresses else {}
+            if interface.hardware != Hardware.ETHERNET or not interface.has(Flag.RUNNING):
+                continue
+            if interface.index not in answers:
+                answers[interface.index] = is_wireless(interface)
+            # A link of unknown type is spared multicast, but it keeps the times of a cable.
+            if answers[interface.index] is not False:
+                addresses.append(interface.address)
+            if answers[interface.index] and (not used or interface.name in used or interface.address in used):
+                is_on_wifi = True
+
+    headers = {}
+    if addresses:
+        headers[HEADER_WIFI] = " ".join(addresses[:_MAX_ADDRESSES])
+    if timings.min_expired:
+        headers[HEADER_SILENCE] = silence_text(timings.min_evasive, timings.min_expired)
+    elif is_on_wifi:
+        headers[HEADER_SILENCE] = silence_text(0.0, ROAMING_TIME)
+    return headers
 
 
 def wifi_addresses(peers: Iterable[PeerRecord]) -> Iterator[tuple[str, str]]:

@@ -32,7 +32,7 @@ __all__ = [
 ]
 
 _SECTIONS: Final = {
-    "Mesh": ("mesh", "interfaces", "name", "multicast", "ports"),
+    "Mesh": ("mesh", "interfaces", "name", "multicast", "ports", "evasive", "expired"),
     "Security": (
         "mode",
         "secret_file",
@@ -136,6 +136,19 @@ _MESH_OPTIONS: Final[tuple[Callable[[Command], Command], ...]] = (
         " a member on that link uses Wi-Fi.",
     ),
     ports_option,
+    _setting(
+        "--evasive",
+        type=float,
+        metavar="SECONDS",
+        help="Silence after which this node and its peers report each other as silent. Default: about 2.",
+    ),
+    _setting(
+        "--expired",
+        type=float,
+        metavar="SECONDS",
+        help="Silence after which this node and its peers declare each other dead; set it on a machine that roams."
+        " Default: about 4, or 10 on Wi-Fi.",
+    ),
     _setting(
         "--trust",
         "mode",

@@ -51,6 +51,9 @@ class AnnouncementListener:
     def dropped_by(self, uuid: UUID) -> None:
         """Handle a known node that has dropped this one, and is meeting it again."""
 
+    def distrusted_by(self, uuid: UUID) -> None:
+        """Handle a known node that queries this one as it would query a stranger."""
+
     def rejoined(self) -> None:
         """Handle a return after several nodes dropped this one. It may have missed reports meanwhile."""
 

@@ -37,6 +37,8 @@ _SLOW_ANSWER, _PROGRESS_TIME, _MAX_QUEUE_TIME = 0.1, 2.0, 20.0
 All are in seconds."""
 _MANY_QUERIES = 6
 """With fewer outstanding queries, a slow answer more likely means a lost datagram than an overload."""
+_SETTLED_AFTER = 1.0
+"""Seconds after meeting a node in which a brief query may be a late one, from before it knew this member."""
 _MAX_KEYS = 8192
 """Maximum nodes whose keys are kept; the least recently heard is evicted first."""
 
@@ -240,6 +242,8 @@ class MemberAnnouncer(Announcer):
             return
         uuid = notice.uuid
         self.listener.heard(uuid, None, partial=False)
+        if notice.flags & WANTS_REPLY and now > known.met_at + _SETTLED_AFTER:
+            self.listener.distrusted_by(uuid)  # A query to a member has the whole advertisement.
         has_changed = wire.decode_advertisement(notice.content).status != _digest(known.content)
         if (has_changed or notice.flags & WANTS_REPLY) and self._query_limit.take(now):
             echo = notice.token if notice.flags & WANTS_REPLY else NO_TOKEN

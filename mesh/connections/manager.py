@@ -26,12 +26,12 @@ from covey.unexpected import keep_running
 from ..config import NodeConfig, announced_mesh_name
 from ..diagnosis import why_unreached
 from ..events import AnyEvent, Event
-from ..headers import HEADER_WIFI, MAX_GROUPS
+from ..headers import HEADER_SILENCE, MAX_GROUPS
 from ..peer import ExitReason, Peer
 from ..peers.actions import Action, Evidence, Introduce, Probe
 from ..peers.ping_schedule import OwnIntervals
 from ..peers.table import entry_events
-from ..wifi import wifi_headers
+from ..wifi import LINK_HEADERS, link_headers
 from .driver import NewAnnouncer, PeerDriver
 from .ports import Ports
 
@@ -100,7 +100,7 @@ class Connections(PeerDriver):
             ports.port,
             ports.topics_port,
             "" if config.trust is not None else announced_mesh_name(config.mesh),
-            {**config.discover.announced(config.headers), **wifi_headers()},
+            {**config.discover.announced(config.headers), **link_headers(config.timings, config.interfaces)},
             public_key=config.trust.keys.public_bytes if config.trust is not None else None,
             is_silent=True,
             has_no_subscriptions=True,
@@ -266,11 +266,16 @@ class Connections(PeerDriver):
             self.announce(headers={**advertisement.headers, header: text})
 
     def announce_wifi(self) -> None:
-        """Announce this machine's Wi-Fi addresses if they have changed."""
-        if (advertisement := self.announcer.advertisement) is not None:
-            others = {name: value for name, value in advertisement.headers.items() if name != HEADER_WIFI}
-            if (headers := others | wifi_headers()) != advertisement.headers:
-                self.announce(headers=headers)
+        """Announce this machine's Wi-Fi addresses, and the silence that follows from them, if they have changed."""
+        if (advertisement := self.announcer.advertisement) is None:
+            return
+        headers = {name: value for name, value in advertisement.headers.items() if name not in LINK_HEADERS}
+        current = link_headers(self.config.timings, self.config.interfaces)
+        if HEADER_SILENCE in advertisement.headers:
+            # The interface goes down between two access points, which is when the time is needed.
+            current.setdefault(HEADER_SILENCE, advertisement.headers[HEADER_SILENCE])
+        if headers | current != advertisement.headers:
+            self.announce(headers=headers | current)
 
     def announce_subscribing(self, *, subscribes: bool) -> None:
         """State whether this node subscribes to any topic, in announcements and over connections."""

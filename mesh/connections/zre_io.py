@@ -17,7 +17,7 @@ from covey.unexpected import note
 from ..config import NodeConfig
 from ..headers import HEADER_KEY
 from ..peers.actions import Action, Connect, Redial
-from ..wifi import wifi_headers
+from ..wifi import link_headers
 from ..zre.core import ZreCore
 from ..zre.identity import IDENTITY_PREFIX, OwnNode
 from .addresses import OwnAddresses
@@ -44,7 +44,7 @@ def own_node(
     rank: Callable[[Sequence[str]], list[str]],
 ) -> OwnNode:
     """Return the identity that this node presents to its peers."""
-    headers = {**config.discover.announced(config.headers), **wifi_headers()}
+    headers = {**config.discover.announced(config.headers), **link_headers(config.timings, config.interfaces)}
     if config.trust is not None:
         headers[HEADER_KEY] = config.trust.keys.public
     towards, is_protected = OwnAddresses(ports.addresses).towards, config.trust is not None

@@ -31,6 +31,7 @@ debug level, in lines that start with the node's UUID.
     out of reach     its machine has left the TIPC cluster              as a lost node
     moved            a plain ZRE peer has another address               as a lost node
     messages lost    its messages have a gap                            as a lost node
+    refused          it has unpinned this node's key                    as a lost node
     not responding   it reads nothing, or an internal error occurred    as a lost node
 
 "Never" means that this node does not look for it; it may still announce itself, or be reported again.

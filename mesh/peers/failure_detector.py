@@ -128,6 +128,7 @@ class FailureDetector:
         wake_at: when `handle_timeout` is due.
         has_calls: returns whether service calls to or from a peer are pending.
         hubs: None until this node uses one.
+        own_silence: the seconds for which this node has announced that it may be cut off.
     """
 
     def __init__(
@@ -136,6 +137,7 @@ class FailureDetector:
         self.wake_at = inf
         self.has_calls: Callable[[UUID], bool] = lambda _uuid: False
         self.hubs: Hubs | None = None
+        self.own_silence = 0.0
         self.ring = Ring(own)
         self._peers = peers
         self._timings = timings
@@ -464,7 +466,7 @@ class FailureDetector:
             silence.report_stall_at = now + self._reporter.stall_grace(record)
         if record.is_evasive:
             # A stopped process gets this time only once, however often it is probed.
-            silence.deadline = max(silence.deadline, record.health.suspected_at + 2 * self._timings.expired)
+            silence.deadline = max(silence.deadline, record.health.suspected_at + self._stall_time(record))
 
     def confirmed_at(self, uuid: UUID, asker: UUID, now: float) -> float | None:
         """Return when a peer was last known to be alive, for an indirect ack; None if it may be dead.
@@ -495,7 +497,7 @@ class FailureDetector:
         silence.reporters = ()
         silence.indirect_ack_at = heard_at
         self._try_detour(record)
-        last = health.silent_since + 2 * self._timings.expired
+        last = health.silent_since + self._stall_time(record)
         silence.deadline = max(silence.deadline, min(heard_at + self._timings.expired, last))
 
     # -- verdicts
@@ -505,7 +507,7 @@ class FailureDetector:
         # In a TIPC cluster, the kernel reports when a peer is gone.
         is_in_cluster = record.is_on_tipc and record.connection.state is ConnectionState.UP
         if record.silence.is_open or record.is_left_to_neighbours or is_in_cluster:
-            timeout = 2 * self._timings.expired
+            timeout = self._stall_time(record)
         elif record.connection.state is _LOST:
             timeout = max(_RECONNECT, interval)
         else:
@@ -522,13 +524,22 @@ class FailureDetector:
             self._update_neighbours(now)
 
     def _show_if_due(self, record: PeerRecord, now: float) -> None:
-        self._peers.suspect(record, is_shown=now >= record.health.silent_since + self._timings.min_evasive)
+        grace = max(self._timings.min_evasive, record.announced_evasive)
+        self._peers.suspect(record, is_shown=now >= record.health.silent_since + grace)
+
+    def _allowed_silence(self, record: PeerRecord) -> float:
+        """Return the seconds for which a peer may be silent, because either node may be roaming; 0 by default."""
+        return max(self._timings.min_expired, self.own_silence, record.announced_expired)
+
+    def _stall_time(self, record: PeerRecord) -> float:
+        """Return the seconds for which a stopped or busy peer is kept."""
+        return 2 * max(self._timings.expired, record.announced_expired)
 
     def _kept_until(self, record: PeerRecord) -> float:
-        """Return until when only a closed port removes a peer: `expired=` says so, or its hub may be restarting."""
+        """Return until when only a closed port removes a peer: its silence is allowed, or its hub may be restarting."""
         if record.silence.is_closed:
             return -inf
-        until = record.health.silent_since + self._timings.min_expired
+        until = record.health.silent_since + self._allowed_silence(record)
         return until if self.hubs is None else max(until, self.hubs.kept_until(record))
 
     def _verdict(self, record: PeerRecord, now: float) -> Verdict | None:
@@ -692,7 +703,7 @@ class FailureDetector:
             silence.report_stall_at = inf
             self._reporter.tell_everyone(record.uuid, Suspicion.STALLED)
         self.plan(record, min(self._ping(record, now), silence.report_stall_at))
-        if self._timings.min_expired and (due := self._kept_until(record)) > now:
+        if self._allowed_silence(record) and (due := self._kept_until(record)) > now:
             self._plan_by(record, due)
         if record.is_left_to_hub and silence.reporters and (due := self._verified_at(record)) > now:
             self._plan_by(record, due)  # No probe will end then, and pings through a hub are far apart.
@@ -717,7 +728,8 @@ class FailureDetector:
         # While the hub is asked instead, the probe stays due. The peer may get a connection or a direct path.
         record.silence.probe_at = -inf if record.is_left_to_hub else inf
         # The hub's report does not overrule `expired=`, but a closed port does.
-        self._pinger.probe(record, needs_port=bool(self._timings.min_expired) and not record.path.is_indirect)
+        needs_port = self._allowed_silence(record) > 0 and not record.path.is_indirect
+        self._pinger.probe(record, needs_port=needs_port)
 
     def _advance_fixed(self, record: PeerRecord, now: float) -> None:
         ping_at, evasive_at, expires_at = fixed_times(record, self._timings)

@@ -18,6 +18,7 @@ from covey.discovery.sighting import Place, Sighting
 from covey.rate_limits import TokenBucket
 from covey.unexpected import contained
 
+from ..headers import silence_in
 from ..peer import ExitReason, Peer, Timings
 from .actions import Action, SendIndirectProbe, SendPing, SendReport
 from .departures import FINAL_REASONS
@@ -66,9 +67,12 @@ class Membership(AnnouncementListener):
         self.finder = Finder(self.table, announcer, host)
         self.dialing = Dialing(self.table, announcer, host)
         self.forwarding: Forwarding | None = None
-        self._timings, self._host, self._clock = timings, host, host.clock
+        self._timings = timings
+        self._host = host
+        self._clock = host.clock
         self._detector = self.table.detector
-        self._timing_limit, self._overloaded_at = TokenBucket(*_TIMING_LIMIT), -inf
+        self._timing_limit = TokenBucket(*_TIMING_LIMIT)
+        self._overloaded_at = -inf
 
     def use_hubs(self) -> Forwarding:
         """Start using hubs. A node without any never imports their code."""
@@ -146,6 +150,9 @@ class Membership(AnnouncementListener):
         uuid, announcer, now = record.uuid, self.announcer, self._clock()
         place = announcer.direct_place(uuid)
         announcer.forget(uuid, now + (self._timings.departed if reason == "goodbye" else 0.0))
+        if reason == "unpinned" and place is not None:
+            # It can still read our broadcasts, and would list this node for ever. See `distrusted_by`.
+            announcer.query(uuid, place, now, record.public_key)
         self._host.stop_expecting(uuid)
         self.finder.retries.cancel_for_record(uuid)
         when = "when it is reported again, or contacts this node"
@@ -185,8 +192,10 @@ class Membership(AnnouncementListener):
     # -- from the announcer
 
     def advertising(self, own: Advertisement) -> None:
-        """Adopt the intervals that this node announces."""
-        self._intervals.announcement, self._intervals.probe = own.interval, own.probe_interval
+        """Adopt the intervals and the silence that this node announces."""
+        self._intervals.announcement = own.interval
+        self._intervals.probe = own.probe_interval
+        _, self._detector.own_silence = silence_in(own.headers)
 
     def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:
         """Handle a node that proved its presence; return False if it is refused."""
@@ -353,6 +362,11 @@ class Membership(AnnouncementListener):
         record = self.table.peers.get(uuid)
         if record and record.connection.state is ConnectionState.UP and not record.connection.is_remote:
             self._host.check_connection(record)  # A remote one is checked every few seconds anyway.
+
+    def distrusted_by(self, uuid: UUID) -> None:
+        """Connect to a peer that may have unpinned this node. If it has, it refuses the handshake, and exits."""
+        if uuid in self.table:
+            self._host.reach(uuid)
 
     def rejoined(self) -> None:
         """Ping all peers, to find those that have dropped this node, and those that failed while it was offline."""

@@ -151,6 +151,8 @@ class PeerRecord:
     """The sighting with the source of its announcements."""
     announced_wifi: str | None = None
     """The Wi-Fi header of its latest advertisement. It takes precedence, because `headers` are not updated."""
+    announced_evasive = announced_expired = 0.0
+    """The seconds of silence before which it wants to be reported neither as evasive, nor as dead."""
     is_silent = has_no_subscriptions = False
     """Whether it announced that it has published nothing so far, and that it subscribes to no topic."""
     sends_subscription_flag = False

@@ -40,6 +40,7 @@ from ..headers import (
     HEADER_WIFI,
     MAX_GROUPS,
     key_text,
+    silence_in,
 )
 from ..peer import ExitReason, Liveness, Peer, Timings
 from .actions import Action, Disconnect
@@ -275,8 +276,12 @@ class PeerTable:
         """Store the contents of a HELLO of `size` bytes."""
         if not (record.is_ready or record.hello_size):
             record.met_at = now
-        record.name, record.status, record.hello_size = name, status, size
+        record.name = name
+        record.status = status
+        record.hello_size = size
         record.headers = MappingProxyType(dict(headers))
+        if record.announced_wifi is None:  # Its announcements are more recent than its HELLO.
+            record.announced_evasive, record.announced_expired = silence_in(headers)
         if record.health.interval is None and not record.sends_subscription_flag:
             record.subscriptions_unknown_since = now  # Older nodes send the flag only in announcements.
 
@@ -349,7 +354,7 @@ class PeerTable:
         record.groups, record.services = set(advertisement.groups), frozenset(advertisement.services)
         self.set_details(record, advertisement.headers.get(HEADER_DETAILS, ""))
         record.status = advertisement.status
-        record.announced_wifi = advertisement.headers.get(HEADER_WIFI, "")
+        _adopt_link(record, advertisement)
         self.detector.advertised(record, advertisement, now)
         # A connected peer does not ping this node when it starts to publish.
         record.is_silent = advertisement.is_silent and not record.is_connected
@@ -371,7 +376,7 @@ class PeerTable:
         if advertisement is not None:
             self.detector.advertised(record, advertisement, now)
             if not partial:
-                record.announced_wifi = advertisement.headers.get(HEADER_WIFI, "")
+                _adopt_link(record, advertisement)
             if not record.sends_subscription_flag:
                 record.has_no_subscriptions = advertisement.has_no_subscriptions
             if not record.is_connected:  # otherwise it reports changes over the connection
@@ -403,6 +408,12 @@ class PeerTable:
         if advertisement.public_key is not None:
             headers[HEADER_KEY] = key_text(advertisement.public_key)
         return MappingProxyType(headers)
+
+
+def _adopt_link(record: PeerRecord, advertisement: Advertisement) -> None:
+    """Store what a node announces about its link. That may change, unlike its other headers."""
+    record.announced_wifi = advertisement.headers.get(HEADER_WIFI, "")
+    record.announced_evasive, record.announced_expired = silence_in(advertisement.headers)
 
 
 def entry_events(peer: Peer) -> list[Event]:

@@ -115,7 +115,7 @@ class Authorization:
         def whisper(uuid: UUID, frames: list[bytes]) -> None:
             connections.send(uuid, frames)
 
-        connections.outgoing.on_event = self._on_outgoing_event
+        connections.outgoing.on_event = partial(self._on_outgoing_event, connections)
         if trust.enforces_permissions:
             self._renewals = Renewals(self.permissions, connections, dispatcher, set_header)
         if trust.shares_list:
@@ -274,14 +274,23 @@ class Authorization:
                 else:
                     self._disconnected(event)
 
-    def _on_outgoing_event(self, event: SocketEvent) -> None:
+    def _on_outgoing_event(self, connections: Connections, event: SocketEvent) -> None:
         """Handle events of outgoing connections; a non-member may be listening on a member's endpoint."""
         if not isinstance(event, HandshakeFailure):
             self._disconnected(event)
         elif isinstance(event.error, PeerRefused):
             self._log_refused_by(event.endpoint)
+            # With a list, a refusal may only mean that the peer lacks the newest one, and a new secret ends the rest.
+            if self.trust.has_long_term_keys and not self.trust.shares_list:
+                self._loop.call_soon(self._drop_refuser, connections, event.endpoint)
         elif not _is_benign(event.error):
             self._handshake_failed(event)
+
+    def _drop_refuser(self, connections: Connections, endpoint: str) -> None:
+        """Remove the peer at a mailbox's endpoint, because it has unpinned this node."""
+        record = connections.table.record_at(endpoint)
+        if record is not None and record.is_ready and record.public_key is not None:
+            self._recheck(connections, record.public_key, "refused")
 
     def _log_refused_by(self, endpoint: str) -> None:
         """Log the first refusal from each member, so that a revoked node learns why it has no peers."""

@@ -131,6 +131,7 @@ def test_a_published_message_reaches_every_subscriber(start: Start, options: lis
         "deliveries": 4,
         "dropped": 0,
         "lost_receivers": 0,
+        "unreached": 0,
     }
     assert [plain.line() for _ in range(3)] == ["temp/kitchen 21.5\n", "temp/cellar 7\n", "temp/cellar 8\n"]
     assert [json.loads(structured.line())["data"] for _ in range(3)] == ["21.5", "7", "8"]
