@@ -40,8 +40,17 @@ class Simulated:
     def silence(self, at):
         self.hosts[at].interface.loss = 1.0
 
+    def slow_down(self, round_trip):
+        self.hosts[0].interface.link.latency = round_trip / 2
+
+    async def first_call(self):
+        await self._victim.enter(self._victim.node.serve("echo", lambda call: b"b " + call.data))
+        await self._watcher.run(self._watcher.node.wait_for_service("echo", timeout=60))
+        return (await self._watcher.run(self._watcher.node.call("echo", b"1", timeout=60))).decode()
+
     async def start_nodes(self):
         watcher, self._victim = [await host.start_node() for host in self.hosts]
+        self._watcher = watcher
         self._events = watcher.node.events()
         await watcher.run(watcher.node.wait_for_peers(1))
         await self._victim.run(self._victim.node.wait_for_peers(1))
@@ -64,6 +73,14 @@ class Real:
 
     def silence(self, at):
         self.hosts[at].cut()
+
+    def slow_down(self, round_trip):
+        self.hosts[1].delay(1000 * round_trip / 2)
+
+    async def first_call(self):
+        await self._victim.ask("serve", service="echo")
+        await self._watcher.wait_event("Offered")
+        return await self._watcher.ask("call", service="echo", data="1", timeout=60)
 
     async def start_nodes(self):
         self._watcher, self._victim = [
@@ -148,6 +165,20 @@ async def keep_alive_probes_end_an_idle_connection_to_a_silent_host(network, sta
     assert await error_of(asyncio.get_running_loop().sock_recv(client, 1)) == errno.ETIMEDOUT
 
 
+async def a_handshake_that_was_repeated_is_timed_all_the_same(network, stack):
+    network.slow_down(1.3)
+    client, _ = await connected(network, stack)
+    client.send(b"first")
+    await asyncio.sleep(0.6)
+    assert not is_retransmitting(client)
+
+
+async def a_first_call_succeeds_on_a_path_that_repeats_every_syn(network, _):
+    network.slow_down(1.3)
+    await network.start_nodes()
+    assert await network.first_call() == "b 1"
+
+
 async def a_killed_node_exits_with_a_lost_link(network, _):
     await network.start_nodes()
     network.signal(signal.SIGKILL)
@@ -172,6 +203,8 @@ scenarios = pytest.mark.parametrize(
         data_for_a_silent_host_stays_unacknowledged_until_the_user_timeout,
         new_data_waits_while_a_retransmission_is_unanswered,
         keep_alive_probes_end_an_idle_connection_to_a_silent_host,
+        a_handshake_that_was_repeated_is_timed_all_the_same,
+        a_first_call_succeeds_on_a_path_that_repeats_every_syn,
         a_killed_node_exits_with_a_lost_link,
         a_stopped_node_exits_only_when_its_host_vanishes,
     ],
