@@ -349,7 +349,8 @@ async def test_the_debug_log_says_why_a_peer_exited_and_when_it_is_tried_again(w
     mesh.members[0].host.interface.loss = 1
     await asyncio.sleep(8)
     for text in (
-        "(m1) exits, expired: path udp/direct",
+        "(m1) exits, expired: ",
+        "(stage port silent, path udp/direct",
         "datagrams udp -> none",
         "(m1) will be tried again in 2 s",
         "attempt 1 to find it again; the next in 2 s",
