@@ -44,6 +44,8 @@ def test_help_lists_a_commands_own_options_first(capsys: pytest.CaptureFixture[s
         "--name",
         "--multicast",
         "--ports",
+        "--evasive",
+        "--expired",
     ]
     assert re.findall(r"^  (--[\w-]+)", trust, re.M)[:2] == ["--trust", "--secret-file"]
     assert re.findall(r"^  (--\w+)", ways, re.M)[0] == "--discover"
