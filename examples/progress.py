@@ -1,0 +1,32 @@
+"""A long operation that reports its progress and can be cancelled; see `docs/recipes.md`.
+
+python examples/progress.py serve
+python examples/progress.py watch
+"""
+
+import sys
+import time
+
+import covey.blocking as covey
+
+
+def move(call):
+    try:
+        for position in range(call.value):
+            time.sleep(0.1)
+            yield position
+    finally:
+        print("the motor has stopped", flush=True)
+
+
+with covey.Node.from_environment() as node:
+    if sys.argv[1] == "serve":
+        with node.serve("move", move, limit=1):
+            node.forever()
+    else:
+        node.wait_for_service("move")
+        with node.stream("move", 1000, timeout=10) as positions:
+            for position in positions:
+                print(position)
+                if position == 3:
+                    break  # Leaving the block cancels the handler.

@@ -1,0 +1,192 @@
+"""The recipes run with their real frameworks, and their page shows the files."""
+
+import asyncio
+import json
+import re
+import signal
+import socket
+import sys
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+import covey
+from tests.lan import Program
+from tests.lan.host import environment
+
+ROOT = Path(__file__).parents[1]
+EXAMPLES = ROOT / "examples"
+
+
+def test_the_page_shows_every_recipe_as_it_is():
+    page = (ROOT / "docs" / "recipes.md").read_text(encoding="utf-8")
+    sources = [path.read_text(encoding="utf-8") for path in EXAMPLES.glob("*.py")]
+    recipes = {source.partition('"""\n\n')[2] for source in sources if "docs/recipes.md" in source}
+    assert recipes
+    assert set(re.findall(r"```python\n(.*?)```", page, re.S)) == recipes
+
+
+@pytest.fixture
+def secret_file(tmp_path):
+    covey.Secret.generate().save(tmp_path / "secret")
+    return str(tmp_path / "secret")
+
+
+@pytest.fixture
+async def node(secret_file):
+    secret = await asyncio.to_thread(covey.Secret.load, secret_file)
+    async with covey.Node("test", secret=secret, interface="lo") as node:
+        yield node
+
+
+@pytest.fixture
+async def start(secret_file):
+    """Return a function that runs Python in the mesh of `node`."""
+    variables = {
+        "COVEY_SECRET_FILE": secret_file,
+        "COVEY_INTERFACE": "lo",
+        "PYTHONUNBUFFERED": "1",
+        "QT_QPA_PLATFORM": "offscreen",
+    }
+    programs = []
+
+    async def start(*arguments):
+        programs.append(
+            await Program.start([], [sys.executable, *map(str, arguments)], environment(variables))
+        )
+        return programs[-1]
+
+    yield start
+    for program in programs:
+        await program.close()
+
+
+@pytest.fixture
+def port():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return server.getsockname()[1]
+
+
+async def request(method, port, path, **options):
+    """Return the status and the JSON of a response. Each request has a new connection, which any worker may accept."""
+    async with asyncio.timeout(60):
+        while True:
+            try:
+                async with aiohttp.request(method, f"http://127.0.0.1:{port}{path}", **options) as response:
+                    return response.status, await response.json(content_type=None)
+            except aiohttp.ClientConnectorError:
+                await asyncio.sleep(0.1)
+
+
+async def next_value(messages):
+    return (await asyncio.wait_for(anext(messages), 60)).value
+
+
+@pytest.mark.needs("fastapi", "uvicorn")
+async def test_fastapi_workers_share_the_newest_configuration(start, node, port):
+    server = await start(
+        *("-m", "uvicorn", "fastapi_config:app", "--app-dir", EXAMPLES, "--workers", 2, "--port", port),
+        *("--no-access-log", "--timeout-worker-healthcheck", 60),
+    )
+    await node.wait_subscribed("lab/config", 2, timeout=60)
+    for version in range(9):
+        assert await request("PUT", port, "/config", json={"version": version}) == (204, None)
+    configs = {}
+    async with asyncio.timeout(60):
+        while list(configs.values()) != [{"version": 8}] * 2:
+            answers = await asyncio.gather(*(request("GET", port, "/config") for _ in range(4)))
+            configs |= {answer["worker"]: answer["config"] for _, answer in answers}
+    assert (await node.get("lab/config", timeout=60))[-1].value == {"version": 8}
+    server.send_signal(signal.SIGTERM)
+    await server.wait()
+    assert "Traceback" not in server.errors()
+
+
+@pytest.mark.needs("flask", "gunicorn", "gevent")
+@pytest.mark.parametrize("workers", ["--threads=8", "--worker-class=gevent"])
+async def test_flask_calls_a_service_from_concurrent_requests(start, node, port, workers):
+    barrier = asyncio.Barrier(3)
+
+    async def thermometer(_):
+        await barrier.wait()
+        return 21.5
+
+    server = await start(
+        "-m", "gunicorn", "flask_app:app", "--chdir", EXAMPLES, f"-b127.0.0.1:{port}", workers
+    )
+    assert (await request("GET", port, "/temperature"))[0] == 503
+    async with node.serve("thermometer", thermometer), asyncio.timeout(60):
+        answers = []
+        while answers != [(200, {"celsius": 21.5})] * 3:  # The worker may not know the service yet.
+            answers = await asyncio.gather(*(request("GET", port, "/temperature") for _ in range(3)))
+    server.send_signal(signal.SIGTERM)
+    assert await server.wait() == 0
+    assert "Traceback" not in server.errors()
+
+
+@pytest.mark.needs("PySide6")
+async def test_the_qt_program_publishes_its_last_words_on_sigterm(start, node):
+    async with node.subscribe("display/status") as statuses:
+        display = await start(EXAMPLES / "qt_display.py")
+        assert await next_value(statuses) == "online"
+        await node.wait_subscribed("temp/kitchen", timeout=60)
+        await node.publish("temp/kitchen", 21.5)
+        await asyncio.sleep(0.2)  # The window refreshes.
+        display.send_signal(signal.SIGTERM)
+        assert await display.wait() == 143
+        assert await next_value(statuses) == "offline"
+    assert "Traceback" not in display.errors()
+
+
+@pytest.mark.integration
+async def test_the_workers_of_a_pool_publish_every_result(start):
+    done = await (await start(EXAMPLES / "pool.py")).finish()
+    assert (done.status, json.loads(done.output)) == (0, [number**2 for number in range(10)])
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("name", ["log_topic.py", "log_topic_asyncio.py"])
+async def test_the_log_arrives_on_its_topic(start, node, name):
+    async with node.subscribe("log/pump") as lines:
+        pump = await start(EXAMPLES / name)
+        while await next_value(lines) != "INFO:root:the pressure is normal":
+            pass
+    pump.send_signal(signal.SIGINT)
+    await pump.wait()
+    assert "Logging error" not in pump.errors()
+
+
+@pytest.mark.integration
+async def test_a_long_operation_reports_progress_and_is_cancelled(start):
+    motor = await start(EXAMPLES / "progress.py", "serve")
+    done = await (await start(EXAMPLES / "progress.py", "watch")).finish()
+    assert (done.status, done.output.split()) == (0, ["0", "1", "2", "3"])
+    assert await motor.readline() == "the motor has stopped"
+
+
+@pytest.mark.needs("opentelemetry")
+async def test_a_trace_continues_in_the_handler(start):
+    provider = await start(EXAMPLES / "tracing.py", "serve")
+    client_span = json.loads((await (await start(EXAMPLES / "tracing.py", "call")).finish()).output)
+    provider.send_signal(signal.SIGTERM)
+    server_span = json.loads((await provider.finish()).output)
+    assert server_span["context"]["trace_id"] == client_span["context"]["trace_id"]
+    assert server_span["parent_id"] == client_span["context"]["span_id"]
+
+
+@pytest.mark.lan
+async def test_a_standby_takes_over_and_is_active_too_in_a_partition(lan, secret_file):
+    one, two = lan(hosts=2).hosts
+    command = [sys.executable, str(EXAMPLES / "standby.py")]
+    first = await one.start([*command, "controller-1"], env={"COVEY_SECRET_FILE": secret_file})
+    assert await first.readline() == "active"
+    second = await two.start([*command, "controller-2"], env={"COVEY_SECRET_FILE": secret_file})
+    await second.read_until("standby")
+    two.cut()
+    assert await second.readline() == "active"
+    two.heal()
+    assert await second.readline() == "standby"
+    first.send_signal(signal.SIGTERM)
+    assert await second.readline() == "active"
+    assert (await first.finish()).output == ""  # It was active all the time.
