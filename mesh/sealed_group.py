@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Protocol, Self
 from uuid import UUID
 
 from covey.errors import CoveyError, NoRoute, StateError
+from covey.marks import asynchronous
 from covey.security.group.messages import Key, group_of
 from covey.security.sealed_group import KeyDelivery, SealedGroup
 
@@ -48,6 +49,7 @@ class Member(Protocol):
         """Send a message to one peer."""
 
 
+@asynchronous
 class NodeGroup:
     """One node's membership in a sealed group. Use it in `async with`.
 

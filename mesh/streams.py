@@ -10,6 +10,8 @@ from contextlib import suppress
 from typing import Generic, Self, TypeVar
 
 from covey.errors import StateError
+from covey.marks import asynchronous
+from covey.system.loops import check_loop, running_loop
 
 from .events import AnyEvent, Entered, Evasive, Event, Exited, Missed, Recovered, Shout, Whisper
 from .headers import size_of
@@ -24,6 +26,7 @@ _MAX_EARLY_BYTES = 16 << 20
 _NODE_STOPPED = "the node has left the mesh"
 
 
+@asynchronous
 class DropQueue(Generic[T]):
     """A queue bounded by item count and total size, which evicts its oldest items when full.
 
@@ -38,6 +41,7 @@ class DropQueue(Generic[T]):
         self._items: deque[tuple[T, int]] = deque()
         self._bytes = 0
         self._ready = asyncio.Event()
+        self._loop = running_loop()
         self._ended = False
 
     def set_max_bytes(self, max_bytes: int) -> None:
@@ -91,10 +95,12 @@ class DropQueue(Generic[T]):
 
     async def __anext__(self) -> T:
         """Return the next item. Cancel: no item is lost."""
+        check_loop(self._loop)
         await self.wait()
         return self.get_nowait()
 
 
+@asynchronous
 class EventStream:
     """An async iterator over one reader's events. It ends when the node stops."""
 
@@ -132,6 +138,7 @@ class EventStream:
 
     async def __anext__(self) -> Event:
         """Return the next event. Cancel: no event is lost."""
+        check_loop(self._bus.loop)
         self._bus.awaited.append(self)
         try:
             await self._queue.wait()
@@ -161,12 +168,14 @@ class EventBus:
 
     Attributes:
         missed: number of events that were dropped because readers were too slow.
+        loop: the node's event loop, once it has been entered.
         awaited: strong references to the streams being awaited, which keep the waiting tasks from being
             garbage collected.
     """
 
     def __init__(self) -> None:
         self.missed = 0
+        self.loop: asyncio.AbstractEventLoop | None = None
         self.ended = False
         self.at_end: list[Callable[[], None]] = []
         self.awaited: list[EventStream] = []
@@ -221,6 +230,7 @@ class EventBus:
         """Wait for the next event. Raises StateError if the node has stopped."""
         if self.ended:
             raise StateError(_NODE_STOPPED)
+        check_loop(self.loop)
         waiter = asyncio.get_running_loop().create_future()
         self._waiters[waiter] = None
         try:

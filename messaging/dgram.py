@@ -12,6 +12,7 @@ from covey.errors import (
     StateError,
     WouldBlock,
 )
+from covey.marks import role
 from covey.security.mechanism import Security
 
 from .pipe import Pipe
@@ -74,6 +75,7 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
         """Send a datagram; waits and raises like `send_multipart`."""
         await self.send_multipart([address.encode(), data])
 
+    @role("receives")
     async def recv_from(self) -> tuple[str, bytes]:
         """Return (address, body) of the next datagram.
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Self
 
+from covey.marks import asynchronous
 from covey.transports.zmtp.events import PeerProperties
 from covey.values import Value
 
@@ -139,6 +140,7 @@ class Closed(SocketEvent):
 _QUEUE_LIMIT = 10_000
 
 
+@asynchronous
 class EventStream:
     """One listener's events: an async iterator that ends when the socket is closed.
 

@@ -9,6 +9,7 @@ from struct import Struct
 from typing import Any
 
 from covey.errors import SocketClosed, UsageError, WouldBlock
+from covey.marks import asynchronous
 from covey.unexpected import run_until_one_ends
 from covey.values import Value
 
@@ -44,6 +45,7 @@ class _Counter:
         return self.parts, self.byte_count
 
 
+@asynchronous
 class Proxy:
     """Forwards messages in each direction that the two socket types allow. It can be paused and stopped.
 
@@ -169,6 +171,7 @@ def _can_forward(source: object, target: object) -> bool:
     return hasattr(source, "recv_multipart") and hasattr(target, "send_multipart")
 
 
+@asynchronous
 async def proxy(
     frontend: Socket, backend: Socket, capture: Socket | None = None, control: Socket | None = None
 ) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from covey.errors import MessageTooLarge, OptionError, ProtocolError, SocketClosed, StateError, WouldBlock
+from covey.marks import role
 from covey.options import Option
 from covey.transports.link import Message
 
@@ -305,6 +306,7 @@ class Dish(Receiver[bytes]):
         self.recheck()
         self._send_membership(name, join=False)
 
+    @role("receives")
     async def recv_with_group(self) -> tuple[str, bytes]:
         """Return (group, message) of the next message.
 

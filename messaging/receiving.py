@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from covey.errors import MultipartMessage, SocketClosed, UsageError, WouldBlock
+from covey.marks import fast_path, role
 from covey.transports.link import Message
 
 from .pipe import Pipe, ReceivedMessage, Tagged
@@ -42,6 +43,8 @@ class Receiver(Socket, Generic[Item]):
 
     # -- for the application ------------------------------------------------------------------------------
 
+    @role("receives")
+    @fast_path("recv")
     async def recv(self) -> bytes:
         """Return the next message, which must have one frame.
 
@@ -62,6 +65,8 @@ class Receiver(Socket, Generic[Item]):
                 return message
             return self._single_frame(message)
 
+    @role("receives")
+    @fast_path("recv_multipart")
     async def recv_multipart(self) -> list[bytes]:
         """Return the frames of the next message.
 
@@ -71,6 +76,7 @@ class Receiver(Socket, Generic[Item]):
             await self._wait_readable()
         return self._unwrap(self._ready.popleft())
 
+    @role("receives")
     async def recv_message(self) -> ReceivedMessage:
         """Return the next message with the properties of its sender (needs the option `peer_info`).
 
@@ -126,6 +132,7 @@ class Receiver(Socket, Generic[Item]):
             raise WouldBlock("no message is waiting")
         return self._unwrap(self._ready.popleft())
 
+    @role("receives")
     async def recv_many(self, limit: int = 1000) -> Sequence[Message]:
         """Wait for a message and return it with any others that have arrived, up to `limit` in total.
 
@@ -172,6 +179,7 @@ class Receiver(Socket, Generic[Item]):
     def __aiter__(self) -> Self:
         return self
 
+    @fast_path("next")
     async def __anext__(self) -> Item:
         """Return the next message: `bytes` if it has one frame, else a list of frames.
 

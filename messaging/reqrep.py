@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import MultipartMessage, ProtocolError, StateError
+from covey.marks import fast_path
 from covey.options import Option
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
@@ -61,6 +62,7 @@ class _Lockstep(Receiver[Any]):
         self._readable.append(pipe)
         self._readers.resume(len(pipe.inbox))
 
+    @fast_path("recv")
     async def recv(self) -> bytes:
         """Return the next message, which must have one frame."""
         self.check_may_receive()
@@ -117,6 +119,7 @@ class Req(Probing, BalancedSender, _Lockstep):
         pipe.send_encoded(link, _EMPTY_FRAME + encode_frame_header(len(data)) + data, [b"", data])
         return True
 
+    @fast_path("send")
     async def send(self, data: Payload) -> None:
         """Send a single-frame request; wait while there is no peer."""
         if type(data) is not bytes or not self.exchange_send(data):
@@ -190,12 +193,14 @@ class Req(Probing, BalancedSender, _Lockstep):
         if not self._waiting:
             raise StateError("a REQ socket must send before it receives")
 
+    @fast_path("recv")
     async def recv(self) -> bytes:
         """Return the reply, which must have one frame."""
         reply = await super().recv()
         self.__dict__["_waiting"] = False
         return reply
 
+    @fast_path("recv_multipart")
     async def recv_multipart(self) -> list[bytes]:
         """Return the frames of the reply."""
         self.check_may_receive()
@@ -347,6 +352,7 @@ class Rep(_Lockstep):
         frames = await self.recv_multipart()
         return [frames[0] if len(frames) == 1 else frames]
 
+    @fast_path("recv_multipart")
     async def recv_multipart(self) -> list[bytes]:
         """Return the frames of the next request."""
         self.check_may_receive()
@@ -367,6 +373,7 @@ class Rep(_Lockstep):
         if self._request is not None:
             raise StateError("a REP socket must send a reply before it receives again")
 
+    @fast_path("send")
     async def send(self, data: Payload) -> None:
         """Answer the last request with one frame. If its sender is gone, the reply is dropped and counted."""
         if type(data) is not bytes or not self.exchange_send(data):

@@ -9,6 +9,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, cast
 
 from covey.errors import SocketClosed, WouldBlock
+from covey.marks import fast_path, role
 from covey.transports.link import Message
 
 from .pipe import LARGE, Pipe, any_large
@@ -98,6 +99,8 @@ class BalancedSender(Socket):
         self._writers = WaitQueue()
         self._must_yield = False  # a queue was flushed inside send: let other tasks run
 
+    @role("sends")
+    @fast_path("send")
     async def send(self, data: Payload) -> None:
         """Queue a single-frame message for the next peer; wait while there is no peer or every peer's queue is full.
 
@@ -122,6 +125,7 @@ class BalancedSender(Socket):
         while not self._push(message):
             await self._wait_writable()
 
+    @role("sends")
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
         """Queue a multipart message, whose frames arrive together or not at all.
 
@@ -156,6 +160,7 @@ class BalancedSender(Socket):
             self._check_open()
             raise WouldBlock("every peer's queue is full, or there is no peer")
 
+    @role("sends")
     async def send_many(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
         """Queue many messages, each bytes-like or a sequence of frames; return how many were queued.
 

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import NoRoute, NotSupportedByType, SocketClosed, StateError, WouldBlock
+from covey.marks import role
 from covey.options import Option
 from covey.security.mechanism import Security
 from covey.transports.link import Message
@@ -131,6 +132,7 @@ class NumberedPeers(SendsHello, AddressedSender, Receiver[tuple[int, bytes]]):
 
     # -- for the application ------------------------------------------------------------------------------
 
+    @role("receives")
     async def recv_from(self) -> tuple[int, bytes]:
         """Return (routing id of the sender, data) of the next message."""
         number, data = await super().recv_multipart()

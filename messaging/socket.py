@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket as system
-import warnings
 from collections.abc import Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from covey.errors import MessageTooLarge, SocketClosed, StateError
+from covey.marks import asynchronous, role
 from covey.security.mechanism import Security
+from covey.system.loops import warn_from_finalizer
 from covey.transports.inproc import InprocLink
 from covey.transports.link import Link, Message
 from covey.transports.stream import StreamLink
@@ -47,6 +48,7 @@ _PUBLIC_NAMES = frozenset(
 _CANCELLED_LINGER = 1000  # maximum linger after a cancellation, in milliseconds
 
 
+@asynchronous
 class Socket(SocketType):
     """Base class of all socket types. Use sockets in `async with`, or call `await close()`.
 
@@ -279,6 +281,7 @@ class Socket(SocketType):
 
     # -- closing ------------------------------------------------------------------------------------------
 
+    @role("closes")
     async def close(self, linger: int | None = None) -> int:
         """Close the socket, after sending queued messages for at most `linger` milliseconds.
 
@@ -355,8 +358,8 @@ class Socket(SocketType):
         else:
             await self.close(self.linger if 0 <= self.linger < _CANCELLED_LINGER else _CANCELLED_LINGER)
 
-    def __del__(self, warn: Callable[..., None] = warnings.warn) -> None:
-        # `warn` is bound early, as in asyncio, because `warnings` may be gone when the interpreter exits.
+    def __del__(self, warn: Callable[..., None] = warn_from_finalizer) -> None:
+        # `warn` is bound early, as in asyncio, because the module's names may be gone when the interpreter exits.
         if hasattr(self, "_endpoints") and (self._endpoints.bindings or self._connections.dialers):
             warn(f"{self!r} was not closed; its unsent messages are lost", ResourceWarning, source=self)
 

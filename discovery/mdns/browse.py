@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from covey.errors import OptionError, StateError
+from covey.marks import asynchronous
 from covey.system.interfaces import zone_of
 from covey.unexpected import note
 
@@ -39,6 +40,7 @@ announcement of the new ones (RFC 6762, section 10.2).
 """
 
 
+@asynchronous
 def browse(service_type: str, *, interfaces: str | Sequence[str] = ()) -> Browser:
     """Return an async context manager and iterator over the events of a service type.
 
@@ -52,6 +54,7 @@ def browse(service_type: str, *, interfaces: str | Sequence[str] = ()) -> Browse
     return Browser(service_type, interfaces)
 
 
+@asynchronous
 class Browser:
     """The services of one type: `async with browse("_http._tcp") as events: async for event in events`.
 

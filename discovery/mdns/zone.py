@@ -7,6 +7,7 @@ import errno
 import logging
 import os
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
@@ -14,9 +15,11 @@ from msgspec.structs import replace
 
 from covey.errors import InterfaceError, OptionError, ResourceError
 from covey.forked import import_between_forks
+from covey.marks import asynchronous
 from covey.system.interface import Interface
 from covey.system.interface_watch import InterfaceWatch
 from covey.system.interfaces import list_interfaces
+from covey.system.threads import run_with_subprocess
 from covey.unexpected import contained, stop_task
 
 from ..interfaces import as_pins, current_interfaces, usable_interfaces
@@ -77,7 +80,7 @@ class Zone:
     async def __aenter__(self) -> Self:
         current = current_interfaces(self._pins, ipv6=self._ipv6)
         self.interfaces = tuple(current or usable_interfaces(self._pins))
-        await asyncio.to_thread(import_between_forks, "zeroconf.asyncio")  # It takes tens of milliseconds.
+        await run_with_subprocess(partial(import_between_forks, "zeroconf.asyncio"))
         from zeroconf.asyncio import AsyncZeroconf
 
         try:
@@ -268,6 +271,7 @@ class Zone:
         return {"interfaces": names, "ip_version": version}
 
 
+@asynchronous
 def advertise(
     name: str,
     service_type: str,
@@ -295,6 +299,7 @@ def advertise(
     return AdvertisedService(Service(name, service_type, port, properties=values), interfaces)
 
 
+@asynchronous
 class AdvertisedService:
     """Announces a service while the context is open, always with the current addresses of this host.
 

@@ -12,7 +12,9 @@ from typing import Self, get_args
 from uuid import UUID
 
 from covey.errors import StateError
+from covey.marks import asynchronous
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
+from covey.system.loops import check_loop, running_loop
 from covey.unexpected import contained, keep_running
 
 from ..completeness import Completeness
@@ -360,6 +362,7 @@ class Catalog:
         return dns_label(name[:MAX_STRING]) or peer.uuid.hex, permissions, key
 
 
+@asynchronous
 class InstanceWatch:
     """The result of `Node.follow`: an async iterator over the list of instances, which ends when the node leaves.
 
@@ -370,6 +373,7 @@ class InstanceWatch:
         self._catalog = catalog
         self._name = name
         self._tags = tags
+        self._loop = running_loop()
         self._reported: list[tuple[str, str, tuple[str, ...]]] | None = None
 
     def __aiter__(self) -> Self:
@@ -377,6 +381,7 @@ class InstanceWatch:
 
     async def __anext__(self) -> list[Instance]:
         """Return the instances once they differ from the previous result. Cancel: no change is lost."""
+        check_loop(self._loop)
         catalog, read = self._catalog, partial(self._catalog.index.named, self._name, self._tags)
         with suppress(StateError):
             while True:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-import warnings
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from math import inf
@@ -14,8 +13,10 @@ from typing import Any, Self
 from msgspec.structs import asdict, replace
 
 from covey.errors import OptionError, PermissionDenied, ServiceError, StateError
+from covey.marks import asynchronous
 from covey.rate_limits import TokenBucket
 from covey.security.trust.permissions import Action, Permissions
+from covey.system.loops import warn_from_finalizer
 from covey.unexpected import keep_running, stop_task
 from covey.values import Value
 
@@ -144,6 +145,7 @@ class OwnOffers:
             await offer.stop_checks()
 
 
+@asynchronous
 class Offer:
     """A port that is offered and health-checked for the duration of an `async with` block.
 
@@ -238,11 +240,11 @@ class Offer:
         if task is not None:
             await stop_task(task)
 
-    def __del__(self, warn: Callable[..., None] = warnings.warn) -> None:
+    def __del__(self, warn: Callable[..., None] = warn_from_finalizer) -> None:
         """Warn if `async with` was forgotten, as Python warns of a forgotten `await`."""
         if not self._was_entered:
             text = f"port {self._settings.name!r} was never offered: write `async with node.offer(...)`"
-            warn(text, RuntimeWarning, stacklevel=2)
+            warn(text, RuntimeWarning)
 
     # -- checks
 

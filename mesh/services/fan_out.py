@@ -9,6 +9,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from covey.errors import CoveyError
 from covey.marks import asynchronous
+from covey.system.loops import check_loop, running_loop
 
 from ..headers import HEADER_HOST
 from ..peer import Peer
@@ -76,6 +77,7 @@ class Answers(Generic[R]):
         self._request = request
         self._choose = choose
         self._call = call
+        self._loop = running_loop()
         self._is_started = False
         self._calls: set[asyncio.Task[JobResult[Any, R]]] = set()
 
@@ -88,6 +90,7 @@ class Answers(Generic[R]):
         Raises:
             NoService: there is no peer to call.
         """
+        check_loop(self._loop)
         if not self._is_started:
             peers = await self._choose()
             if not self._is_started:  # Another task may have started or closed it meanwhile.

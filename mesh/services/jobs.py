@@ -23,6 +23,7 @@ from uuid import UUID
 
 from covey.errors import CallTimeout, ProviderGone, StateError
 from covey.marks import asynchronous
+from covey.system.loops import check_loop
 from covey.system.threads import ThreadedIterator
 from covey.timers import EarliestTimer
 from covey.values import Value
@@ -265,6 +266,7 @@ class Jobs(Generic[J, R]):
             Exception: whatever the job source raised, once the results of all earlier jobs have been returned.
         """
         if not (self._is_started or self._is_closed):
+            check_loop(self._loop)
             self._start()
         while not self._results:
             if self._is_closed:
@@ -275,6 +277,7 @@ class Jobs(Generic[J, R]):
             if self._caller.is_closed:
                 self._close()
                 raise StateError("the node left the mesh before all jobs were done")
+            check_loop(self._loop)
             self._changed.clear()
             await self._changed.wait()
         if self._is_paused:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from covey.errors import CallFailed, StateError
 from covey.marks import asynchronous
+from covey.system.loops import check_loop, running_loop
 
 from ..topics.values import read_value
 from .client import Caller, ItemHandler, OpenCall
@@ -133,6 +134,7 @@ class AnswerStream(Generic[R]):
     ) -> None:
         self._inbox = _Inbox(caller, make_call, timeout)
         self._kind = kind
+        self._loop = running_loop()
 
     @property
     def is_streamed(self) -> bool:
@@ -152,6 +154,7 @@ class AnswerStream(Generic[R]):
         """
         inbox = self._inbox
         if not inbox.items:
+            check_loop(self._loop)
             await inbox.wait()
         try:
             return self._take()

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from covey.system.loops import check_loop
 from covey.unexpected import note
 
 from .message import Messages, TopicMessage
@@ -96,6 +97,7 @@ class LatestSubscription(Subscription[T]):
         return [message]
 
     async def _take(self) -> list[TopicMessage[T]]:
+        check_loop(self._loop)
         self._called_at = time.time()
         if time.monotonic() > self._returned_at + _SLOW_READ_GAP:
             self._open()

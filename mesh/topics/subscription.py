@@ -22,6 +22,7 @@ from covey.draining import DEFAULT_DRAIN, drain
 from covey.errors import InvalidValue, OptionError, StateError
 from covey.marks import asynchronous
 from covey.messaging.waiting import ResumingQueue
+from covey.system.loops import check_loop, running_loop
 from covey.unexpected import note
 
 from .current import CurrentValues
@@ -158,6 +159,7 @@ class Subscription(Generic[T]):
         self._lost_before_expired = Losses()
         """Losses that expired messages were going to report."""
         self._readers = ResumingQueue()
+        self._loop = running_loop()
 
     # -- received messages
 
@@ -433,6 +435,7 @@ class Subscription(Generic[T]):
 
     async def _take(self) -> list[TopicMessage[T]]:
         """Return the next messages that arrived together, in reverse order."""
+        check_loop(self._loop)
         while not self._taken:  # Another task may have taken messages in the meantime.
             if self._waiting:
                 if time.monotonic() >= self._yield_at:

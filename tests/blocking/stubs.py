@@ -22,6 +22,7 @@ from typing import Any, TypeVar
 
 import covey
 from covey.blocking import api
+from covey.marks import is_asynchronous
 from covey.messaging.option_types import Options
 from covey.messaging.socket import _PUBLIC_NAMES, Socket
 
@@ -33,7 +34,7 @@ from typing import Any, Generic, Self, overload
 
 from typing_extensions import TypeVar
 '''
-_RETURNED = {"Jobs", "Keeper", "Offer", "Serving", "Subscription", "TrafficWatch"}
+_RETURNED = {"AnswerStream", "Jobs", "Keeper", "Offer", "Serving", "Subscription", "TrafficWatch"}
 """Public classes whose objects only a node creates."""
 _INTERNAL = {
     "DropQueue": "clear end get_nowait put set_max_bytes wait",
@@ -42,7 +43,8 @@ _INTERNAL = {
     "Offer": "reconfigure stop_checks",
     "Serving": "capacity end is_full limit run start tasks",
     "Subscription": "end has_ended has_spare_room is_backlogged is_crowded is_full lose narrow_gap note_topic "
-    "put put_many put_replayed put_stored read_position recover stir take_all wake_readers",
+    "put put_many put_replayed put_stored read_position recover stir take_all wake_readers "
+    "has_expired without_expired",
     "TrafficWatch": "forget_publisher handle_report",
 }
 """Members that only covey itself uses."""
@@ -81,9 +83,7 @@ class Stubs:
             self.imports.add(f"import {name}")
         elif isinstance(value, TypeVar):
             self.variables.add(original)
-        elif (
-            isinstance(value, type) and value.__module__.startswith("covey.") and api._is_asynchronous(value)
-        ):
+        elif isinstance(value, type) and value.__module__.startswith("covey.") and is_asynchronous(value):
             return self.class_name(value)
         elif origin == "builtins":
             return original
@@ -142,10 +142,9 @@ class Stubs:
         bases = [
             self.text(_spelled(base), kind.__module__)
             for base in vars(kind).get("__orig_bases__", kind.__bases__)
-            if typing.get_origin(base) is typing.Generic
-            or api._is_asynchronous(typing.get_origin(base) or base)
+            if typing.get_origin(base) is typing.Generic or is_asynchronous(typing.get_origin(base) or base)
         ]
-        inherited = [base for base in kind.__bases__ if api._is_asynchronous(base)]
+        inherited = [base for base in kind.__bases__ if is_asynchronous(base)]
         is_made_by_users = issubclass(kind, Socket) or not (
             self.classes[kind].startswith("_") or kind.__name__ in _RETURNED
         )

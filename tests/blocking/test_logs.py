@@ -1,6 +1,7 @@
 """Log handlers never run under a loop's lock."""
 
 import contextvars
+import gc
 import logging
 import threading
 import warnings
@@ -76,6 +77,22 @@ def test_the_loop_does_not_wait_for_a_handler_that_is_in_use(handle):
         thread.join(60)
         assert not thread.is_alive()
     blocking_until(lambda: seen == ["a", "b", "c"])
+
+
+def test_the_warning_of_a_finalizer_is_shown_outside_the_lock():
+    seen = []
+    with (
+        warnings.catch_warnings(action="always"),
+        covey.Node(secret=covey.Secret.generate(), interface="lo") as node,
+    ):
+        warnings.showwarning = lambda message, *_: seen.append(
+            ("never offered" in str(message), Lock.is_any_held())
+        )
+        node.serve("forgotten", print)
+        while not seen:
+            node.flush()
+            gc.collect()
+    assert seen == [(True, False)]
 
 
 def test_a_replaced_record_factory_is_wrapped_again(handle):

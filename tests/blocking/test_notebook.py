@@ -12,6 +12,7 @@ import pytest
 
 import covey.blocking as covey
 from covey.blocking import program
+from tests.waiting import blocking_until
 
 NOTEBOOK = Path(__file__).parents[2] / "examples" / "notebook.ipynb"
 RUN = """
@@ -58,11 +59,18 @@ start()
 """
 
 
-@pytest.mark.parametrize(
-    "cell",
-    [NODE.replace("{name}", '"lab", ') + SERVICE, NODE.replace("{name}", "") + SERVICE, SERVICE, FUNCTION],
-    ids=["a named node", "a node without a name", "a service", "a function without variables"],
-)
+NAMED = NODE.replace("{name}", '"lab", ')
+CELLS = {
+    "a named node": NAMED + SERVICE,
+    "a node without a name": NODE.replace("{name}", "") + SERVICE,
+    "a node from the environment": NAMED.replace("Node", "Node.from_environment") + SERVICE,
+    "a node with a callback": NAMED + SERVICE + 'lab.subscribe("t").on_message(print)',
+    "a service": SERVICE,
+    "a function without variables": FUNCTION,
+}
+
+
+@pytest.mark.parametrize("cell", CELLS.values(), ids=CELLS)
 @pytest.mark.usefixtures("end_of_program")
 def test_rerunning_a_cell_replaces_its_objects(cell: str) -> None:
     """A handler that the user has redefined no longer answers calls."""
@@ -80,6 +88,44 @@ def test_rerunning_a_cell_replaces_its_objects(cell: str) -> None:
                 pass
         client.wait_for_service("measure", timeout=60)
         assert {client.call("measure", timeout=60) for _ in range(4)} == {b"new"}
+
+
+ATTACH = 'lab.subscribe("t", own=True).on_message(lambda _: seen.append({}))'
+
+
+def statements(*lines: str) -> list[object]:
+    """Compile the lines of one cell separately, as IPython does."""
+    return [compile("\n" * number + line, "cell", "exec") for number, line in enumerate(lines)]
+
+
+@pytest.mark.parametrize(
+    ("runs", "expected"),
+    [
+        ([ATTACH.format(1), ATTACH.format(2)], [2]),
+        (["a = " + ATTACH.format(1), "a = " + ATTACH.format(2)], [2]),
+        (["a = " + ATTACH.format(1), "b = " + ATTACH.format(2)], [1, 2]),
+        ([f"for _ in range(2): {ATTACH.format(1)}"], [1, 1]),
+        (statements(ATTACH.format(1), ATTACH.format(2)) * 2, [1, 2]),
+        (
+            [
+                ATTACH.format(1),
+                "def other(_): seen.append(2)\nlab.subscribe('t', own=True).on_message(other)",
+            ],
+            [1, 2],
+        ),
+    ],
+    ids=["no variable", "one variable", "two variables", "one run", "two in a cell", "another function"],
+)
+@pytest.mark.usefixtures("end_of_program")
+def test_a_callback_replaces_only_its_predecessor_from_an_earlier_run(runs, expected) -> None:
+    seen: list[int] = []
+    with covey.Node(secret=covey.Secret.generate(), interface="lo") as lab:
+        notebook = {"lab": lab, "seen": seen}
+        for code in runs:
+            exec(code, notebook)
+        blocking_until(lambda: len(program.program().callbacks._running) == len(expected))
+        lab.publish("t", 0)
+        blocking_until(lambda: sorted(seen) == expected)
 
 
 def test_a_socket_of_a_cell_that_runs_again_gets_the_same_port() -> None:

@@ -166,12 +166,18 @@ def tour_services(a, b):
             with pytest.raises(StopIteration):
                 answers.next(**T)
             answers.aclose(**T)
+        with b.stream("double", 4) as items:
+            assert (next(iter(items)), items.is_streamed) == (8, False)
+            with pytest.raises(StopIteration):
+                items.next(**T)
+            items.aclose(**T)
     with a.serve("old", print) as serving:
         serving.rename("new")
         assert (serving.is_offered, a.own_services) == (True, {"new"})
     tour_catalog(a, b)
     reopen(lambda: b.call_all("double"))
     reopen(lambda: a.serve("other", print))
+    reopen(lambda: b.stream("double"))
     reopen(lambda: b.map("double", []))
 
 

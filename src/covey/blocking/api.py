@@ -1,13 +1,14 @@
 """Blocking counterparts of covey's asynchronous classes and functions, created on first use.
 
 Each object wraps an asynchronous one and calls it in the event loop of `program.py`. The classes are generated, so that
-they have the same methods, arguments and documentation as the originals.
+they have the same methods, arguments and documentation as the originals. `covey.marks` says what to wrap.
 """
 
 from __future__ import annotations
 
 import functools
 import inspect
+import threading
 from collections import deque
 from collections.abc import AsyncIterable, Callable, Coroutine, Iterable
 from types import GenericAlias, TracebackType
@@ -15,21 +16,21 @@ from typing import Any, NoReturn, Self
 
 from covey.draining import DEFAULT_DRAIN
 from covey.errors import ResourceError, StateError, WouldBlock
+from covey.marks import Role, fast_path_of, is_asynchronous, role_of
 from covey.messaging.authenticators import Asking
-from covey.messaging.receiving import Receiver
 from covey.messaging.socket import Socket
+from covey.system import greenlets
 from covey.system.threads import ThreadedIterator
 from covey.transports.authentication import with_authenticator
 
 from .iterators import Reader
-from .messages import FAST_PATHS, next_item
+from .messages import FAST_PATHS
 from .program import Program, in_threads, program
+from .reruns import current_run
 from .signals import signals
 from .socket import BlockingSocket
 
 _MODULE = "covey.blocking"
-_UNCHANGED = frozenset({"open_recording", "run"})
-"""Functions that do not need the event loop, or create their own."""
 _FORWARDED = ("__len__", "__contains__", "__getitem__")
 _AUTHENTICATIONS = 16
 """Maximum number of concurrent calls to an authenticator."""
@@ -41,11 +42,9 @@ _IN_MEMORY = (list, tuple, range, set, frozenset, dict)
 
 def blocking(value: Any) -> Any:
     """Return the blocking counterpart of a public object of covey; values and errors stay the same."""
-    if isinstance(value, type):
-        return _blocking_class(value) if _is_asynchronous(value) else value
-    if inspect.isfunction(value) and value.__name__ not in _UNCHANGED:
-        return _blocking_function(value)
-    return value
+    if not is_asynchronous(value):
+        return value
+    return _blocking_class(value) if isinstance(value, type) else _blocking_function(value)
 
 
 class Blocking:
@@ -70,6 +69,7 @@ class Blocking:
 
     def _attach(self, inner: Any, keep_alive: object) -> Self:
         self._program = program()
+        greenlets.main_hub()  # gevent may have patched the program since the loop was created.
         self._keep_alive = keep_alive
         self._unclaimed: dict[str, deque[Any]] = {}
         self._inner = inner
@@ -91,17 +91,22 @@ class Blocking:
         return result
 
     def _wait(
-        self, name: str, arguments: Iterable[Any], options: dict[str, Any], timeout: float | None
+        self,
+        name: str,
+        role: Role | None,
+        arguments: Iterable[Any],
+        options: dict[str, Any],
+        timeout: float | None,
     ) -> Any:
         """Call a coroutine method of the asynchronous object, and wait for its result."""
-        self._settle(timeout if name.startswith("send") else 0)
+        self._settle(timeout if role == "sends" else 0)
         method, args, kwargs = getattr(self._inner, name), *_unwrap_all(arguments, options)
-        if name == "close" and self._fast is not None:
+        if role == "closes" and self._fast is not None:
             method = self._fast.close_now
-        if name.startswith("recv"):
+        if role == "receives":
             return self._receive(name, lambda: method(*args, **kwargs), timeout)
         result = self._wrap(self._program.wait_for(lambda: method(*args, **kwargs), timeout))
-        if name == "aclose":
+        if method == getattr(self._inner, "aclose", None):
             self._drop_waiting()
         return result
 
@@ -133,7 +138,10 @@ class Blocking:
     # -- contexts
 
     def __enter__(self) -> Self:
-        return self._enter(None)
+        self._enter(None)
+        if threading.current_thread() is threading.main_thread():
+            self._program.main_blocks.add(id(self._inner))
+        return self
 
     def _enter(self, timeout: float | None) -> Self:
         inner, running = self._inner, self._program
@@ -218,6 +226,9 @@ class Blocking:
         inner = self.__dict__.pop("_inner", None)
         if inner is None or not self._program.is_usable:
             return
+        if inner in self._program.callbacks:
+            self._program.call_next(functools.partial(self._program.callbacks.mark_unreferenced, inner))
+            return
         if self._fast is not None:
             close: Any = self._fast.close_now
         elif not self._is_entered or hasattr(inner, "__anext__"):
@@ -263,22 +274,10 @@ def _is_plain(value: Any) -> bool:
     return not hasattr(type(value), "__get__")
 
 
-@functools.cache
-def _is_asynchronous(kind: type) -> bool:
-    """Return whether objects of a class must be used with `await`, `async with` or `async for`."""
-    if issubclass(kind, BaseException) or hasattr(kind, "__iter__"):
-        return False
-    return any(hasattr(kind, name) for name in ("__aenter__", "__anext__", "__aiter__")) or any(
-        inspect.iscoroutinefunction(getattr(kind, name, None))
-        for name in dir(kind)
-        if not name.startswith("_")
-    )
-
-
 def _wrapped(value: Any, keep_alive: object) -> Any:
     """Return a result with its blocking wrapper, if it needs one."""
     kind: Any = type(value)
-    if isinstance(value, Blocking) or not _is_asynchronous(kind):
+    if isinstance(value, Blocking) or not is_asynchronous(kind):
         return value
     if hasattr(kind, "__aiter__"):
         program().call(value.__aiter__)  # a subscription gets messages from now on, not from the first `next`
@@ -325,7 +324,7 @@ def _is_non_blocking(authenticator: Any) -> bool:
 def _blocking_class(kind: type) -> type[Blocking]:
     """Return the blocking counterpart of a class."""
     members: dict[str, Any] = {"__doc__": _without_await(kind.__doc__), "__module__": _MODULE}
-    bases = tuple(_blocking_class(base) for base in kind.__bases__ if _is_asynchronous(base)) or (Blocking,)
+    bases = tuple(_blocking_class(base) for base in kind.__bases__ if is_asynchronous(base)) or (Blocking,)
     for name in dir(kind):
         original = inspect.getattr_static(kind, name)
         is_inherited = any(hasattr(base, name) for base in bases) and name not in vars(kind)
@@ -334,7 +333,7 @@ def _blocking_class(kind: type) -> type[Blocking]:
         if isinstance(original, (classmethod, staticmethod)):
             members[name] = staticmethod(_factory(getattr(kind, name)))
         elif inspect.isfunction(original):
-            members[name] = _method(original)
+            members[name] = _method(original, role_of(kind, name))
         else:
             members[name] = _Attribute(kind, name, original)
     members["__init__"] = _constructor(kind)
@@ -344,10 +343,9 @@ def _blocking_class(kind: type) -> type[Blocking]:
 def _protocol_methods(kind: type) -> dict[str, Any]:
     """Return the methods that replace `async for` and `async with`."""
     members: dict[str, Any] = {}
-    if getattr(kind, "__anext__", None) is Receiver.__anext__:
-        members |= {"__next__": next_item, "next": next_item}
-    elif hasattr(kind, "__anext__"):
-        members |= {"__next__": _next, "next": _next}
+    if hasattr(kind, "__anext__"):
+        fast_path = fast_path_of(kind.__anext__)
+        members["__next__"] = members["next"] = FAST_PATHS[fast_path]() if fast_path else _next
     if hasattr(kind, "next_many"):
         members |= {"next_many": _next_many, "on_message": _on_message}
     if hasattr(kind, "__aiter__"):
@@ -365,7 +363,10 @@ def _factory(method: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(method)
     def make(*arguments: Any, **options: Any) -> Any:
         args, kwargs = _unwrap_all(arguments, options)
-        return _wrapped(program().call(lambda: method(*args, **kwargs)), (arguments, options))
+        wrapper = _wrapped(program().call(lambda: method(*args, **kwargs)), (arguments, options))
+        if isinstance(wrapper, Blocking):
+            wrapper._label = type(wrapper).__name__, _name_in(args, kwargs)  # as for its constructor
+        return wrapper
 
     return make
 
@@ -382,16 +383,16 @@ def _constructor(kind: type) -> Callable[..., None]:
     return __init__
 
 
-def _method(original: Callable[..., Any]) -> Callable[..., Any]:
+def _method(original: Callable[..., Any], role: Role | None) -> Callable[..., Any]:
     """Return a method that calls `original` in the loop, with a `timeout` argument if the call can wait."""
     name, signature = original.__name__, inspect.signature(original)
     can_wait = inspect.iscoroutinefunction(original)
     adds_timeout = can_wait and "timeout" not in signature.parameters
-    if original.__qualname__ in FAST_PATHS:
-        fast = functools.wraps(original)(FAST_PATHS[original.__qualname__]())
+    if fast_path := fast_path_of(original):
+        fast = functools.wraps(original)(FAST_PATHS[fast_path]())
         return _copy_signature(fast, original, signature, adds_timeout=True)
 
-    adapt = _ADAPTERS.get(original.__qualname__)
+    adapt = _ADAPTERS.get(role)
 
     @functools.wraps(original)
     def method(self: Blocking, /, *arguments: Any, **options: Any) -> Any:
@@ -399,7 +400,7 @@ def _method(original: Callable[..., Any]) -> Callable[..., Any]:
         if adapt is not None:
             arguments, options = _adapted(adapt, signature, arguments, options)
         if can_wait:
-            return self._wait(name, arguments, options, timeout)
+            return self._wait(name, role, arguments, options, timeout)
         return self._call(name, arguments, options)
 
     return _copy_signature(method, original, signature, adds_timeout=adds_timeout)
@@ -433,7 +434,15 @@ def _read_jobs_in_thread(arguments: dict[str, Any]) -> None:
         arguments["jobs"] = ThreadedIterator(iter(jobs), "covey jobs")
 
 
-_ADAPTERS = {"Node.serve": _serve_in_threads, "Node.map": _read_jobs_in_thread}
+def _read_values_now(arguments: dict[str, Any]) -> None:
+    arguments["values"] = list(arguments["values"])
+
+
+_ADAPTERS: dict[Role | None, Callable[[dict[str, Any]], None]] = {
+    "takes handler": _serve_in_threads,
+    "takes jobs": _read_jobs_in_thread,
+    "takes values": _read_values_now,
+}
 """These move the application's code out of the event loop, as it may block or call this API."""
 
 
@@ -542,7 +551,14 @@ def _on_message(
         StateError: the subscription already has a callback.
     """
     reader: Reader = self._reader  # type: ignore[assignment]
-    reader.start_callback(callback, drain, self)
+    label = self._label, getattr(callback, "__qualname__", type(callback).__qualname__)
+    run = current_run()
+
+    def start() -> None:
+        reader.start_callback(callback, drain)
+        self._program.callbacks.add(self._inner, label, run, self._keep_alive)
+
+    self._program.call(start)
     return self
 
 
@@ -556,6 +572,7 @@ def _open(self: Blocking, *, timeout: float | None = None) -> Blocking:
         TimeoutError: it takes longer than `timeout` seconds.
     """
     running, label = self._program, self._label
+    running.call(functools.partial(running.callbacks.release_nodes, current_run()))
     try:
         self._enter(timeout)
     except (ResourceError, StateError):

@@ -83,13 +83,13 @@ class Reader:
         if self._take_ready is None:
             self.buffer.clear()
 
-    def start_callback(self, callback: Callable[[Any], object], drain: float, owner: object) -> None:
-        """Pass all messages to a function in a new thread, which keeps `owner` alive until the subscription ends."""
+    def start_callback(self, callback: Callable[[Any], object], drain: float) -> None:
+        """Pass all messages to a function in a new thread."""
         name = f"covey callback for {self._source.pattern!r}"
-        start = partial(run_in_thread, partial(self._dispatch, callback, owner), name)
+        start = partial(run_in_thread, partial(self._dispatch, callback), name)
         self._program.call(partial(self._source._start_callback, callback, drain, start))
 
-    def _dispatch(self, callback: Callable[[Any], object], _owner: object) -> None:
+    def _dispatch(self, callback: Callable[[Any], object]) -> None:
         with suppress(StopIteration, SystemExit):
             while self._source._is_open:  # Closing drops the messages that were read ahead, too.
                 message = self.read(None)

@@ -12,11 +12,16 @@ import atexit
 import logging
 import os
 import traceback
+from collections.abc import Callable
+from contextlib import suppress
 from contextvars import Context, copy_context
+from functools import partial
+from queue import Empty
 from typing import Any, Final
 
 from covey.forked import hold_during_fork
-from covey.native import native, start_thread
+from covey.native import native
+from covey.system import greenlets
 
 from .signals import Lock
 
@@ -58,7 +63,8 @@ def _divert(record: logging.LogRecord) -> bool:
     """Return whether a record may be handled in this thread. If not, queue it."""
     if not Lock.is_any_held():
         return True
-    log_thread.put(record)
+    handle = partial(logging.getLogger(record.name).handle, record)
+    log_thread.put(handle, is_warning=record.levelno >= logging.WARNING)
     return False
 
 
@@ -77,60 +83,57 @@ class LogThread:
         self.has_warnings = False
         self.handling = native("_thread", "RLock")()
         """Held while a handler runs. A child that was forked then might inherit the lock of `sys.stderr`."""
-        self._queue = native("queue", "SimpleQueue")()
-        self._started = native("_thread", "allocate_lock")()
+        self._starting = native("_thread", "RLock")()
+        self._queue: Any = None
+        """Created with the first record, because gevent may patch the program until then."""
+        self._is_running = False
         self._dropped = 0
 
-    def put(self, record: logging.LogRecord) -> None:
-        """Queue a record."""
+    def put(self, handle: Callable[[], object], *, is_warning: bool) -> None:
+        """Queue the call that handles a record or a warning."""
+        with self._starting:
+            if self._queue is None:
+                self._queue = greenlets.worker_queue()
+            if not self._is_running:
+                with suppress(RuntimeError):  # Python is exiting, or has too many threads.
+                    greenlets.start_worker(self._run, "covey log")
+                    self._is_running = True
         if self._queue.qsize() >= _MAX_QUEUED:
             self._dropped += 1
             return
-        self._queue.put((record, copy_context()))
-        if record.levelno >= logging.WARNING:
+        self._queue.put(partial(self._handle, handle, copy_context()))
+        if is_warning:
             self.has_warnings = True
-        if self._started.acquire(blocking=False):
-            try:
-                start_thread(self._run, "covey log")
-            except RuntimeError:  # Python is exiting, or has too many threads. The next record tries again.
-                self._started.release()
 
     def catch_up(self, timeout: float = _CATCH_UP_TIMEOUT) -> None:
         """Wait until the queued records are handled, so that a warning appears before its call returns."""
-        if Lock.is_any_held():
+        if self._queue is None or Lock.is_any_held():
             return
         self.has_warnings = False
-        if not self._started.locked():
-            while not self._queue.empty():
-                self._handle_next()
+        if not self._is_running:
+            while self._queue.qsize():
+                self._queue.get()()
             return
-        reached = native("_thread", "allocate_lock")()
-        reached.acquire()
-        self._queue.put(reached)
-        reached.acquire(timeout=timeout)
+        reached = greenlets.worker_queue() if greenlets.can_switch() else native("queue", "SimpleQueue")()
+        self._queue.put(partial(reached.put, None))
+        with suppress(Empty):
+            reached.get(timeout=timeout)
 
     def _run(self) -> None:
         while True:
-            self._handle_next()
+            self._queue.get()()
 
-    def _handle_next(self) -> None:
-        item = self._queue.get()
-        if not isinstance(item, tuple):
-            item.release()
-            return
+    def _handle(self, handle: Callable[[], object], context: Context) -> None:
         with self.handling:
             try:
-                self._handle(*item)
+                context.run(handle)
+                if self._dropped and not self._queue.qsize():
+                    dropped, self._dropped = self._dropped, 0
+                    _log.warning("dropped %d log records, because a log handler was too slow", dropped)
             except SystemExit:  # The handler has used a node after the end of the program.
                 pass
             except Exception:  # Logging this error would call the same handler again.
                 traceback.print_exc()
-
-    def _handle(self, record: logging.LogRecord, context: Context) -> None:
-        context.run(logging.getLogger(record.name).handle, record)
-        if self._dropped and self._queue.empty():
-            dropped, self._dropped = self._dropped, 0
-            _log.warning("dropped %d log records, because a log handler was too slow", dropped)
 
 
 log_thread: Final = LogThread()

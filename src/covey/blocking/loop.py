@@ -27,8 +27,9 @@ from typing import Any, Final, TypeVar, TypeVarTuple
 
 from covey.errors import StateError
 from covey.native import in_thread, is_patched, native
+from covey.system import greenlets
 
-from . import greenlets, logs
+from . import logs
 from .helper import TICK, helper
 from .selector import Ready, Selector
 from .signals import Interrupted, Lock, signals
@@ -67,6 +68,7 @@ class Loop(asyncio.SelectorEventLoop):
     """Whether waits let other greenlets run. Those of the pyzmq backend must not, because libzmq's do not."""
 
     def __init__(self) -> None:
+        greenlets.main_hub()  # Other threads cannot look it up.
         logs.install()
         self.lock = Lock()
         self._followers: dict[Any, Callable[[], object]] = {}
@@ -266,7 +268,10 @@ class Loop(asyncio.SelectorEventLoop):
         return self._yields_to_greenlets and greenlets.can_switch()
 
     def _wait_in_greenlet(self, is_done: Callable[[], object], until: float) -> bool:
-        """Follow the thread that runs the loop, without blocking other greenlets; return `is_done()`."""
+        """Wait without blocking other greenlets; return `is_done()`.
+
+        A greenlet never leads, because the others share its thread, and thereby its lock. The helper runs the loop.
+        """
         while True:
             with greenlets.Gate() as gate:
                 try:
@@ -391,6 +396,10 @@ class Loop(asyncio.SelectorEventLoop):
             with self:
                 function(*arguments)
 
+    def call_unlocked(self, function: Callable[[], object]) -> None:
+        """Call application code soon, in the thread that runs the log handlers."""
+        logs.log_thread.put(function, is_warning=True)
+
     def wake(self) -> None:
         """Make waiting threads recheck their conditions. Does not acquire the lock."""
         if not self._is_woken:
@@ -404,6 +413,14 @@ class Loop(asyncio.SelectorEventLoop):
         if is_patched():
             return in_thread(self, func, *args)
         return super().run_in_executor(executor, func, *args)
+
+    async def subprocess_exec(self, *arguments: Any, **options: Any) -> Any:
+        """Start a subprocess, which gevent does not allow in the helper thread."""
+        if is_patched():
+            raise StateError(
+                "under gevent, covey cannot run a program as a check; use a URL as the check, or `covey offer`"
+            )
+        return await super().subprocess_exec(*arguments, **options)
 
     # -- internals --------------------------------------------------------------------------------------
 

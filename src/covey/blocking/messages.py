@@ -11,6 +11,7 @@ from time import monotonic
 from typing import Any, TypeVar
 
 from covey.errors import MultipartMessage, SocketClosed, WouldBlock
+from covey.marks import FastPath
 from covey.messaging.sending import as_payload
 from covey.transports.link import Message
 
@@ -18,6 +19,7 @@ from .socket import LARGE, MAX_BATCH, SMALL, BlockingSocket
 
 T = TypeVar("T")
 _BATCH_LIMIT = MAX_BATCH - 1
+_PLAIN = frozenset({bytes, str, int, float})
 
 
 def _make_send() -> Callable[..., None]:
@@ -50,7 +52,7 @@ def _make_recv() -> Callable[..., bytes]:
             message = None
         if message is None:
             if self._inner.wraps_entries():
-                return self._wait("recv", (), {}, timeout)  # type: ignore[no-any-return]
+                return self._wait("recv", "receives", (), {}, timeout)  # type: ignore[no-any-return]
             message = _next_message(self, timeout)
         if type(message) is bytes:
             return message
@@ -63,7 +65,7 @@ def _make_recv() -> Callable[..., bytes]:
 def _make_recv_multipart() -> Callable[..., list[bytes]]:
     def recv_multipart(self: Any, *, timeout: float | None = None) -> list[bytes]:
         if not self._received and self._inner.wraps_entries():
-            return self._wait("recv_multipart", (), {}, timeout)  # type: ignore[no-any-return]
+            return self._wait("recv_multipart", "receives", (), {}, timeout)  # type: ignore[no-any-return]
         message = _next_message(self, timeout)
         return [message] if isinstance(message, bytes) else message
 
@@ -134,22 +136,20 @@ def _make_publish() -> Callable[..., int]:
             if count is not None:
                 return count
             data, encoding, keep = content, names[kind], keep or 0  # It is not encoded a second time.
+        elif not encoding and type(data) not in _PLAIN:
+            kind, data = encode_value(data)  # This may call the application, so it happens outside the lock.
+            encoding = names[kind]
         call = partial(node.publish, topic, data, keep, wait, encoding, properties)
         return program.call_quickly(call, timeout, can_wait=can_wait)  # type: ignore[no-any-return]
 
     return publish
 
 
-FAST_PATHS = {
-    "BalancedSender.send": _make_send,
-    "Node.publish": _make_publish,
-    "Receiver.recv": _make_recv,
-    "Receiver.recv_multipart": _make_recv_multipart,
-    "_Lockstep.recv": _make_recv,
-    "Rep.recv_multipart": _make_recv_multipart,
-    "Rep.send": _make_send,
-    "Req.recv": _make_recv,
-    "Req.recv_multipart": _make_recv_multipart,
-    "Req.send": _make_send,
+FAST_PATHS: dict[FastPath, Callable[[], Callable[..., Any]]] = {
+    "next": lambda: next_item,
+    "publish": _make_publish,
+    "recv": _make_recv,
+    "recv_multipart": _make_recv_multipart,
+    "send": _make_send,
 }
-"""Factories for the fast paths, keyed by the qualified name of the asynchronous method."""
+"""Factories for the fast paths, keyed by the mark of the asynchronous method."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import atexit
-import concurrent.futures.thread  # cannot be imported when the program ends, when nodes may still need it
+import concurrent.futures
 import inspect
 import os
 import sys
@@ -17,12 +17,15 @@ from time import monotonic
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 from covey.errors import ResourceError, StateError
+from covey.marks import role_of
 from covey.system.signals import is_failure
 from covey.system.threads import run_in_thread
 from covey.unexpected import contained, note
 
 from .bursts import MAX_GAP, BurstPredictor
+from .logs import log_thread
 from .loop import Loop
+from .reruns import Callbacks
 from .socket import BlockingSocket
 
 _Arguments = TypeVarTuple("_Arguments")
@@ -41,7 +44,11 @@ class Program(Loop):
     Attributes:
         is_usable: False once the program has begun to exit, and in a forked child.
         bursts: tells whether the program is likely to publish again at once.
+        callbacks: the running `on_message` callbacks.
+        main_blocks: the `id` of each asynchronous object whose `with` block the main thread is in.
     """
+
+    _yields_to_greenlets = True
 
     def __init__(self) -> None:
         try:
@@ -58,7 +65,10 @@ class Program(Loop):
         self._tasks: set[asyncio.Task[Any]] = set()
         self._has_posts = False
         self._ending = threading.Lock()
+        self._is_aborted = False
         self.bursts = BurstPredictor()
+        self.callbacks = Callbacks(lambda subscription: self.spawn(subscription.aclose()))
+        self.main_blocks: set[int] = set()
         self.hand_to_helper()  # other event loops may use it before any thread does
         threading.Thread(target=self._watch_main_thread, name="covey exit watcher", daemon=True).start()
         # A forked child of `multiprocessing` ends with `os._exit`, and runs only these finalizers.
@@ -68,6 +78,7 @@ class Program(Loop):
     def _send_held(self) -> None:
         """Run the loop for a moment, so that it writes the end of a burst."""
         if self.is_usable and not self.is_closed():
+            log_thread.catch_up()
             self.run(partial(asyncio.sleep, _FLUSH_TIME))
 
     def _watch_main_thread(self) -> None:
@@ -76,16 +87,21 @@ class Program(Loop):
         if _was_interrupted():
             self.end_program()
 
-    def end_program(self) -> None:
-        """Close all open objects, and end the waits of all threads. Called when the program ends."""
+    def end_program(self, *, is_aborted: bool = False) -> None:
+        """Close all open objects, and end the waits of all threads. Called when the program ends.
+
+        Args:
+            is_aborted: whether C code is ending the interpreter without leaving the main thread's `with` blocks.
+        """
+        self._is_aborted = is_aborted
         # After Ctrl-C, the exit watcher gets here first. Python must not shut down before that daemon has finished.
         with suppress(KeyboardInterrupt, asyncio.CancelledError), self._ending:
             if not self.is_usable:
                 return
             try:
-                self.run(
-                    self._drain_all
-                )  # Handlers and callbacks need a usable loop until they have finished.
+                # Handlers and callbacks need a usable loop until they have finished.
+                self.run(self._drain_all)
+                log_thread.catch_up()
             finally:
                 self.is_usable = False  # Set before closing, so that waiting threads end without an error.
                 self.run(self._close_all)
@@ -110,18 +126,18 @@ class Program(Loop):
         return done
 
     async def _drain_all(self) -> None:
-        nodes = [opened for opened in self._open.values() if hasattr(opened, "_drain")]
+        nodes = [opened for opened in self._open.values() if _is_node(opened)]
         with contained("draining at exit"):
-            await asyncio.gather(*(node._drain(_failure_of_program()) for node in nodes))
+            await asyncio.gather(*(node._drain(self._failure(node)) for node in nodes))
 
     async def _close_all(self) -> None:
         deadline = self.time() + _EXIT_TIMEOUT
         for opened in reversed(list(self._open.values())):
             # A node has its own limit, for readers of `wait=True` messages.
-            may_drain = type(opened).__name__ == "Node" and not _was_interrupted()
+            may_drain = _is_node(opened) and not _was_interrupted()
             try:
                 async with asyncio.timeout_at(None if may_drain else deadline):
-                    await _close(opened)
+                    await _close(opened, self._failure(opened))
             except TimeoutError:
                 continue
             except Exception as error:  # The other objects must still be closed.
@@ -131,6 +147,16 @@ class Program(Loop):
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
             task.cancel()
 
+    def _failure(self, opened: object) -> BaseException | None:
+        """Return the error with which a node leaves at the end of the program, if any."""
+        if not _is_node(opened):
+            return None
+        if self._is_aborted and id(opened) in self.main_blocks:
+            return SystemExit(1)  # The real status is unknown.
+        # An interactive session survives its errors.
+        error = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
+        return error if is_failure(error) else None
+
     def opened(self, value: Any, socket: BlockingSocket[Any] | None = None) -> None:
         """Close `value` at the end of the program; a socket is closed through its wrapper, `socket`."""
         self._open.setdefault(id(value), socket or value)
@@ -138,6 +164,7 @@ class Program(Loop):
     def closed(self, value: Any) -> None:
         """Forget a closed object."""
         self._open.pop(id(value), None)
+        self.main_blocks.discard(id(value))
         for label in [label for label, newest in self._newest.items() if newest is value]:
             del self._newest[label]
 
@@ -192,7 +219,10 @@ class Program(Loop):
         """Call a function that does not wait, and return its result."""
         self.check()
         with self:
-            return function()
+            result = function()
+        if log_thread.has_warnings:
+            log_thread.catch_up()
+        return result
 
     def wait_for(
         self,
@@ -255,19 +285,17 @@ def _was_interrupted() -> bool:
     return getattr(sys, "last_type", None) is KeyboardInterrupt
 
 
-async def _close(opened: Any) -> None:
+def _is_node(opened: object) -> bool:
+    """Return whether an object drains before it leaves. Programs with only sockets do not import `Node`."""
+    return role_of(type(opened), "_drain") == "drains"
+
+
+async def _close(opened: Any, error: BaseException | None) -> None:
     if isinstance(opened, BlockingSocket):
         linger = opened.socket.linger
         await opened.close_now(_EXIT_LINGER if linger < 0 else min(linger, _EXIT_LINGER))
     else:
-        error = _failure_of_program() if type(opened).__name__ == "Node" else None
         await opened.__aexit__(None if error is None else type(error), error, None)
-
-
-def _failure_of_program() -> BaseException | None:
-    """Return the error that has ended the program, if any. An interactive session survives its errors."""
-    error = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
-    return error if is_failure(error) else None
 
 
 async def _resume(coroutine: Coroutine[Any, Any, Any], awaited: Any) -> Any:
@@ -342,7 +370,8 @@ def _reset_after_fork() -> None:
 
 def _end() -> None:
     if _program is not None:
-        _program.end_program()
+        # Normally, no Python code is left. Qt ends the interpreter from within a slot that calls `sys.exit`.
+        _program.end_program(is_aborted=sys._getframe().f_back is not None)
 
 
 atexit.register(_end)

@@ -195,7 +195,14 @@ def _send_joined(sock: socket.socket, buffers: Sequence[Buffer]) -> int:
     return sock.send(joined)
 
 
-send_buffers: Callable[[socket.socket, Sequence[Any]], int] = getattr(socket.socket, "sendmsg", _send_joined)
+def _send_gathered(sock: Any, buffers: Sequence[Any]) -> int:
+    count: int = sock.sendmsg(buffers)  # gevent may have replaced the class since this module was imported.
+    return count
+
+
+send_buffers: Callable[[socket.socket, Sequence[Any]], int] = (
+    _send_gathered if hasattr(socket.socket, "sendmsg") else _send_joined
+)
 """Send several buffers, and return the number of bytes that the system accepted."""
 
 

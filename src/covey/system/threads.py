@@ -14,7 +14,9 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
-from covey.native import native, start_thread
+from covey.native import is_patched, native
+
+from .greenlets import start_worker, worker_queue
 
 if TYPE_CHECKING:
     from queue import SimpleQueue
@@ -30,6 +32,13 @@ def run_in_thread(function: Callable[[], T], name: str) -> asyncio.Future[T]:
     future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
     _start(partial(_complete, future, function), name)
     return future
+
+
+async def run_with_subprocess(function: Callable[[], T]) -> T:
+    """Like `asyncio.to_thread`, for a function that starts a subprocess. gevent allows that only in its main thread."""
+    if is_patched():
+        return await run_in_thread(function, "covey worker")
+    return await asyncio.to_thread(function)
 
 
 class ThreadCache:
@@ -76,7 +85,7 @@ class ThreadCache:
             queue.put(None)
 
     def _new_thread(self, name: str) -> SimpleQueue[Callable[[], None] | None]:
-        queue: SimpleQueue[Callable[[], None] | None] = native("queue", "SimpleQueue")()
+        queue: SimpleQueue[Callable[[], None] | None] = worker_queue()
         _start(partial(_work, queue), name)
         return queue
 
@@ -106,7 +115,7 @@ class ThreadedIterator(Generic[T]):
 
     async def __anext__(self) -> T:
         if self._requests is None:
-            self._requests = native("queue", "SimpleQueue")()
+            self._requests = worker_queue()
             _start(partial(_serve, self._requests, self._items), self._name)
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         self._requests.put(future)
@@ -129,7 +138,7 @@ def _serve(requests: SimpleQueue[asyncio.Future[T] | None], items: Iterator[T]) 
 
 
 def _start(target: Callable[[], None], name: str) -> None:
-    start_thread(partial(contextvars.copy_context().run, target), name)
+    start_worker(partial(contextvars.copy_context().run, target), name)
 
 
 def _complete(future: asyncio.Future[T], function: Callable[[], T]) -> None:

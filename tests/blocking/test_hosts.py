@@ -1,0 +1,107 @@
+"""The blocking API in programs that gevent or a GUI toolkit controls, or whose main thread has ended."""
+
+import subprocess
+import sys
+
+import pytest
+
+import covey.blocking as covey
+from tests.lan.host import environment
+
+pytestmark = pytest.mark.integration
+
+
+def run(program, *arguments, status=0):
+    command = [sys.executable, "-c", program, *map(str, arguments)]
+    done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=100)
+    assert (done.returncode, done.stderr) == (status, "")
+    return done.stdout
+
+
+GEVENT = """
+import queue, sys, tempfile, threading
+import gevent, gevent.event
+import covey.blocking as covey
+from covey.mesh import preload
+
+options = {"secret": covey.Secret.generate(), "interface": "lo"}
+with covey.Node("a", **options) as a, covey.Node("b", **options) as b:
+    # Callbacks can use the application's queues, and name lookups finish.
+    received = queue.Queue()
+    a.subscribe("t").on_message(lambda message: received.put(message.value))
+    b.wait_subscribed("t", timeout=60)
+    b.publish("t", 1)
+    assert received.get(timeout=60) == 1
+    with covey.Rep() as rep, covey.Req() as req:
+        req.connect(rep.bind("tcp://127.0.0.1:*").replace("127.0.0.1", "localhost"))
+        echo = gevent.spawn(lambda: [rep.send(rep.recv()) for _ in range(5)])
+        assert [req.send(b"x") or req.recv() for _ in range(5)] == [b"x"] * 5
+
+    # No call returns until all four are running.
+    barrier = threading.Barrier(4)
+    a.serve("meet", lambda call: barrier.wait(60)).open()
+    b.wait_for_service("meet", timeout=60)
+    calls = gevent.joinall([gevent.spawn(b.call, "meet", timeout=60) for _ in range(4)], raise_error=True)
+    assert sorted(call.value for call in calls) == [0, 1, 2, 3]
+    assert len(list(b.map("meet", iter(range(4))))) == 4
+
+    with gevent.Timeout(0.01, False):
+        b.subscribe("nothing").next()
+    with tempfile.TemporaryDirectory() as folder, a.keeper("kept", folder + "/file"):
+        b.wait_subscribed("kept", timeout=60)
+        b.publish("kept", 1)
+        while not b.get("kept", since=0, timeout=60):
+            gevent.sleep(0.05)
+    try:
+        a.offer("web", 80, check=[sys.executable]).open()
+    except covey.StateError as error:
+        print(error)
+    while preload.MDNS[-1] not in sys.modules:
+        gevent.sleep(0.05)
+"""
+PATCH = "from gevent import monkey; monkey.patch_all(ssl=False)\n"
+
+
+@pytest.mark.needs("gevent")
+@pytest.mark.parametrize(
+    "before", ["", "from covey.blocking import Node\n"], ids=["early", "after the import"]
+)
+def test_nodes_cooperate_with_gevent(before):
+    assert "gevent" in run(before + PATCH + GEVENT)
+
+
+def test_its_first_use_may_be_in_a_thread_that_outlives_the_main_thread():
+    program = """
+import threading, covey.blocking as covey
+def work():
+    threading.main_thread().join()
+    with covey.Node(secret=covey.Secret.generate(), interface="lo") as node:
+        print(node.publish("topic", 1))
+threading.Thread(target=work).start()
+"""
+    assert run(program) == "0\n"
+
+
+ENDING = """
+import contextlib, ctypes, sys, covey.blocking as covey
+stack = contextlib.ExitStack()
+node = stack.enter_context(covey.Node(secret=covey.Secret.load(sys.argv[1]), interface="lo"))
+node.last_words("status/failure", 1)
+node.last_words("status/end", 1, always=True)
+node.wait_subscribed("status/end", timeout=60)
+"""
+
+
+@pytest.mark.parametrize(
+    ("end", "status", "expected"),
+    [("ctypes.pythonapi.Py_Exit(143)", 143, {"status/failure", "status/end"}), ("", 0, {"status/end"})],
+    ids=["as Qt does for sys.exit in a slot", "normally"],
+)
+def test_last_words_of_a_program_that_ends_inside_its_block(tmp_path, end, status, expected):
+    secret = covey.Secret.generate()
+    secret.save(tmp_path / "secret")
+    with covey.Node(secret=secret, interface="lo") as node, node.subscribe("status/") as messages:
+        run(ENDING + end, tmp_path / "secret", status=status)
+        assert {messages.next(timeout=60).topic for _ in expected} == expected
+        with pytest.raises(TimeoutError):
+            messages.next(timeout=0.1)

@@ -1,0 +1,54 @@
+"""Calls from another event loop than the node's."""
+
+import asyncio
+
+import pytest
+
+import covey
+
+
+@pytest.fixture
+async def node():
+    async with covey.Node(secret=covey.Secret.generate(), interface="lo") as node:
+        yield node
+
+
+@pytest.mark.parametrize(
+    "prepare",
+    [
+        lambda node: node.call("service", timeout=2),
+        lambda node: node.get("topic"),
+        lambda node: node.flush(),
+        lambda node: node.forever(),
+        lambda node: node.find("port"),
+        lambda node: node.publish("topic", 1, wait=True),
+        lambda node: node.wait_for_peers(),
+        lambda node: node.wait_subscribed("topic"),
+        lambda node: node.__aexit__(None, None, None),
+        lambda node: node.subscribe("topic").__anext__(),
+        lambda node: node.subscribe("topic", latest=True).next_many(),
+        lambda node: node.map("service", [1]).__anext__(),
+        lambda node: node.call_all("service").__anext__(),
+        lambda node: node.stream("service").__anext__(),
+        lambda node: node.serve("service", print).__aenter__(),
+        lambda node: node.follow("port").__anext__(),
+        lambda node: node.events().__anext__(),
+        lambda node: node.directory_changes().__anext__(),
+    ],
+)
+async def test_a_call_from_another_loop_is_refused_with_the_remedy(node, prepare):
+    await node.publish("topic", 1)
+    with pytest.raises(covey.StateError, match="run_coroutine_threadsafe"):
+        await asyncio.to_thread(asyncio.run, prepare(node))
+
+
+async def test_another_loop_may_read_the_state_of_a_node(node):
+    async def read():
+        return node.peers()
+
+    assert await asyncio.to_thread(asyncio.run, read()) == ()
+
+
+def test_a_node_without_asyncio_names_the_remedy():
+    with pytest.raises(RuntimeError, match="trio"):
+        covey.Node(secret=covey.Secret.generate()).__aenter__().send(None)
