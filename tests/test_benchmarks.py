@@ -56,3 +56,12 @@ def test_the_benchmark_of_commands_runs_each_one() -> None:
     command = [sys.executable, "-m", "benchmarks.commands", "--rounds=1"]
     rows = subprocess.check_output(command, text=True, cwd=Path(__file__).parents[1]).splitlines()[2:]
     assert [row.split()[1] for row in rows] == ["floor", "pub", "get", "call", "find", "peers"]
+
+
+@pytest.mark.slow
+@pytest.mark.lan
+@pytest.mark.needs("zenoh")
+def test_the_benchmark_of_a_full_link_runs_both_programs() -> None:
+    command = [sys.executable, "-m", "benchmarks.full_link", "covey", "zenoh", "--rounds=1", "--seconds=1"]
+    rows = subprocess.check_output(command, text=True, cwd=Path(__file__).parents[1]).splitlines()[2:]
+    assert [row.split()[1] for row in rows] == ["covey", "zenoh"]
