@@ -325,8 +325,7 @@ class Runner:
         execution.state.deadline = execution.state.expires_at = inf
         self._deadlines.discard(execution)
         if not isinstance(items, AsyncIterator):
-            name = f"covey service {execution.call.service}"
-            items = LoopItems(items) if self._threads is None else ThreadItems(items, name)
+            items = LoopItems(items) if self._threads is None else ThreadItems(items, writer)
         return await self._watch(execution, writer.pump(items, execution))
 
     @types.coroutine

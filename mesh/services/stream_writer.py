@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
-from typing import Protocol, Self
+from typing import Any, Protocol, Self
 
-from covey.system.threads import ThreadedIterator
+from covey.system.threads import ThreadedIterator, post
 
 from .messages import ITEM_OVERHEAD, MAX_ITEMS, STREAM_CREDIT, Items
 from .values import encode_answer
@@ -21,6 +22,9 @@ _BLOCKING_TIME = 0.01
 _UNBATCHED_AT_START = 4
 _UNBATCHED_AFTER_BLOCKING = 16
 """Items that are sent one by one. A batch would wait for the next item while the handler blocks."""
+_MAX_RUN_LENGTH = 1024
+_RUN_TIME = 0.05
+"""Seconds for which a thread should produce items without waiting for the event loop."""
 
 
 class Timed(Protocol):
@@ -35,24 +39,25 @@ class StreamWriter:
 
     def __init__(self, number: int, service: str, send: Callable[[Items, int], None]) -> None:
         self._number = number
-        self._service = service
+        self.service = service
         self._send = send
-        self._credit = STREAM_CREDIT
+        self.credit = STREAM_CREDIT
         self._has_credit = asyncio.Event()
         self._encodings = bytearray()
         self._batch: list[bytes] = []
         self._size = 0
         self._has_sent = False
 
-    async def pump(self, items: AsyncIterator[object], call: Timed) -> bytes:
+    async def pump(self, items: AsyncIterator[Any], call: Timed) -> bytes:
         """Send all items, and close their source. Return the empty answer that ends the stream."""
         loop = asyncio.get_running_loop()
+        is_encoded = isinstance(items, ThreadItems)
         unbatched = _UNBATCHED_AT_START
         try:
             async for item in items:
                 if call.is_stopped:  # The handler has ignored its cancellation.
                     break
-                encoding, data = encode_answer(self._service, item)
+                encoding, data = item if is_encoded else encode_answer(self.service, item)
                 size = len(data)
                 if size > _BATCH_SIZE:
                     self.flush()  # An item that is sent alone is not copied.
@@ -61,13 +66,13 @@ class StreamWriter:
                 self._encodings.append(encoding)
                 self._batch.append(data)
                 self._size += size
-                self._credit -= size + ITEM_OVERHEAD
+                self.credit -= size + ITEM_OVERHEAD
                 del item, data  # They may be large, and the next one may take long.
                 busy_for = time.monotonic() - call.resumed_at
                 if busy_for > _BLOCKING_TIME:
                     unbatched = _UNBATCHED_AFTER_BLOCKING
                 is_full = self._size > _BATCH_SIZE or len(self._batch) >= MAX_ITEMS
-                if is_full or unbatched or busy_for > _TIME_SLICE or self._credit <= 0:
+                if is_full or unbatched or busy_for > _TIME_SLICE or self.credit <= 0:
                     unbatched = max(0, unbatched - 1)
                     await self._pause()
         finally:
@@ -80,13 +85,13 @@ class StreamWriter:
     async def _pause(self) -> None:
         self.flush()
         await asyncio.sleep(0)
-        while self._credit <= 0:
+        while self.credit <= 0:
             self._has_credit.clear()
             await self._has_credit.wait()
 
     def add_credit(self, amount: int) -> None:
         """Let the handler continue, because the caller has read some items."""
-        self._credit = min(self._credit + amount, STREAM_CREDIT)
+        self.credit = min(self.credit + amount, STREAM_CREDIT)
         self._has_credit.set()
 
     def flush(self) -> None:
@@ -131,47 +136,84 @@ class NoThread(Exception):
 
 
 class ThreadItems:
-    """Reads and closes a plain iterator in one thread of its own, because it may use objects that belong to one."""
+    """Reads, encodes and closes a plain iterator in one thread, because it may use objects that belong to a thread.
 
-    def __init__(self, items: Iterator[object], name: str) -> None:
-        self._thread = ThreadedIterator(self._read(items), name)
+    Switching threads costs more than a small item. So the thread is asked for a run of items at a time, and passes each
+    one on as soon as it has it.
+    """
+
+    def __init__(self, items: Iterator[object], writer: StreamWriter) -> None:
+        self._writer = writer
+        self._loop = asyncio.get_running_loop()
+        self._runs = ThreadedIterator(self._produce(items), f"covey service {writer.service}")
+        self._ready: deque[tuple[int, bytes]] = deque()
+        self._changed = asyncio.Event()
+        self._run: asyncio.Task[None] | None = None
+        self._run_length = 1
+        self._run_credit = 0
+        self._error: Exception | None = None
         self._has_started = False
         self._is_closing = False
-        self._has_ended = False
 
-    def _read(self, items: Iterator[object]) -> Iterator[object]:
+    def _produce(self, items: Iterator[object]) -> Iterator[None]:
+        """Run in the thread, and yield at the end of each run."""
         self._has_started = True
+        count = 0
         try:
-            if self._is_closing:
-                return
-            for item in items:
-                yield item
-                if self._is_closing:
+            while not self._is_closing:
+                try:
+                    item = encode_answer(self._writer.service, next(items))
+                except StopIteration:
                     return
+                count += 1
+                self._run_credit -= len(item[1]) + ITEM_OVERHEAD
+                self._ready.append(item)
+                del item
+                if len(self._ready) == 1:
+                    post(self._loop, self._changed.set)
+                if count >= self._run_length or self._run_credit <= 0:
+                    count = 0
+                    yield
         finally:
             _close(items)
-            self._has_ended = True
+
+    async def _next_run(self) -> None:
+        began = self._loop.time()
+        try:
+            await anext(self._runs)
+        except Exception as error:  # It is StopAsyncIteration after the last item.
+            self._error = error if self._has_started else NoThread(error)
+        if self._loop.time() - began < _RUN_TIME:
+            self._run_length = min(2 * self._run_length, _MAX_RUN_LENGTH)
+        else:
+            self._run_length = max(self._run_length // 2, 1)
+        self._run = None
+        self._changed.set()
 
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> object:
-        try:
-            return await anext(self._thread)
-        except RuntimeError as error:
-            if self._has_started:
-                raise
-            self._has_ended = True
-            raise NoThread(error) from error
+    async def __anext__(self) -> tuple[int, bytes]:
+        while not self._ready:
+            if self._error is not None:
+                raise self._error
+            if self._run is None:
+                self._run_credit = self._writer.credit
+                self._run = self._loop.create_task(self._next_run(), name="items from a thread")
+            self._changed.clear()
+            await self._changed.wait()
+        return self._ready.popleft()
 
     async def aclose(self) -> None:
         """Wait until the iterator has yielded its current item, and has been closed. Cancel: it still will be."""
         self._is_closing = True
+        if self._run is not None:
+            self._run.cancel()
         try:
-            if not self._has_ended:
-                await anext(self._thread, None)
+            if self._error is None:
+                await anext(self._runs, None)
         finally:
-            self._thread.close()
+            self._runs.close()
 
 
 def _close(items: Iterator[object]) -> None:

@@ -74,7 +74,7 @@ class ThreadCache:
                 self._finished.append(callback)
                 is_first = len(self._finished) == 1
             if is_first:  # Calls that end together share one wake-up of the event loop.
-                _post(self._loop, self._deliver)
+                post(self._loop, self._deliver)
 
         queue.put(work)
 
@@ -152,14 +152,15 @@ def _complete(future: asyncio.Future[T], function: Callable[[], T]) -> None:
         if not future.done():
             resolve()
 
-    _post(future.get_loop(), finish)
+    post(future.get_loop(), finish)
 
 
-def _post(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
+def post(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
+    """Call a function in an event loop, from any thread."""
     # The loop of covey.blocking has no thread of its own, and `post` avoids waiting for one.
-    post = getattr(loop, "post", loop.call_soon_threadsafe)
+    schedule = getattr(loop, "post", loop.call_soon_threadsafe)
     with suppress(RuntimeError):  # The loop is closed, so nothing is waiting.
-        post(callback)
+        schedule(callback)
 
 
 def _for_future(error: BaseException) -> Exception:
