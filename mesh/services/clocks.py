@@ -10,8 +10,8 @@ from math import inf
 
 _SLOWEST_RATE = 0.9999
 """The provider's clock is assumed to run at this fraction of the caller's speed, which covers drifting crystals."""
-_MAX_DRIFT_SHARE = 0.05
-"""A reading is too old for a call if the assumed drift would take more than this fraction of its timeout."""
+_MAX_AGE = 500
+"""A reading is too old for a call after this many of its timeouts, when the assumed drift would take 5% of one."""
 
 
 class ProviderClock:
@@ -33,7 +33,6 @@ class ProviderClock:
 
     def deadline(self, timeout: float, now: float) -> float:
         """Return a time that the provider's clock reaches within `timeout`; minus infinity asks for a new reading."""
-        drift = (1 - _SLOWEST_RATE) * (now - self._read_at)
-        if drift > _MAX_DRIFT_SHARE * timeout:
+        if now - self._read_at > _MAX_AGE * timeout:
             return -inf
         return self._offset + _SLOWEST_RATE * (now + timeout)

@@ -65,12 +65,25 @@ class Splitter:
         """The first message of each lane."""
         self._unfinished = 0
         """What the messages that have been sent in part will count at the receiver."""
+        self._bypassed = 0
+        """Bytes that were sent whole since the last piece, whose acknowledgement will cover them."""
         self._serial = 0
 
     @property
     def is_busy(self) -> bool:
         """Whether the peer has yet to acknowledge some messages."""
         return bool(self.lanes or self.window.in_flight)
+
+    @property
+    def _piece_size(self) -> int:
+        return min(self.window.size // _PIECES_PER_WINDOW, _MAX_PIECE_SIZE)
+
+    def may_bypass(self, size: int) -> bool:
+        """Whether a message may be sent whole and unacknowledged. Between two pieces, the size of one is allowed."""
+        if self.lanes or self._bypassed + size > self._piece_size:
+            return False
+        self._bypassed += size
+        return True
 
     def add(self, lane: Lane, head: bytes, data: bytes) -> None:
         """Queue an encoded message."""
@@ -97,7 +110,7 @@ class Splitter:
             return None
         transfer = self._choose()
         start = transfer.offset
-        data = transfer.data[start : start + min(window.size // _PIECES_PER_WINDOW, _MAX_PIECE_SIZE)]
+        data = transfer.data[start : start + self._piece_size]
         transfer.offset += len(data)
         if transfer.offset and not start:
             self._unfinished += transfer.size + _OVERHEAD
@@ -106,7 +119,8 @@ class Splitter:
             head = transfer.head
             self._finish(transfer)
         self._serial += 1
-        window.add(self._serial, len(data) + len(head), now)
+        window.add(self._serial, self._bypassed + len(data) + len(head), now)
+        self._bypassed = 0
         return Piece(*transfer.lane, self._serial, start, data, head)
 
     def _choose(self) -> _Transfer:

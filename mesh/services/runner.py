@@ -412,8 +412,7 @@ class Runner:
 
 
 def _is_late(execution: Execution) -> bool:
-    deadline = execution.state.deadline
-    return deadline != inf and boot_time() >= deadline
+    return boot_time() >= execution.state.deadline
 
 
 def _needs_task(answer: object) -> bool:

@@ -35,10 +35,10 @@ _BUNDLE_SIZE = 32 << 10
 _MAX_BACKLOG = 1 << 17
 """Messages that may wait for one peer; more than a peer's capacity can cause. Further ones go to its send queue."""
 _POLL_INTERVAL = 0.005
+_WHISPER_OVERHEAD = 128
+"""Roughly the bytes of a whisper's headers."""
 _MAX_SPLITTER_SIZE = 256 << 20
 """Bytes of large messages that may wait for one peer before further calls have to wait."""
-_MAX_UNPACED = 16 << 10
-"""Bytes of items that may be sent between two pieces, which saves a slow stream most acknowledgements."""
 
 
 class _Outbox:
@@ -49,7 +49,6 @@ class _Outbox:
         backlog: encoded whispers that wait for room, each with its number of messages.
         waiter: waits for room in the peer's send queue; None while there is some.
         splitter: holds the large messages; None if the peer does not accept pieces.
-        unpaced: bytes of items that have bypassed the splitter since it was last used.
         has_sent_large: whether a large message was sent whole, so that its progress is unknown.
     """
 
@@ -62,7 +61,6 @@ class _Outbox:
         "has_sent_large",
         "size",
         "splitter",
-        "unpaced",
         "uuid",
         "waiter",
     )
@@ -76,7 +74,6 @@ class _Outbox:
         self.backlog: deque[tuple[list[bytes], int]] = deque()
         self.waiter: asyncio.Task[None] | None = None
         self.splitter: Splitter | None = None
-        self.unpaced = 0
         self.has_sent_large = False
 
 
@@ -154,18 +151,14 @@ class Sender:
         """
         outbox = self._outboxes.get(uuid.int) or self._outbox(uuid)
         is_small = size <= _BUNDLE_SIZE and type(message) in BUNDLED_TYPES
-        splitter = outbox.splitter
-        if (
-            splitter is not None
-            and (splitter.lanes or not is_small)
-            and self._split(outbox, splitter, message, size)
-        ):
-            return
-        if not (is_small and outbox.accepts_bundles):
-            outbox.has_sent_large |= size > _BUNDLE_SIZE
-            self._send_bundle(outbox)
-            self._post(outbox, encode(message), 1)
-            return
+        if not is_small or not outbox.accepts_bundles or (outbox.splitter and outbox.splitter.lanes):
+            if self._split(outbox, message, size):
+                return
+            if not (is_small and outbox.accepts_bundles):
+                outbox.has_sent_large |= size > _BUNDLE_SIZE
+                self._send_bundle(outbox)
+                self._post(outbox, encode(message), 1)
+                return
         outbox.bundle.append(message)
         outbox.size += size
         if (
@@ -188,20 +181,17 @@ class Sender:
 
     # -- large messages
 
-    def _split(self, outbox: _Outbox, splitter: Splitter, message: ServiceMessage, size: int) -> bool:
+    def _split(self, outbox: _Outbox, message: ServiceMessage, size: int) -> bool:
         """Send a message in pieces if it is large, or follows a large one of its call; return whether it does."""
-        if not isinstance(message, (Request, Answer, Failure, Items)):
+        splitter = outbox.splitter
+        if splitter is None or not isinstance(message, (Request, Answer, Failure, Items)):
             return False
         lane = message.number, not isinstance(message, Request)
-        if isinstance(message, Items):
-            outbox.unpaced += size + len(message.data)
-            is_large = outbox.unpaced > _MAX_UNPACED
-        else:
-            is_large = size > _BUNDLE_SIZE
         is_about_one_call = not isinstance(message, Failure) or message.code not in (CALLER_LOST, LEAVING)
-        if not (is_large or (lane in splitter.lanes and is_about_one_call)):
+        must_follow = is_about_one_call and lane in splitter.lanes
+        is_bulk = size > _BUNDLE_SIZE or isinstance(message, Items)
+        if not must_follow and (not is_bulk or splitter.may_bypass(size + _WHISPER_OVERHEAD)):
             return False
-        outbox.unpaced = 0
         _, head, *data = encode(message)
         splitter.add(lane, head, data[0] if data else b"")
         self._send_pieces(outbox, splitter)
@@ -253,7 +243,7 @@ class Sender:
     # -- leaving
 
     def has_sent_large(self, uuid: UUID) -> bool:
-        """Whether a peer that accepts no pieces has been sent a large message, which may still be in the kernel."""
+        """Whether a peer has been sent a large message whole, which may still be in the kernel."""
         return uuid.int in self._outboxes and self._outboxes[uuid.int].has_sent_large
 
     async def wait_read(self, peers: Collection[UUID]) -> None:

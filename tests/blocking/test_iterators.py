@@ -44,6 +44,28 @@ def test_the_source_of_jobs_may_wait_for_their_results(pair):
     blocking_until(lambda: not reader.is_alive())
 
 
+def test_a_stream_is_read_with_for_and_its_handler_may_use_the_node(pair):
+    caller, provider = pair
+    ended = threading.Event()
+
+    def count(call):
+        try:
+            for number in range(call.value):
+                yield [number, provider.name]
+            raise covey.ServiceError("no more")
+        finally:
+            ended.set()
+
+    with provider.serve("count", count):
+        for _ in caller.stream("count", 10**9):
+            break
+        assert ended.wait(60)
+        with caller.stream("count", 300) as stream:
+            assert [next(stream) for _ in range(300)] == [[number, "b"] for number in range(300)]
+            with pytest.raises(covey.ServiceError, match="no more"):
+                next(stream)
+
+
 _MAP_OF_STDIN = """
 import sys
 import covey.blocking as covey

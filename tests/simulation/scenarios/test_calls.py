@@ -109,6 +109,29 @@ async def test_a_small_call_passes_large_messages(world, load, latency):
     assert world.now - began < 1.5 * size / (20 * MEGABIT) + 20 * latency
 
 
+@simulated
+async def test_a_small_call_passes_a_stream_that_queues_up_in_a_relay(world):
+    async def items(_call):
+        for number in range(3):
+            yield [number, bytes(1_000_000)]
+
+    seed = world.host("seed", world.backbone)
+    await seed.start_node(gossip_bind="tcp://*:5670")
+    provider, caller = [
+        await world.host(name, world.link("192.168.1", nat="cone", **link)).start_node(seeds=seed.address)
+        for name, link in (("provider", {}), ("caller", {"bandwidth": 20 * MEGABIT}))
+    ]
+    await provider.enter(provider.node.serve("items", items))
+    await provider.enter(provider.node.serve("status", lambda _: "ok"))
+    await caller.run(caller.node.wait_for_service("status"))
+    await caller.run(caller.node.call("status"))
+    reading = caller.run(read(caller.call(caller.node.stream, "items"), found := []))
+    while not reading.done():
+        await caller.run(caller.node.call("status", timeout=0.5))
+    assert [number for number, _ in found] == [0, 1, 2]
+    assert caller.node.services()["items"][0].relay
+
+
 @pytest.mark.parametrize("service", ["get", "put"])
 @simulated
 async def test_a_cancelled_transfer_frees_the_link(world, service):
