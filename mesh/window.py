@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 _TARGET_DELAY = 0.05
 """Seconds that the pieces in flight may add to the round-trip time."""
+_TARGET_SHARE = 0.5
+"""On a long path they may add this fraction of it instead. With less, the window would grow far slower than TCP's."""
 _MIN_WINDOW = 32 << 10
 _FIRST_WINDOW = 64 << 10
 _MAX_WINDOW = 16 << 20
@@ -27,7 +29,7 @@ class _Sent(NamedTuple):
 
 
 class Window:
-    """Limits the bytes in flight to what the path delivers in its base round-trip time and `_TARGET_DELAY`.
+    """Limits the bytes in flight to what the path delivers in its base round-trip time and a short delay.
 
     Attributes:
         delivered: all acknowledged bytes.
@@ -57,13 +59,14 @@ class Window:
 
     def _adapt(self, piece: _Sent, rtt: float) -> None:
         self._base_rtt = min(self._base_rtt, rtt)
-        target_rtt = self._base_rtt + _TARGET_DELAY
+        target_rtt = self._base_rtt + max(_TARGET_DELAY, _TARGET_SHARE * self._base_rtt)
         ideal_size = int((self.delivered - piece.delivered) * target_rtt / rtt)
         if rtt <= target_rtt:
             # It doubles per round trip at most, because a short burst can cross a shaped link at any speed.
             self.size = max(self.size, min(ideal_size, self.size + piece.size, _MAX_WINDOW))
         elif ideal_size >= _MIN_WINDOW:
-            self.size = min(self.size, ideal_size)
+            # It halves per round trip at most, because acknowledgements may wait behind data in the other direction.
+            self.size = max(min(self.size, ideal_size), self.size - piece.size // 2)
         else:
             # Other traffic or a longer path causes this delay, and yielding to it would starve the transfer.
             self.size = _MIN_WINDOW

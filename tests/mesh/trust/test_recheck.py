@@ -67,11 +67,11 @@ class Traffic:
         """The newest round by kind of connection and by the owner's counterpart."""
         self._stack, self._tasks = stack, tasks
 
-    def repeat(self, send):
+    def repeat(self, send, timeout=1):
         async def run():
             for _ in itertools.count():
                 with suppress(CoveyError, TimeoutError):
-                    async with asyncio.timeout(1):
+                    async with asyncio.timeout(timeout):
                         await send(b"%d" % self.round)
                 await asyncio.sleep(0.03)
 
@@ -120,7 +120,18 @@ class Traffic:
             self.record(f"call {direction}", name, call.data)
             return b""
 
+        async def rounds(_call):
+            while True:
+                yield b"%d" % self.round
+                await asyncio.sleep(0.03)
+
+        async def follow(_):
+            async for data in sender.stream(f"{subject}-rounds"):
+                self.record(f"stream {direction}", name, data)
+
         await self._stack.enter_async_context(receiver.serve(subject, answer))
+        await self._stack.enter_async_context(receiver.serve(f"{subject}-rounds", rounds, drain=0))
+        self.repeat(follow, timeout=None)
         self.read(f"topic {direction}", name, message)
         self.read("", name, spoken)
         self.repeat(lambda data: sender.publish(subject, data))
@@ -178,7 +189,7 @@ async def test_a_change_of_trust_ends_all_connections_of_that_member(tmp_path, l
             if closed is None:
                 await traffic.nodes(owner, node, name)
                 await traffic.nodes(node, owner, name)
-        count = 11 if closed is None else 4
+        count = 13 if closed is None else 4
         await until(lambda: len(traffic.arrived) == 2 * count)
         if closed is not None:
             await lifetimes[closed].aclose()
@@ -198,6 +209,6 @@ async def test_a_change_of_trust_ends_relayed_connections(tmp_path, loopback, fi
         for name in ("control", "target"):
             await traffic.nodes(owner, nodes[name], name)
             await traffic.nodes(nodes[name], owner, name)
-        await until(lambda: len(traffic.arrived) == 2 * 7)
+        await until(lambda: len(traffic.arrived) == 2 * 9)
         assert {peer.name: peer.relay for peer in owner.peers()}["target"] == "hub"
-        await assert_excluded(members, owner, traffic, 7)
+        await assert_excluded(members, owner, traffic, 9)

@@ -106,7 +106,16 @@ async def test_a_small_call_passes_large_messages(world, load, latency):
         await asyncio.sleep(0.05)
     await busy
     assert max(delays) < 0.2 + 4 * latency
-    assert world.now - began < 1.5 * size / (20 * MEGABIT) + 20 * latency
+    slowdown = 2 if load == "both" else 1.2
+    assert world.now - began < slowdown * size / (20 * MEGABIT) + 20 * latency  # TCP starts slowly.
+
+
+@simulated
+async def test_pieces_fill_a_link_with_a_long_round_trip(world):
+    _, caller = await start_pair(
+        world, {"get": lambda _: bytes(3_000_000)}, bandwidth=20 * MEGABIT, latency=0.3
+    )
+    await caller.run(caller.node.call("get", timeout=10))
 
 
 @simulated
@@ -118,7 +127,9 @@ async def test_a_small_call_passes_a_stream_that_queues_up_in_a_relay(world):
     seed = world.host("seed", world.backbone)
     await seed.start_node(gossip_bind="tcp://*:5670")
     provider, caller = [
-        await world.host(name, world.link("192.168.1", nat="cone", **link)).start_node(seeds=seed.address)
+        await world.host(name, world.link("192.168.1", nat="symmetric", **link)).start_node(
+            seeds=seed.address
+        )
         for name, link in (("provider", {}), ("caller", {"bandwidth": 20 * MEGABIT}))
     ]
     await provider.enter(provider.node.serve("items", items))
@@ -129,7 +140,7 @@ async def test_a_small_call_passes_a_stream_that_queues_up_in_a_relay(world):
     while not reading.done():
         await caller.run(caller.node.call("status", timeout=0.5))
     assert [number for number, _ in found] == [0, 1, 2]
-    assert caller.node.services()["items"][0].relay
+    assert {peer.name: peer.relay for peer in caller.node.peers()}["provider"]
 
 
 @pytest.mark.parametrize("service", ["get", "put"])
