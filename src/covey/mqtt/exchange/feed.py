@@ -185,6 +185,7 @@ class BrokerFeed:
             with suppress(PermissionDenied):  # The certificate has just expired.
                 cover.subscription = aiter(self._node.subscribe(pattern))
         if cover.subscription is not None:
+            cover.subscription.ledger.current = None  # `Retention` compares the values of publishers.
             cover.subscription.publisher_lost = self._publisher_lost
             cover.task = asyncio.create_task(self._follow(cover, cover.subscription), name="MQTT feed")
             self._track(cover.task)
