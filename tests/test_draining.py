@@ -4,9 +4,10 @@ The work creates the file `started`, waits for the file `released`, and returns 
 """
 
 import asyncio
+import json
 import sys
 import uuid
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 
 import aiohttp
@@ -160,6 +161,17 @@ async def served_program(scene):
     return await scene.call()
 
 
+async def served_stream(scene):
+    async def read():
+        with suppress(covey.ProviderGone):
+            return b"".join([item async for item in scene.node.stream("work", timeout=TIMEOUT)])
+
+    await scene.start_command("serve", "work", "--stream", "--", "sh", "-c", f"echo; {SCRIPT}")
+    await scene.node.wait_for_service("work", timeout=TIMEOUT)
+    reading = scene.spawn(read())
+    return lambda: reading
+
+
 async def program_of_an_agent(scene):
     (scene.folder / "agent.toml").write_text(f'[serve]\nwork = ["sh", "-c", "{SCRIPT}"]\n')
     await scene.start_command(
@@ -193,17 +205,36 @@ async def mqtt_caller(scene):
     return result
 
 
-async def http_caller(scene):
-    await scene.stack.enter_async_context(scene.node.serve("work", scene.work, drain=0))
+async def post(scene, handler):
+    await scene.stack.enter_async_context(scene.node.serve("work", handler, drain=0))
     port = free_port()
     await scene.start_command("agent", "--http", str(port), "--api", ready=b"shown at")
     await scene.node.wait_for_peers(1, timeout=TIMEOUT)
     session = await scene.stack.enter_async_context(aiohttp.ClientSession())
-    posting = scene.spawn(session.post(f"http://127.0.0.1:{port}/services/work"))
+    return scene.spawn(session.post(f"http://127.0.0.1:{port}/services/work"))
+
+
+async def http_caller(scene):
+    posting = await post(scene, scene.work)
 
     async def result():
         async with await posting as response:
             return None if response.status == 502 else await response.read()
+
+    return result
+
+
+async def http_caller_of_a_stream(scene):
+    async def items(_call):
+        yield "first"
+        yield (await scene.work()).replace(b"\0", b"x")
+
+    posting = await post(scene, items)
+
+    async def result():
+        async with await posting as response:
+            last = json.loads((await response.read()).rpartition(b"data: ")[2])
+        return None if last.get("error") == "ProviderGone" else last["value"].encode().replace(b"x", b"\0")
 
     return result
 
@@ -218,10 +249,12 @@ KINDS = {
     "blocking callback": partial(callback, BLOCKING_WITH, "callback"),
     "blocking callback with open": partial(callback, BLOCKING_OPEN, "callback"),
     "covey serve": served_program,
+    "covey serve --stream": served_stream,
     "covey agent": program_of_an_agent,
     "MQTT provider": mqtt_provider,
     "MQTT caller": mqtt_caller,
     "HTTP caller": http_caller,
+    "HTTP caller of a stream": http_caller_of_a_stream,
 }
 
 
@@ -248,6 +281,7 @@ async def test_running_work_finishes_after_sigterm_or_is_reported(kind, is_in_ti
             assert await result() is None
         log = (await scene.process.stderr.read()).decode()
         assert await scene.process.wait() in (0, 143)
+        assert log.count("cancels 1 of its calls after") == (0 if is_in_time else 1), log
         assert "Traceback" not in log
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from covey.errors import CallFailed
 from covey.mesh.services import DEFAULT_DRAIN
 
 from .output import data_fields, data_text
@@ -23,6 +24,36 @@ value_option = click.option(
     default=None,
     help="Send a value instead of bytes, as `covey pub` does: JSON if it is valid, else text.",
 )
+
+
+def _read_properties(
+    _context: click.Context, _option: click.Parameter, given: tuple[str, ...]
+) -> dict[str, str]:
+    properties = {}
+    for text in given:
+        name, separator, value = text.partition("=")
+        if not (name and separator and text.isprintable()):
+            raise click.BadParameter(f"takes NAME=VALUE, such as trace=4bf9; got {text!r}")
+        properties[name] = value
+    return properties
+
+
+property_option = click.option(
+    "--property",
+    "properties",
+    multiple=True,
+    metavar="NAME=VALUE",
+    callback=_read_properties,
+    help="Pass a text beside the request, which handlers read in `call.properties`; repeatable.",
+)
+
+
+def error_fields(error: Exception, reason: str) -> dict[str, str]:
+    """Return a failure as JSON fields; `code` is there if the handler has given one."""
+    fields = {"error": type(error).__name__, "reason": reason}
+    if isinstance(error, CallFailed) and error.code:
+        fields["code"] = error.code
+    return fields
 
 
 def answer_text(answer: object) -> str:

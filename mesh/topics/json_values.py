@@ -70,6 +70,17 @@ def to_payload(encoding: int, data: bytes) -> bytes:
     return _serialize(lambda: to_builtins(encoding, data)) if encoding == Encoding.MSGPACK else data
 
 
+def exact_payload(encoding: int, data: bytes) -> bytes:
+    """Like `to_payload`, for a request: a program must not take a description or an error for its job.
+
+    Raises:
+        InvalidValue: the value is invalid, or too large for JSON.
+    """
+    if encoding != Encoding.MSGPACK:
+        return data
+    return _to_json(lambda: to_builtins(encoding, data, max_array=None))
+
+
 def value_payload(value: object) -> bytes:
     """Like `to_payload`, for a value that is already decoded, such as a service's response."""
     if isinstance(value, bytes):
@@ -87,13 +98,13 @@ def compact_json(data: bytes) -> bytes | None:
         return None
 
 
-def to_builtins(encoding: int, data: bytes, max_array: int = MAX_ITEMS) -> Any:
+def to_builtins(encoding: int, data: bytes, max_array: int | None = MAX_ITEMS) -> Any:
     """Decode a value into JSON-compatible types. Binary data stays `bytes`.
 
     Args:
         encoding: an `Encoding`.
         data: the encoded value.
-        max_array: arrays with more elements become a description.
+        max_array: arrays with more elements become a description. With None, one that is too large is invalid.
 
     Raises:
         InvalidValue: the data is invalid, has more than `MAX_ITEMS` items, or too many control characters.
@@ -106,16 +117,23 @@ def to_builtins(encoding: int, data: bytes, max_array: int = MAX_ITEMS) -> Any:
 
 def _serialize(builtins: Callable[[], object]) -> bytes:
     try:
+        return _to_json(builtins)
+    except InvalidValue as error:
+        return msgspec.json.encode({"error": str(error)})
+
+
+def _to_json(builtins: Callable[[], object]) -> bytes:
+    try:
         text = msgspec.json.encode(builtins())
         if len(text) <= MAX_SIZE:
             return text
         reason = f"it would have more than {MAX_SIZE} bytes"
     except (InvalidValue, ValueError, RecursionError, MemoryError) as error:
         reason = ascii(str(error)[:200])[1:-1]
-    return msgspec.json.encode({"error": f"no JSON form: {reason}"})
+    raise InvalidValue(f"no JSON form: {reason}")
 
 
-def _convert(value: object, max_array: int) -> Any:
+def _convert(value: object, max_array: int | None) -> Any:
     def attempt(value: object) -> Any:
         return msgspec.to_builtins(value, enc_hook=_ArrayConverter(max_array), str_keys=True)
 
@@ -131,7 +149,7 @@ def _convert(value: object, max_array: int) -> Any:
 class _ArrayConverter:
     """Converts the arrays of one value, which share a budget of `MAX_ITEMS`. Other unknown types become strings."""
 
-    def __init__(self, max_array: int) -> None:
+    def __init__(self, max_array: int | None) -> None:
         self._max_array = max_array
         self._budget = MAX_ITEMS
 
@@ -139,7 +157,10 @@ class _ArrayConverter:
         if type(value).__name__ != "ndarray":
             return str(value)
         items = array_items(value.shape, value.dtype)
-        if value.size > self._max_array or items > self._budget:
+        if self._max_array is None:
+            if items > self._budget:
+                raise InvalidValue(f"its arrays have more than {MAX_ITEMS} items")
+        elif value.size > self._max_array or items > self._budget:
             dtype = "structures" if value.dtype.names else value.dtype
             return f"array of {'x'.join(map(str, value.shape))} {dtype}"
         self._budget -= items

@@ -31,6 +31,8 @@ class Client:
     def __init__(self, reader, writer, version):
         self.reader, self.writer, self.version = reader, writer, version
         self.connack = b""
+        self.properties = {}
+        """Those of the latest message."""
 
     @classmethod
     async def connect(
@@ -107,7 +109,7 @@ class Client:
             self.send(bytes(((0x40, 0x50)[qos - 1], 2)) + content[end : end + 2])
             end += 2
         if self.version == 5:
-            _, _, end = read_properties(content, end, OF_DELIVERY)
+            self.properties, _, end = read_properties(content, end, OF_DELIVERY)
         return topic, content[end:], bool(first & 1)
 
     async def ack(self, topic, payload, **options):

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
 
-from covey.errors import CallFailed, InvalidValue, NoRoute, NoService
+from covey.errors import CallFailed, CoveyError, InvalidValue, NoRoute, NoService
 from covey.tools.advice import printable
-from covey.tools.calls import answer_fields, answer_text, value_option
+from covey.tools.calls import answer_fields, answer_text, error_fields, property_option, value_option
 from covey.tools.input import messages_from
 from covey.tools.nodes import find_peer, no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
-from covey.tools.output import write_json, write_line, write_notice
+from covey.tools.output import LineWriter, json_line, write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
 
 if TYPE_CHECKING:
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 @click.argument("service")
 @click.argument("data", default="")
 @value_option
+@property_option
 @mesh_options
 @click.option(
     "--peer",
@@ -54,7 +55,7 @@ if TYPE_CHECKING:
     default=30.0,
     show_default=True,
     metavar="SECONDS",
-    help="How long to wait for an answer.",
+    help="How long to wait for an answer, or for each item of a stream; `inf` for no limit.",
 )
 @wait_option("How long to wait for a node that offers the service.")
 @json_option
@@ -62,6 +63,7 @@ def command(
     service: str,
     data: str,
     encoding: EncodingName | None,
+    properties: dict[str, str],
     options: MeshOptions,
     peer: str | None,
     tags: tuple[str, ...],
@@ -71,7 +73,7 @@ def command(
     calls_all: bool,
     as_json: bool,
 ) -> int:
-    r"""Call SERVICE with DATA and print the answer.
+    r"""Call SERVICE with DATA, and print the answer, or the items of a stream as they arrive.
 
     DATA is sent as bytes, unless --value is given; `-` makes one call for each line of standard input. Each answer is
     one line; bytes that are not text are shown as \xNN, and numbers, lists and dicts as JSON. With --json, the answer
@@ -95,11 +97,11 @@ def command(
             async for message in messages_from(data, sys.stdin):
                 if calls_all:
                     has_succeeded = await call_all(
-                        node, service, message, tags, timeout, encoding, as_json=as_json
+                        node, service, message, tags, timeout, encoding, properties, as_json=as_json
                     )
                 else:
                     has_succeeded = await call_once(
-                        node, service, message, target, timeout, encoding, as_json=as_json
+                        node, service, message, target, timeout, encoding, properties, as_json=as_json
                     )
                 status |= not has_succeeded
         return status
@@ -127,16 +129,23 @@ async def call_once(
     peer: UUID | None,
     timeout: float,
     encoding: EncodingName | None = None,
+    properties: dict[str, str] | None = None,
     *,
     as_json: bool,
 ) -> bool:
-    """Call once, print the answer or the error, and return whether there was an answer."""
+    """Call once, print the answer or the items and any error, and return whether the call has succeeded."""
     try:
-        answer = await node.call(service, data, peer=peer, timeout=timeout, encoding=encoding)
+        async with node.stream(
+            service, data, peer=peer, timeout=timeout, encoding=encoding, properties=properties
+        ) as items:
+            async for first in items:
+                if items.is_streamed:
+                    await report_items(service, first, items, as_json=as_json)
+                else:
+                    report_answer(service, first, as_json=as_json)
     except (CallFailed, InvalidValue, NoRoute) as error:
         report_failure(service, error, no_peers_text(node) or str(error), as_json=as_json)
         return False
-    report_answer(service, answer, as_json=as_json)
     return True
 
 
@@ -147,13 +156,16 @@ async def call_all(
     tags: Sequence[str],
     timeout: float,
     encoding: EncodingName | None = None,
+    properties: dict[str, str] | None = None,
     *,
     as_json: bool,
 ) -> bool:
     """Call every provider, print each answer or error as it arrives, and return whether all have answered."""
     has_succeeded = True
     try:
-        async with node.call_all(service, data, tags=tags, timeout=timeout, encoding=encoding) as results:
+        async with node.call_all(
+            service, data, tags=tags, timeout=timeout, encoding=encoding, properties=properties
+        ) as results:
             async for result in results:
                 if result.error is None:
                     report_answer(service, result.value, result.worker, as_json=as_json)
@@ -175,12 +187,30 @@ def report_answer(service: str, answer: object, provider: str | None = None, *, 
         write_line(("" if provider is None else f"{printable(provider)}\t") + answer_text(answer))
 
 
+async def report_items(service: str, first: object, rest: AsyncIterator[object], *, as_json: bool) -> None:
+    """Print the items of a stream. A slow reader of the output holds the handler back, and does not stall this node."""
+
+    def line_of(item: object) -> str:
+        return json_line({"service": service, **answer_fields(item)}) if as_json else answer_text(item)
+
+    failure = None
+    async with LineWriter() as output:
+        await output.write(line_of(first))
+        try:
+            async for item in rest:
+                await output.write(line_of(item))
+        except CoveyError as error:  # The writer gives up the buffered lines if its block fails.
+            failure = error
+    if failure is not None:
+        raise failure
+
+
 def report_failure(
     service: str, error: Exception, reason: str, provider: str | None = None, *, as_json: bool
 ) -> None:
     """Print why a call was not answered."""
     if as_json:
-        write_json({**_origin(service, provider), "error": type(error).__name__, "reason": reason})
+        write_json({**_origin(service, provider), **error_fields(error, reason)})
     write_notice(reason if provider is None or provider in reason else f"{provider}: {reason}")
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Self, TextIO
 
 import click
 
-from covey.tools.calls import answer_fields, answer_text, value_option
+from covey.tools.calls import answer_fields, answer_text, error_fields, property_option, value_option
 from covey.tools.input import messages_from
 from covey.tools.nodes import open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
@@ -41,6 +41,7 @@ _BAR_WIDTH = 20
 @click.command(cls=MeshCommand, short_help="Distribute jobs over the nodes that offer a service.")
 @click.argument("service")
 @value_option
+@property_option
 @mesh_options
 @click.option(
     "--timeout",
@@ -64,6 +65,7 @@ _BAR_WIDTH = 20
 def command(
     service: str,
     encoding: EncodingName | None,
+    properties: dict[str, str],
     options: MeshOptions,
     timeout: float | None,
     attempts: int | None,
@@ -93,6 +95,7 @@ def command(
                 attempts=attempts,
                 timeout=timeout,
                 encoding=encoding,
+                properties=properties,
                 as_json=as_json,
             )
 
@@ -108,6 +111,7 @@ async def run(
     as_json: bool,
     attempts: int | None = None,
     encoding: EncodingName | None = None,
+    properties: dict[str, str] | None = None,
 ) -> int:
     """Run the jobs from standard input; return the exit status."""
     jobs = _Input(messages_from("-", sys.stdin))
@@ -116,7 +120,13 @@ async def run(
         jobs.reading(),
         progress.shown(),
         node.map(
-            service, jobs, retry=retry, attempts=attempts, timeout=timeout, encoding=encoding
+            service,
+            jobs,
+            retry=retry,
+            attempts=attempts,
+            timeout=timeout,
+            encoding=encoding,
+            properties=properties,
         ) as results,
     ):
         async for result in results:
@@ -133,7 +143,7 @@ def show(result: JobResult[bytes], *, as_json: bool) -> None:
         if result.error is None:
             write_json({**fields, **answer_fields(result.value)})
         else:
-            write_json({**fields, "error": type(result.error).__name__, "reason": str(result.error)})
+            write_json({**fields, **error_fields(result.error, str(result.error))})
     elif result.error is None:
         write_line(f"{job}\t{answer_text(result.value)}")
     if result.error is not None:

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import shutil
 import sys
 from asyncio.subprocess import PIPE, Process
-from collections.abc import AsyncGenerator
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, Iterator, Mapping
+from contextlib import aclosing, contextmanager, suppress
 
 import click
 
-from covey.errors import ServiceError
+from covey.errors import InvalidValue, ServiceError
+from covey.mesh.headers import MAX_FRAME_SIZE
 from covey.mesh.services.server import Call, Handler
-from covey.mesh.topics.json_values import to_payload
+from covey.mesh.topics.json_values import exact_payload, to_payload
 from covey.system.processes import kill_group, read_output, release_pipes, start_detached
 from covey.system.terminal import unbuffered
 from covey.system.threads import run_in_thread
@@ -50,6 +52,11 @@ _MAX_SHOWN = 1000
     is_flag=True,
     help="End the input of COMMAND with a newline if it has none, as the shell's `read` needs.",
 )
+@click.option(
+    "--stream",
+    is_flag=True,
+    help="Send each line of the output as soon as COMMAND has flushed it, for `covey call` and `node.stream`.",
+)
 @json_option
 def command(
     service: str,
@@ -59,15 +66,18 @@ def command(
     drain: float,
     *,
     newline: bool,
+    stream: bool,
     as_json: bool,
 ) -> int:
     """Offer SERVICE to a mesh, and run COMMAND for each call, until Ctrl-C or SIGTERM.
 
     COMMAND gets the request on standard input: bytes and text unchanged, and numbers, lists and dicts as JSON. Its
-    output is the answer, without the final newline. An exit status other than 0 fails the call, and the caller gets
-    the last 4 KiB of standard error. The variables COVEY_CALLER and COVEY_CALLER_UUID identify the caller; a node can
-    choose its name freely. If the caller stops waiting, COMMAND is killed along with the processes that it started.
-    Once it has exited, they keep running.
+    output is the answer, without the final newline. An exit status other than 0 fails the call: it becomes the error's
+    code, and the caller gets the last 4 KiB of standard error. If the caller stops waiting, COMMAND is killed along
+    with the processes that it started. Once it has exited, they keep running.
+
+    The variables COVEY_CALLER and COVEY_CALLER_UUID identify the caller; a node can choose its name freely.
+    COVEY_PROPERTIES has the properties of the call as a JSON object.
 
     When this command is stopped, waiting calls go to other providers, and running ones get --drain seconds to finish.
 
@@ -80,14 +90,10 @@ def command(
         )
     program = (found, *program[1:])  # Windows itself finds only .exe files by bare name
     node = nodes.open_node(options)
+    handler = program_handler(program, newline=newline, stream=stream, as_json=as_json)
 
     async def serve() -> int:
-        async with (
-            node,
-            node.serve(
-                service, program_handler(program, newline=newline, as_json=as_json), limit=limit, drain=drain
-            ) as serving,
-        ):
+        async with node, node.serve(service, handler, limit=limit, drain=drain) as serving:
             if as_json:
                 write_json({"event": "serving", "service": service, "name": node.name, "mesh": node.mesh})
             else:
@@ -104,20 +110,36 @@ def command(
     return run_daemon(serve)
 
 
-def program_handler(program: tuple[str, ...], *, as_json: bool, newline: bool = False) -> Handler:
+def program_handler(
+    program: tuple[str, ...], *, as_json: bool, newline: bool = False, stream: bool = False
+) -> Handler:
     """Return a handler that runs a program for each call, and prints the call."""
 
-    async def handle(call: Call) -> bytes:
+    @contextmanager
+    def printing_failure(call: Call) -> Iterator[None]:
         try:
-            answer = await run(program, call, newline=newline)
+            yield
         except ServiceError as error:
             summary = error.reason.partition("\n")[0]  # Its standard error has already been shown.
             _print_call(call, {"error": summary}, f"failed: {summary}", as_json=as_json)
             raise
-        _print_call(call, data_fields(answer, "answer"), _shown(answer), as_json=as_json)
-        return answer
 
-    return handle
+    async def answer(call: Call) -> bytes:
+        with printing_failure(call):
+            output = await run(program, call, newline=newline)
+        _print_call(call, data_fields(output, "answer"), _shown(output), as_json=as_json)
+        return output
+
+    async def send_lines(call: Call) -> AsyncGenerator[bytes]:
+        count = 0
+        with printing_failure(call):
+            async with aclosing(_lines_of(program, call, newline=newline)) as lines:
+                async for line in lines:
+                    count += 1
+                    yield line
+        _print_call(call, {"lines": count}, f"{count} line{'s' * (count != 1)}", as_json=as_json)
+
+    return send_lines if stream else answer
 
 
 async def run(program: tuple[str, ...], call: Call, *, newline: bool = False) -> bytes:
@@ -132,6 +154,29 @@ async def run(program: tuple[str, ...], call: Call, *, newline: bool = False) ->
         return _without_line_end(b"".join([chunk async for chunk in chunks]))
 
 
+async def _lines_of(program: tuple[str, ...], call: Call, *, newline: bool) -> AsyncGenerator[bytes]:
+    """Like `run`, but yield each line of the output as it arrives."""
+    unfinished = bytearray()
+    failure = None
+    try:
+        async with aclosing(_output_of(program, call, newline=newline)) as chunks:
+            async for chunk in chunks:
+                *line_ends, rest = chunk.split(b"\n")
+                for line_end in line_ends:
+                    yield _without_line_end(b"".join((unfinished, line_end, b"\n")))
+                    unfinished.clear()
+                unfinished += rest
+                if len(unfinished) > MAX_FRAME_SIZE:
+                    unfinished.clear()
+                    raise ServiceError(f"its program printed a line of more than {MAX_FRAME_SIZE} bytes")
+    except ServiceError as error:
+        failure = error
+    if unfinished:  # A last line without a newline also precedes the failure.
+        yield bytes(unfinished)
+    if failure is not None:
+        raise failure
+
+
 def _without_line_end(output: bytes) -> bytes:
     line_end = os.linesep.encode()
     return output.removesuffix(line_end if output.endswith(line_end) else b"\n")
@@ -139,7 +184,10 @@ def _without_line_end(output: bytes) -> bytes:
 
 async def _output_of(program: tuple[str, ...], call: Call, *, newline: bool) -> AsyncGenerator[bytes]:
     """Run a program, and yield its output as it arrives. Closing the generator early kills the process group."""
-    data = to_payload(call.encoding, call.data)
+    try:
+        data = exact_payload(call.encoding, call.data)
+    except InvalidValue as error:
+        raise ServiceError(f"the request cannot be passed to its program: {error}") from None
     if newline and not data.endswith(b"\n"):
         data += b"\n"
     errors = bytearray()
@@ -166,12 +214,17 @@ async def _output_of(program: tuple[str, ...], call: Call, *, newline: bool) -> 
     if process.returncode:
         await asyncio.wait([copying], timeout=_STDERR_TIMEOUT)
         details = bytes(errors).decode(errors="replace").rstrip()
-        raise ServiceError(f"its program ended with status {process.returncode}\n{details}".rstrip())
+        reason = f"its program ended with status {process.returncode}\n{details}".rstrip()
+        raise ServiceError(reason, code=str(process.returncode))
 
 
 async def _start(program: tuple[str, ...], call: Call, stderr: int) -> Process:
-    caller = {"COVEY_CALLER": call.peer.name.replace("\0", ""), "COVEY_CALLER_UUID": str(call.peer.uuid)}
-    return await start_detached(program, stdin=PIPE, stdout=PIPE, stderr=stderr, env=os.environ | caller)
+    variables = {
+        "COVEY_CALLER": call.peer.name.replace("\0", ""),
+        "COVEY_CALLER_UUID": str(call.peer.uuid),
+        "COVEY_PROPERTIES": json.dumps(dict(call.properties)),
+    }
+    return await start_detached(program, stdin=PIPE, stdout=PIPE, stderr=stderr, env=os.environ | variables)
 
 
 def _copy_stderr(descriptor: int, tail: bytearray) -> None:
@@ -184,7 +237,7 @@ def _copy_stderr(descriptor: int, tail: bytearray) -> None:
                 unbuffered(sys.stderr).write(chunk)
 
 
-def _print_call(call: Call, fields: dict[str, str], text: str, *, as_json: bool) -> None:
+def _print_call(call: Call, fields: Mapping[str, object], text: str, *, as_json: bool) -> None:
     request = to_payload(call.encoding, call.data)
     if as_json:
         who = {"caller": call.peer.name, "uuid": str(call.peer.uuid)}

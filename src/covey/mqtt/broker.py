@@ -23,6 +23,7 @@ from .exchange.exchange import Exchange
 from .protocol.filters import CALL, RESERVED, STATUS
 from .protocol.messages import Batch
 from .protocol.packets import GRANTED, NO_SUBSCRIBERS, NOT_AUTHORIZED, PacketRefused
+from .protocol.properties import call_properties
 from .protocol.requests import WINDOW
 from .sessions.access import Access, Guest
 from .sessions.accounting import MAX_QUEUE_BYTES, Accounts
@@ -35,6 +36,9 @@ from .status import StatusTopics
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
+    from covey.mesh.services.stream_reader import AnswerStream
+
+    from .exchange.services import ClientAnswer
 
 _CHECK_INTERVAL = 0.5
 """Seconds between checks for silent clients and revoked guests."""
@@ -203,9 +207,11 @@ class Broker:
 
     # -- HTTP; each of these raises PacketRefused if the gate refuses
 
-    async def put(self, guest: Guest, topic: str, data: bytes, *, keep: bool, encoding: EncodingName) -> int:
-        """Publish a message; return the number of mesh connections that it is sent on."""
-        batch = Batch(topic, [data], 1, retain=keep)
+    async def put(
+        self, guest: Guest, topic: str, data: bytes, properties: bytes, *, keep: bool, encoding: EncodingName
+    ) -> int:
+        """Publish a message with encoded properties; return the number of mesh connections that it is sent on."""
+        batch = Batch(topic, [data], 1, retain=keep, properties=properties)
         self._publish_locally(guest, batch)
         return await self.exchange.mesh.publish_and_count(batch, encoding)
 
@@ -219,10 +225,19 @@ class Broker:
         self.exchange.publish_locally(batch)
         self.write()
 
-    async def call(self, guest: Guest, service: str, data: bytes, encoding: EncodingName) -> Any:
-        """Call a service, and return the answer as `Node.call` does."""
-        self.gate.check_message(guest, Batch(f"{CALL}{service}/", [data]))
-        return await self.exchange.services.call(service, data, encoding)
+    def call(
+        self,
+        guest: Guest,
+        service: str,
+        data: bytes,
+        properties: bytes,
+        *,
+        encoding: EncodingName,
+        timeout: float,
+    ) -> AnswerStream[Any] | ClientAnswer:
+        """Return the answer or the items of a call with encoded properties. It starts when they are read."""
+        self.gate.check_message(guest, Batch(f"{CALL}{service}/", [data], properties=properties))
+        return self.exchange.services.stream(service, data, encoding, call_properties(properties), timeout)
 
     @asynccontextmanager
     async def while_admitted(self, guest: Guest) -> AsyncIterator[None]:

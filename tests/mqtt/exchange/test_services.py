@@ -2,10 +2,12 @@
 
 import asyncio
 
+import numpy
 import pytest
 
 import covey
 from covey.mqtt.broker import ClientLimits
+from covey.mqtt.protocol.packets import EXPIRY, RESPONSE_TOPIC, USER
 from tests.waiting import TIMEOUT, until
 
 pytestmark = pytest.mark.integration
@@ -71,3 +73,40 @@ async def test_a_stopping_broker_takes_new_calls_only_from_providers_that_are_bu
         answer(device, topic, (await device.message())[1])
         assert await calling == b"A"
         await stopping
+
+
+async def test_a_caller_passes_properties_and_gets_codes_but_no_streams(serve, connect, program):
+    def fail(call):
+        raise covey.ServiceError(dict(call.properties), code="out-of-range")
+
+    def count(_call):
+        yield 1
+
+    port, node = await serve()
+    client = await connect(port, "client", version=5)
+    await client.subscribe("$error/+")
+    async with program.serve("fail", fail), program.serve("count", count):
+        await node.wait_for_service("count", timeout=TIMEOUT)
+        client.publish("$call/fail/1", b"", properties={USER: [("trace", "4bf9")], RESPONSE_TOPIC: "mine"})
+        assert (await client.message())[1].endswith(b"{'trace': '4bf9'}")
+        assert client.properties[USER] == [("error", "true"), ("code", "out-of-range")]
+        client.publish("$call/count/2", b"")
+        assert b"it streams its answers" in (await client.message())[1]
+
+
+async def test_a_provider_gets_properties_and_a_deadline_but_no_placeholder(serve, connect, program):
+    port, _ = await serve()
+    device = await connect(port, "valve", version=5)
+    await device.subscribe("$serve/valve/+")
+    await program.wait_for_service("valve", timeout=TIMEOUT)
+    with pytest.raises(covey.ServiceError, match="cannot be passed to an MQTT client"):
+        await program.call("valve", numpy.zeros((1080, 1920, 3), "u1"), timeout=TIMEOUT)
+    properties = {"trace": "4bf9", "response-topic": "door/open"}
+    calling = asyncio.create_task(program.call("valve", timeout=1000, properties=properties))
+    topic, _, _ = await device.message()
+    assert 1000 - TIMEOUT < device.properties.pop(EXPIRY) <= 1000
+    assert device.properties == {USER: [("trace", "4bf9")]}
+    device.publish("$error/" + topic.rpartition("/")[2], b"stuck", properties={USER: [("code", "jammed")]})
+    with pytest.raises(covey.ServiceError) as caught:
+        await calling
+    assert (caught.value.reason, caught.value.code) == ("stuck", "jammed")

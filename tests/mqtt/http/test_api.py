@@ -77,6 +77,76 @@ async def test_shells_publish_read_follow_and_forget(http):
             assert answer.status == 404
 
 
+async def test_the_items_of_a_stream_are_events_until_it_fails_or_the_client_leaves(
+    http, loopback, monkeypatch
+):
+    monkeypatch.setattr(api, "_HEARTBEAT", 0.01)
+    ended = []
+
+    async def items(call):
+        try:
+            for item in ({"a": 1}, "two\n\nevent: error", b"\xff")[: call.value["count"]]:
+                yield item
+            if call.value.get("fails"):
+                raise covey.ServiceError("no\nway", code="a\r\nb")
+            await asyncio.sleep(call.value.get("sleep", 0))
+        finally:
+            ended.append(call.value)
+
+    async def events(query="", **request):
+        async with session.post(f"/services/items{query}", json=request) as answer:
+            assert answer.content_type == "text/event-stream"
+            return [event for event in (await answer.text()).split("\n\n") if event not in ("", ":")]
+
+    async with (
+        http() as (session, node, _),
+        covey.Node("worker", interface=loopback) as worker,
+        worker.serve("items", items),
+    ):
+        await node.wait_for_service("items", timeout=30)
+        assert await events(count=0) == []
+        *values, failure = await events(count=3, fails=True)
+        assert values == [
+            'data: {"value":{"a":1}}',
+            'data: {"value":"two\\n\\nevent: error"}',
+            'data: {"base64":"/w=="}',
+        ]
+        assert json.loads(failure.removeprefix("event: error\ndata: "))["code"] == "a\r\nb"
+        async with session.post("/services/items", json={"count": 0, "fails": True}) as answer:
+            assert (answer.status, answer.headers["Covey-Error-Code"]) == (502, "a%0D%0Ab")
+        async with session.post("/services/items?timeout=inf", json={"count": 1, "sleep": 300}) as answer:
+            await answer.content.readuntil(b"\n:\n")
+        await until(lambda: len(ended) == 4)
+
+
+async def test_headers_become_properties_and_curls_default_type_is_read_as_the_handler_asks(http, loopback):
+    headers = {"Covey-Property-Trace": "é", "Content-Type": "application/x-www-form-urlencoded"}
+    async with (
+        http() as (session, node, _),
+        covey.Node("worker", interface=loopback) as worker,
+        worker.serve("echo", lambda call: [call.value_as(str), dict(call.properties)]),
+        node.subscribe("t", own=True) as messages,
+    ):
+        await node.wait_for_service("echo", timeout=30)
+        async with session.post("/services/echo", data=b"42", headers=headers) as answer:
+            assert await answer.json() == ["42", {"trace": "é"}]
+        async with session.post(
+            "/services/echo", json="a", headers={"Accept": "text/event-stream"}
+        ) as answer:
+            assert await answer.text() == 'data: {"value":["a",{}]}\n\n'
+        async with session.put("/topics/t", data=b"42", headers=headers):
+            assert (await anext(messages)).properties == {"trace": "é"}
+        for query, wrong in (("?timeout=nan", {}), ("", {"Covey-Property-Response-Topic": "a"})):
+            async with session.post(f"/services/echo{query}", headers=wrong) as answer:
+                assert answer.status == 400
+        async with session.options(
+            "/services/echo", headers={"Access-Control-Request-Headers": "covey-property-trace,x"}
+        ) as answer:
+            assert answer.headers["Access-Control-Allow-Headers"].endswith(
+                "Content-Type, covey-property-trace"
+            )
+
+
 async def test_shells_call_services(http, loopback):
     async with (
         http() as (session, node, _),

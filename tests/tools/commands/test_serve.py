@@ -7,10 +7,12 @@ import os
 import signal
 from pathlib import Path
 
+import numpy
 import pytest
 
 from covey import Call, ServiceError
-from covey.tools.commands.serve import run
+from covey.mesh.topics.values import encode_value
+from covey.tools.commands.serve import program_handler, run
 from tests.tools.fakes import peer
 from tests.waiting import until
 
@@ -68,3 +70,17 @@ async def test_cancelling_kills_the_whole_process_group(tmp_path):
 async def test_a_program_that_cannot_start_fails_the_call(tmp_path):
     with pytest.raises(ServiceError, match="cannot start"):
         await run((str(tmp_path / "missing"),), call())
+
+
+async def test_a_request_without_a_json_form_fails():
+    encoding, data = encode_value(numpy.zeros((1080, 1920, 3), "u1"), None)
+    with pytest.raises(ServiceError, match="the request cannot be passed to its program: no JSON form"):
+        await run(("cat",), Call(peer(), "service", bytes(data), encoding))
+
+
+async def test_a_stream_has_each_line_at_once_and_its_end_kills_the_program():
+    lines = program_handler(("sh", "-c", "echo $$; sleep 300"), stream=True, as_json=False)(call())
+    pid = int(await anext(lines))
+    assert is_running(pid)
+    await lines.aclose()
+    assert not is_running(pid)

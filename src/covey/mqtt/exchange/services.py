@@ -10,23 +10,25 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 from covey.draining import drain
-from covey.errors import CoveyError, InvalidValue, ProviderGone, ServiceError
+from covey.errors import CallFailed, CoveyError, InvalidValue, ProviderGone, ServiceError
 from covey.mesh.services.messages import MAX_SERVICES
-from covey.mesh.topics.json_values import to_payload, value_payload
+from covey.mesh.topics.json_values import exact_payload, value_payload
 from covey.mesh.topics.values import EncodingName, decode_value, encode_value
 from covey.unexpected import contained
 
 from ..protocol.content_types import decode_content
 from ..protocol.filters import ANSWER, CALL, ERROR, SERVE
-from ..protocol.messages import SERVICE, Batch
+from ..protocol.messages import SERVICE, Batch, deadline
 from ..protocol.packets import (
     CONTENT_TYPE,
     CORRELATION,
+    NEVER,
     NOT_AUTHORIZED,
     QUOTA,
     RESPONSE_TOPIC,
@@ -35,7 +37,7 @@ from ..protocol.packets import (
     PacketRefused,
     encode_property,
 )
-from ..protocol.properties import decode_properties
+from ..protocol.properties import call_properties, decode_properties, encode_call_properties
 from ..sessions.gate import called_service
 from ..sessions.router import Router
 from ..sessions.session import ClientSession, Route, Subscription
@@ -43,16 +45,40 @@ from ..sessions.session import ClientSession, Route, Subscription
 if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.services.server import Call
+    from covey.mesh.services.stream_reader import AnswerStream
 
 _log = logging.getLogger(__name__)
 MAX_CALLS = 1000
 MAX_CALL_BYTES = 64 << 20
 """Maximum number of pending calls across all clients, and the memory limit for their requests."""
-_ANSWER_TIMEOUT = 30.0
-"""Seconds that a client has to answer a call."""
+CALL_TIMEOUT = 30.0
+"""Seconds that a call from or to a client may take, unless its caller has set a timeout."""
+_TIMEOUT_MARGIN = 0.1
 _SENT_POLL_INTERVAL = 0.02
 _STOPPING = "the broker is stopping, and has not started the call"
 _ERROR_MARK = encode_property(USER, ("error", "true"))
+
+
+class ClientAnswer:
+    """The one answer of an MQTT client, in the form of an `AnswerStream`."""
+
+    is_streamed = False
+
+    def __init__(self, ask: Callable[[], Coroutine[Any, Any, Any]]) -> None:
+        self._ask = ask
+        self._has_asked = False
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Any:
+        if self._has_asked:
+            raise StopAsyncIteration
+        self._has_asked = True
+        return await self._ask()
+
+    async def aclose(self) -> None:
+        """Do nothing: the call ends with the task that waits for it."""
 
 
 class Services:
@@ -99,7 +125,7 @@ class Services:
             for request in requests:
                 # A provider may need other services to finish a call that is being drained.
                 if self._is_draining and not self._asked.get(session):
-                    self._reply(session, request, _STOPPING, is_error=True)
+                    self._reply(session, request, CallFailed(_STOPPING))
                     continue
                 self._call_bytes += request.memory
                 task = asyncio.create_task(
@@ -112,7 +138,8 @@ class Services:
         if answer is None or answer.done():
             raise PacketRefused(NOT_AUTHORIZED, f"no call is waiting for {batch.topic[:80]!r}")
         if batch.topic.startswith(ERROR):
-            answer.set_exception(ServiceError(batch.payloads[0].decode(errors="replace")))
+            code = call_properties(batch.properties).get("code", "")
+            answer.set_exception(ServiceError(batch.payloads[0].decode(errors="replace"), code=code))
         else:
             answer.set_result(batch)
 
@@ -128,40 +155,60 @@ class Services:
         self._http_calls.add(task)
         task.add_done_callback(self._http_calls.discard)
 
-    async def call(self, service: str, data: bytes, encoding: EncodingName) -> Any:
-        """Call a client of this broker if one offers the service, or else a member of the mesh."""
+    @contextmanager
+    def failing_on_stop(self, service: str) -> Iterator[None]:
+        """Turn the cancellation at the end of a drain into an error, which the caller can still be sent."""
         try:
-            if self._providers(service):
-                return await self._ask(service, data)
-            return await self._node.call(service, data, encoding=encoding)
+            yield
         except asyncio.CancelledError:
             if not self._is_draining:
                 raise
-            raise ProviderGone("the broker stopped before the answer arrived", service) from None
+            raise ProviderGone("the broker stopped before the call had finished", service) from None
+
+    def stream(
+        self, service: str, data: bytes, encoding: EncodingName, properties: Mapping[str, str], timeout: float
+    ) -> AnswerStream[Any] | ClientAnswer:
+        """Call a client of this broker if one offers the service, or else a member of the mesh, which may stream."""
+        if self._providers(service):
+            return ClientAnswer(partial(self._ask, service, data, properties, timeout))
+        return self._node.stream(service, data, encoding=encoding, properties=properties, timeout=timeout)
+
+    async def _call(self, request: Batch) -> Any:
+        """Like `stream`, for an MQTT client. It can get only one answer, so a service that streams refuses it."""
+        service = called_service(request.topic)
+        encoding, data = _content_of(request, "any")
+        properties = call_properties(request.properties)
+        with self.failing_on_stop(service):
+            if self._providers(service):
+                return await self._ask(service, data, properties, CALL_TIMEOUT)
+            return await self._node.call(
+                service, data, encoding=encoding, properties=properties, timeout=CALL_TIMEOUT
+            )
 
     async def _call_and_answer(self, session: ClientSession, request: Batch) -> None:
         with contained("a call from an MQTT client"):
             try:
-                encoding, data = _content_of(request, "any")
-                answer = await self.call(called_service(request.topic), data, encoding)
+                answer = await self._call(request)
             except CoveyError as error:
-                self._reply(session, request, str(error), is_error=True)
+                self._reply(session, request, error)
                 return
             self._reply(session, request, answer)
             if self._is_draining:
                 await _wait_received(session)
 
-    def _reply(
-        self, session: ClientSession, request: Batch, answer: object, *, is_error: bool = False
-    ) -> None:
+    def _reply(self, session: ClientSession, request: Batch, outcome: object) -> None:
+        """Send a client the answer to its call, or the error."""
         label = request.topic.rpartition("/")[2]
         asked = decode_properties(request.properties)
         properties = encode_property(CORRELATION, asked[CORRELATION]) if CORRELATION in asked else b""
         topics = [asked[RESPONSE_TOPIC]] if RESPONSE_TOPIC in asked else []
-        if is_error:
+        if isinstance(outcome, CoveyError):
             properties += _ERROR_MARK
+            if isinstance(outcome, CallFailed) and outcome.code:
+                properties += encode_call_properties({"code": outcome.code})
             topics.insert(0, ERROR + label)
-        payload = value_payload(answer)
+            outcome = str(outcome)
+        payload = value_payload(outcome)
         for topic in topics or [ANSWER + label]:
             batch = Batch(topic, [payload], request.qos, properties=properties, sender=SERVICE)
             self._router.route_to(session, batch)
@@ -220,7 +267,13 @@ class Services:
             del self._offers[service]
 
     async def _handle_call(self, service: str, call: Call) -> Any:
-        return await self._ask(service, to_payload(call.encoding, call.data))
+        try:
+            data = exact_payload(call.encoding, call.data)
+        except InvalidValue as error:
+            raise ServiceError(f"the request cannot be passed to an MQTT client: {error}") from None
+        # The node ends a call when its caller's timeout has passed, and that must come first.
+        timeout = CALL_TIMEOUT if call.remaining is None else call.remaining + _TIMEOUT_MARGIN
+        return await self._ask(service, data, call.properties, timeout)
 
     def _providers(self, service: str) -> list[Subscription]:
         if not _offered_service(name := f"{SERVE}{service}/+"):
@@ -231,7 +284,7 @@ class Services:
             if subscriber.session.outlet is not None
         ]
 
-    async def _ask(self, service: str, data: bytes) -> Any:
+    async def _ask(self, service: str, data: bytes, properties: Mapping[str, str], timeout: float) -> Any:
         """Let one of the providers answer a call. Without a content type, its answer is bytes, like a program's."""
         providers = self._providers(service)
         label = os.urandom(8).hex()
@@ -241,10 +294,14 @@ class Services:
         session = provider.session
         asked = self._asked.setdefault(provider.session, {})
         answer = asked[label] = asyncio.Future[Batch]()
+        request = Batch(f"{SERVE}{service}/{label}", [data], 1, properties=encode_call_properties(properties))
+        request.expires = deadline(
+            min(timeout, NEVER)
+        )  # A client that is slow or returns must not get it late.
         try:
-            session.deliver(Batch(f"{SERVE}{service}/{label}", [data], 1), Route.of([provider]))
+            session.deliver(request, Route.of([provider]))
             self._write()
-            async with asyncio.timeout(_ANSWER_TIMEOUT):
+            async with asyncio.timeout(min(timeout, NEVER)):
                 encoding, answered = _content_of(await answer, "bytes")
             return decode_value(*encode_value(answered, encoding))
         except InvalidValue as error:

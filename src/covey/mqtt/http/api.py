@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import time
 import zlib
 from base64 import b64decode, urlsafe_b64decode, urlsafe_b64encode
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
 from ipaddress import ip_address
+from math import nan
 from typing import TYPE_CHECKING, Any
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 import msgspec
 from aiohttp import web
@@ -25,9 +27,11 @@ from covey.mesh.topics.values import Encoding, EncodingName
 from covey.security.sodium import AeadKey
 
 from ..exchange.feed import NO_TOPIC
+from ..exchange.services import CALL_TIMEOUT
 from ..protocol.content_types import decode_content, detect_encoding
 from ..protocol.filters import explicit_prefix
 from ..protocol.packets import BAD_PASSWORD, NOT_AUTHORIZED, QUOTA, SHUTTING_DOWN, TOO_LARGE, PacketRefused
+from ..protocol.properties import encode_call_properties
 from ..sessions.access import Guest
 from .listener import admit
 from .websocket import serve_websocket
@@ -62,6 +66,10 @@ _HEARTBEAT = 15.0
 """Seconds between comments in an idle event stream, which reveal dead clients and keep proxies from closing it."""
 _WRITE_SIZE = 64 << 10
 _NONCE_SIZE = 24
+_PROPERTY_HEADER = "covey-property-"
+_CODE_HEADER = "Covey-Error-Code"
+_EVENTS = "text/event-stream"
+_END = object()
 _CONTENT_TYPES = {
     "json": "application/json",
     "text": "text/plain; charset=utf-8",
@@ -114,6 +122,7 @@ class WebApi:
         origin = request.headers.get("Origin", "")
         if origin.lower() in self._origins:
             response.headers.update({"Access-Control-Allow-Origin": origin, "Vary": "Origin"})
+            response.headers["Access-Control-Expose-Headers"] = _CODE_HEADER
 
     def _guarded(self, handler: Handler) -> Handler:
         """Refuse cross-site and unencrypted requests, and turn errors into responses."""
@@ -130,7 +139,10 @@ class WebApi:
             except (PacketRefused, CoveyError) as error:
                 if request.writer.output_size and request.transport is not None:
                     request.transport.abort()  # A stream has begun, so no other response can follow.
-                return web.Response(status=_status_of(error), text=f"{error}\n")
+                response = web.Response(status=_status_of(error), text=f"{error}\n")
+                if isinstance(error, CallFailed) and error.code:
+                    response.headers[_CODE_HEADER] = quote(error.code, errors="replace")
+                return response
 
         return guarded
 
@@ -203,7 +215,12 @@ class WebApi:
         async with self._body(request) as body:
             encoding, data = _decode_body(request, body)
             count = await self._broker.put(
-                guest, request.match_info["topic"], data, keep=keep, encoding=encoding
+                guest,
+                request.match_info["topic"],
+                data,
+                _properties_of(request),
+                keep=keep,
+                encoding=encoding,
             )
         return web.json_response({"received_by": count})
 
@@ -212,12 +229,55 @@ class WebApi:
         return web.Response(status=204)
 
     async def _call(self, request: web.Request, guest: Guest) -> web.StreamResponse:
-        self._broker.exchange.services.admit_http_call()
-        async with self._body(request) as body:
-            encoding, data = _decode_body(request, body)
-            answer = await self._broker.call(guest, request.match_info["name"], data, encoding)
-        kind = "bytes" if isinstance(answer, bytes) else "text" if isinstance(answer, str) else "json"
-        return await self._respond(request, kind, value_payload(answer))
+        service = request.match_info["name"]
+        services = self._broker.exchange.services
+        services.admit_http_call()
+        async with AsyncExitStack() as stack:
+            stack.enter_context(services.failing_on_stop(service))
+            async with self._body(request) as body:
+                encoding, data = _decode_body(request, body)
+                items = self._broker.call(
+                    guest,
+                    service,
+                    data,
+                    _properties_of(request),
+                    encoding=encoding,
+                    timeout=_timeout_of(request),
+                )
+                await stack.enter_async_context(aclosing(items))
+                first = await anext(items, _END)  # Until then, a failure can still have its own status.
+                if items.is_streamed or _wants_events(request):
+                    return await self._send_items(request, first, items)
+            return await self._respond(request, _kind_of_answer(first), value_payload(first))
+
+    async def _send_items(
+        self, request: web.Request, item: object, rest: AsyncIterator[object]
+    ) -> web.StreamResponse:
+        """Send the items of a call as server-sent events, and then its error if it fails."""
+        service = request.match_info["name"]
+        with self._counting_stream():
+            async with _Output(request, _EVENTS) as output:
+                while item is not _END:
+                    with self._holding(len(event := _item_json(item))):
+                        await output.add(b"data: ", event, b"\n\n")
+                        await output.flush()
+                    try:
+                        with self._broker.exchange.services.failing_on_stop(service):
+                            item = await _next_item(rest, output)
+                    except CoveyError as error:
+                        await output.add(b"event: error\ndata: ", _error_json(error), b"\n\n")
+                        break
+        return output.response
+
+    @contextmanager
+    def _counting_stream(self) -> Iterator[None]:
+        if self._stream_count >= MAX_STREAMS:
+            raise _busy(f"There are {MAX_STREAMS} event streams already.")
+        self._stream_count += 1
+        try:
+            yield
+        finally:
+            self._stream_count -= 1
 
     @asynccontextmanager
     async def _body(self, request: web.Request) -> AsyncIterator[bytes]:
@@ -255,7 +315,7 @@ class WebApi:
     async def _read(self, request: web.Request, guest: Guest) -> web.StreamResponse:
         pattern = request.match_info["topic"]
         is_exact = _is_set(request, "exact")
-        if "text/event-stream" in request.headers.get("Accept", ""):
+        if _wants_events(request):
             pattern = pattern if is_exact else explicit_prefix(pattern)
             return await self._follow(request, guest, self._node.subscribe(pattern, exact=is_exact, own=True))
         is_topic = "*" not in pattern and (is_exact or pattern[-1:] not in ("", "/"))
@@ -301,9 +361,7 @@ class WebApi:
         self, request: web.Request, guest: Guest, messages: Subscription[Any]
     ) -> web.StreamResponse:
         """Send messages as server-sent events."""
-        if self._stream_count >= MAX_STREAMS:
-            raise _busy(f"There are {MAX_STREAMS} event streams already.")
-        output = _Output(request, "text/event-stream")
+        output = _Output(request, _EVENTS)
         reported = 0
 
         async def send(batch: list[TopicMessage[Any]], *, is_counted: bool = False) -> None:
@@ -319,8 +377,7 @@ class WebApi:
                     reported = lost
             await output.flush()
 
-        self._stream_count += 1
-        try:
+        with self._counting_stream():
             async with AsyncExitStack() as stack:
                 batch = await self._open_stream(messages, stack)
                 with self._holding(size_of(batch)):
@@ -336,9 +393,7 @@ class WebApi:
                     except StopAsyncIteration:
                         break
                     await send(batch)
-            return output.response
-        finally:
-            self._stream_count -= 1
+        return output.response
 
     async def _wait_for_memory(self, size: int) -> None:
         # Slow readers free their share when they finish or are disconnected, so this wait ends.
@@ -414,12 +469,56 @@ class _Output:
             raise ConnectionError("the client does not read") from None
 
 
-async def _answer_preflight(_request: web.Request) -> web.StreamResponse:
+async def _next_item(items: AsyncIterator[object], output: _Output) -> object:
+    """Return the next item of a call or `_END`, and keep its event stream alive meanwhile."""
+    while True:
+        try:
+            async with asyncio.timeout(_HEARTBEAT) as heartbeat:
+                return await anext(items, _END)
+        except TimeoutError:
+            if not heartbeat.expired():
+                raise  # The call itself has timed out.
+        await output.add(b":\n\n")
+        await output.flush()
+
+
+async def _answer_preflight(request: web.Request) -> web.StreamResponse:
+    asked = re.findall(
+        rf"{_PROPERTY_HEADER}[a-z0-9_.-]+", request.headers.get("Access-Control-Request-Headers", "").lower()
+    )
     headers = {
         "Access-Control-Allow-Methods": "GET, PUT, POST, DELETE",
-        "Access-Control-Allow-Headers": "Authorization, Content-Type",
+        "Access-Control-Allow-Headers": ", ".join(("Authorization", "Content-Type", *asked)),
     }
     return web.Response(status=204, headers=headers)
+
+
+def _wants_events(request: web.Request) -> bool:
+    return _EVENTS in request.headers.get("Accept", "")
+
+
+def _properties_of(request: web.Request) -> bytes:
+    """Return the properties in the headers of a request, in MQTT's encoding. Their names are in lower case."""
+    properties = {}
+    for header, value in request.headers.items():
+        if header.lower().startswith(_PROPERTY_HEADER):
+            name = header.lower().removeprefix(_PROPERTY_HEADER)
+            if not encode_call_properties({name: value}):
+                raise web.HTTPBadRequest(
+                    text=f"The property {name!r} has a reserved name, or is not text in UTF-8.\n"
+                )
+            properties[name] = value
+    return encode_call_properties(properties)
+
+
+def _timeout_of(request: web.Request) -> float:
+    try:
+        seconds = float(request.query.get("timeout", CALL_TIMEOUT))
+    except ValueError:
+        seconds = nan
+    if not seconds > 0:
+        raise web.HTTPBadRequest(text="The timeout must be a number of seconds above 0, or inf.\n")
+    return seconds
 
 
 def _is_set(request: web.Request, option: str) -> bool:
@@ -481,10 +580,34 @@ def _kind_of(message: TopicMessage[Any]) -> str:
     return kinds.get(message.encoding, "bytes")
 
 
+def _kind_of_answer(answer: object) -> str:
+    if isinstance(answer, bytes):
+        return "bytes"
+    return "text" if isinstance(answer, str) else "json"
+
+
+def _value_fields(encoding: int, data: bytes) -> dict[str, object]:
+    """Return a value as a field of JSON; binary data is in `base64` instead of `value`."""
+    value = to_json(encoding, data)
+    return {"base64": data} if value is None else {"value": msgspec.Raw(value)}
+
+
+def _item_json(item: object) -> bytes:
+    """Return an item of a call as one line of JSON."""
+    encoding = Encoding.TEXT if isinstance(item, bytes | str) else Encoding.JSON
+    return msgspec.json.encode(_value_fields(encoding, value_payload(item)))
+
+
+def _error_json(error: CoveyError) -> bytes:
+    fields = {"error": type(error).__name__, "reason": str(error)}
+    if isinstance(error, CallFailed) and error.code:
+        fields["code"] = error.code
+    return msgspec.json.encode(fields)
+
+
 def _message_json(message: TopicMessage[Any], missed: int) -> bytes:
-    """Return a message as one line of JSON; binary data is in `base64` instead of `value`."""
-    value = to_json(message.encoding, message.data)
-    fields: dict[str, object] = {"base64": message.data} if value is None else {"value": msgspec.Raw(value)}
+    """Return a message as one line of JSON."""
+    fields = _value_fields(message.encoding, message.data)
     fields |= {
         "topic": message.topic,
         "sender": message.sender.name,

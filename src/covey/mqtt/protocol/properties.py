@@ -166,6 +166,23 @@ def from_mesh(texts: Mapping[str, str], sent: float) -> tuple[bytes, float]:
     return b"".join(parts), expires
 
 
+def call_properties(encoded: bytes) -> dict[str, str]:
+    """Return the properties of a request that are meant for its handler: user properties and the content type."""
+    found = decode_properties(encoded)
+    texts = {name: value for name, value in found.get(USER, ()) if not _is_reserved(name)}
+    if CONTENT_TYPE in found:
+        texts["content-type"] = found[CONTENT_TYPE]
+    return texts
+
+
+def encode_call_properties(texts: Mapping[str, str]) -> bytes:
+    """Reverse `call_properties`. A caller cannot set a response topic, on which the provider might publish for it."""
+    passed = {
+        name: value for name, value in texts.items() if name == "content-type" or not _is_reserved(name)
+    }
+    return from_mesh(passed, 0.0)[0]
+
+
 def decode_properties(encoded: bytes) -> dict[int, Any]:
     """Return the properties of a `Batch` keyed by identifier. Raises PacketRefused if they are invalid."""
     return read_properties(varint(len(encoded)) + encoded, 0, _FORWARDED)[0]
