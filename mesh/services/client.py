@@ -116,7 +116,7 @@ class NotStarted(Exception):
         self.error = error
 
 
-class _Expired(Exception):
+class _Expired(NotStarted):
     """The provider did not run its handler, because the deadline had passed as far as it could tell."""
 
 
@@ -370,7 +370,7 @@ class Caller:
         """Send a call to a provider for which `can_send` holds. The call must later be passed to `end`.
 
         Args:
-            timeout: seconds from now; 0 for no limit.
+            timeout: seconds from now; 0 for no limit. For a tracked call, it limits only the arrival.
             time_limit: seconds from the start of the handler. Unless it is 0, the call is tracked.
         """
         uuid = call.peer.uuid
@@ -383,7 +383,7 @@ class Caller:
         request = Request(
             call.number,
             call.service,
-            timeout,
+            0.0 if time_limit else timeout,
             data,
             encoding,
             time_limit > 0,
@@ -525,7 +525,7 @@ def _error_of(failure: Failure, call: OpenCall) -> Exception:
     if failure.code == UNKNOWN:
         return NotStarted(None)
     if failure.code == EXPIRED:
-        return _Expired()
+        return _Expired(None)
     if failure.code == FAILED:
         return ServiceError(failure.reason, call.service, call.peer.name, code=failure.handler_code)
     error = _ERRORS.get(failure.code, CallFailed)(failure.reason, call.service, call.peer.name)

@@ -571,8 +571,12 @@ class Jobs(Generic[J, R]):
         job.attempts.append(attempt)
         if self._timeout is not None and not attempt.is_tracked:
             self._start_timer(attempt)
-        time_limit = min(self._timeout or 0.0, MAX_TIMEOUT) if attempt.is_tracked else 0.0
-        self._caller.send(attempt, job.content, job.encoding, 0.0, time_limit)
+        if attempt.is_tracked:
+            # The job fails if its worker is silent for too long, and must not start when the worker is back.
+            time_limit = min(self._timeout or 0.0, MAX_TIMEOUT)
+            self._caller.send(attempt, job.content, job.encoding, max(_LONG_SILENCE, time_limit), time_limit)
+        else:
+            self._caller.send(attempt, job.content, job.encoding)
         return True
 
     def _has_last_try(self, worker: _Worker) -> bool:

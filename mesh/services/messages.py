@@ -125,7 +125,7 @@ class Request(Value, tag=_CALL, array_like=True):
     is_tracked: bool = False
     """Whether the provider reports when the handler starts, and when it stops after `Forget`."""
     deadline: float | None = None
-    """The latest start on the provider's clock, or infinity. A caller that sends one accepts pieces."""
+    """The latest start, or arrival of a tracked call, on the provider's clock. A caller with one accepts pieces."""
     is_stream: bool = False
     """Whether the caller accepts items."""
     time_limit: Annotated[float, msgspec.Meta(ge=0, le=MAX_TIMEOUT)] = 0

@@ -348,6 +348,9 @@ class Provider:
             self._refuse(None, uuid, Failure(number, UNKNOWN, "no such service"))
         elif serving._room <= self.sender.backlog(uuid) or number in client.calls:
             self._refuse(serving, uuid, Failure(number, BUSY, "too many calls are waiting for it"))
+        elif request.is_tracked and request.deadline is not None and request.deadline <= boot_time():
+            self._send_clock(client)
+            self._refuse(serving, uuid, Failure(number, EXPIRED, "it arrived too late"))
         else:
             state = self._state_of(client, request)
             client.calls[number] = call = _Incoming(self, serving, client, peer, request, state)

@@ -61,6 +61,18 @@ async def test_a_call_does_not_start_after_its_timeout(world, fault, is_stream):
 
 
 @simulated
+async def test_a_job_that_has_failed_at_a_silent_worker_does_not_start_later(world):
+    started = []
+    provider, caller = await start_pair(world, {"move": started.append})
+    provider.stop()
+    await caller.run(read(caller.call(caller.node.map, "move", [bytes(100)], timeout=1), results := []))
+    assert isinstance(results[0].error, covey.CallTimeout)
+    provider.resume()
+    await asyncio.sleep(5)
+    assert (started, provider.node.statistics().served_refused) == ([], 1)
+
+
+@simulated
 async def test_a_handler_knows_the_time_left_and_the_properties(world):
     _, caller = await start_pair(world, {"ask": lambda call: [call.remaining, call.properties]}, latency=0.01)
     node, properties = caller.node, {"trace": "7"}
