@@ -9,6 +9,7 @@ from math import inf
 from typing import TypeAlias
 from uuid import UUID
 
+from covey.bounded import BoundedTable
 from covey.errors import (
     CallFailed,
     CallRefused,
@@ -36,6 +37,7 @@ from .messages import (
     UNKNOWN,
     WITHDRAWN,
     Answer,
+    Clock,
     Failure,
     Forget,
     Items,
@@ -54,6 +56,7 @@ _OFFERS_TIMEOUT = 3.0
 """Seconds after which a connected provider that has not sent its offers is called anyway."""
 _OFFERS_STEP = 0.5
 """That time is counted in steps, because the clock would also count a stall in which the provider may have left."""
+_MAX_CLOCKS = 1024
 _LEFT = "the node left the mesh during the call"
 
 Discover: TypeAlias = Callable[[Callable[[], object], float | None], Awaitable[None]]
@@ -195,8 +198,8 @@ class Caller:
         self._deadlines: Deadlines[OpenCall] = Deadlines(_time_out)
         self._offers_waits: dict[UUID, tuple[float, float]] = {}
         """By provider, the seconds spent waiting for its offers, and the loop time at which the current step ends."""
-        self._clocks: dict[int, ProviderClock] = {}
-        """By `UUID.int`, which is much faster to hash."""
+        self._clocks: BoundedTable[int, ProviderClock] = BoundedTable(_MAX_CLOCKS)
+        """By `UUID.int`. They outlast an outage, because the first reading after it is often delayed."""
         self._changed = asyncio.Event()
         sender.on_room = self.notify
 
@@ -424,12 +427,14 @@ class Caller:
         """Store the capacities of a provider."""
         self.providers.capacities[peer.uuid] = dict(zip(offers.services, offers.capacities, strict=False))
         if offers.clock is not None:
-            self.handle_clock(peer, offers.clock)
+            self.handle_clock(peer, Clock(offers.clock))
         self.notify()
 
-    def handle_clock(self, peer: Peer, reading: float) -> None:
+    def handle_clock(self, peer: Peer, message: Clock) -> None:
         """Store a reading of a provider's clock."""
-        self._clocks.setdefault(peer.uuid.int, ProviderClock()).update(reading, boot_time())
+        clock = self._clocks.get(peer.uuid.int) or ProviderClock()
+        clock.update(message.reading, boot_time(), has_jumped=message.has_jumped)
+        self._clocks[peer.uuid.int] = clock
 
     def handle_items(self, peer: Peer, items: Items) -> None:
         """Pass items to their stream, or stop a handler that nobody listens to."""
@@ -483,7 +488,6 @@ class Caller:
         self.providers.withdrew_all(uuid)
         self.providers.capacities.pop(uuid, None)
         self._offers_waits.pop(uuid, None)
-        self._clocks.pop(uuid.int, None)
         self._fail(lambda call: call.peer.uuid == uuid, ProviderGone, "its provider left before it answered")
         self.notify()
 

@@ -17,18 +17,16 @@ _MAX_AGE = 500
 class ProviderClock:
     """What a caller knows of one provider's clock. Times are in seconds."""
 
-    __slots__ = ("_latest_offset", "_offset", "_read_at")
+    __slots__ = ("_offset", "_read_at")
 
     def __init__(self) -> None:
         self._offset = -inf
-        self._latest_offset = -inf
         self._read_at = -inf
 
-    def update(self, reading: float, now: float) -> None:
-        """Record a reading that has just arrived. The less delayed of the last two counts."""
+    def update(self, reading: float, now: float, *, has_jumped: bool = False) -> None:
+        """Record a reading that has just arrived. The least delayed one counts, unless a clock has jumped since."""
         offset = reading - _SLOWEST_RATE * now
-        self._offset = max(offset, self._latest_offset)
-        self._latest_offset = offset
+        self._offset = offset if has_jumped else max(offset, self._offset)
         self._read_at = now
 
     def deadline(self, timeout: float, now: float) -> float:

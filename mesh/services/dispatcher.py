@@ -213,7 +213,7 @@ class ServiceDispatcher:
         elif isinstance(message, Credit):
             self.provider.handle_credit(peer.uuid, message)
         elif isinstance(message, Clock):
-            self.caller.handle_clock(peer, message.reading)
+            self.caller.handle_clock(peer, message)
         elif isinstance(message, Ack):
             self._sender.handle_ack(peer.uuid, message.serial)
         else:

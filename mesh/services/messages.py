@@ -13,7 +13,7 @@
                 bundle   7   a MessagePack array of calls, answers, forgets and starts, with their data
                 items    8   id(8) count(2) encodings: each (1)
                 credit   9   id(8) amount(4)
-                clock   10   reading(8)
+                clock   10   reading(8) flags(1)
                 piece   11   id(8) flags(1) serial(8) offset(4), and in the last one frame 2 of its message
                 ack     12   serial(8)
     frame 3   call, answer, items and piece: the data; failure: the whole reason if frame 2 has only its start
@@ -67,7 +67,7 @@ ITEM_OVERHEAD: Final = 512
 
 _OFFERS, _CALL, _ANSWER, _FAILURE, _FORGET, _STARTED, _BUNDLE = range(1, 8)
 _ITEMS, _CREDIT, _CLOCK, _PIECE, _ACK = range(8, 13)
-_HAS_CAPACITIES = _TRACKED = _RECALL = _REPLY = 0x01
+_HAS_CAPACITIES = _TRACKED = _RECALL = _REPLY = _JUMPED = 0x01
 _ACCEPTS_BUNDLES = _STREAM = 0x02
 _HAS_CLOCK = 0x04
 _HAS_DETAILS = 0x10
@@ -79,6 +79,7 @@ _ANSWER_HEAD = Struct("!BQBH")
 _CALL_TAIL = Struct("!BdIH")
 _ITEMS_HEAD = Struct("!BQH")
 _CREDIT_HEAD = Struct("!BQI")
+_CLOCK_HEAD = Struct("!BdB")
 _PIECE_HEAD = Struct("!BQBQI")
 _TIME = Struct("!d")
 _MAX_TEXT = 255
@@ -187,6 +188,8 @@ class Clock(Value):
     """A reading of the provider's clock, in seconds since any moment."""
 
     reading: float
+    has_jumped: bool = False
+    """Whether a deadline has shown that earlier readings no longer hold."""
 
 
 class Piece(Value):
@@ -281,7 +284,7 @@ def encode(message: ServiceMessage) -> list[bytes]:
         case Credit(number=number, amount=amount):
             return [SERVICE_PREFIX, _CREDIT_HEAD.pack(_CREDIT, number, amount)]
         case Clock(reading=reading):
-            return [SERVICE_PREFIX, bytes((_CLOCK,)) + _TIME.pack(reading)]
+            return [SERVICE_PREFIX, _CLOCK_HEAD.pack(_CLOCK, reading, _JUMPED * message.has_jumped)]
         case Piece(number=number, serial=serial, offset=offset):
             head = _PIECE_HEAD.pack(_PIECE, number, _REPLY * message.is_reply, serial, offset)
             return [SERVICE_PREFIX, head + message.head, message.data]
@@ -334,7 +337,7 @@ def decode(frames: Sequence[bytes]) -> ServiceMessage:
     if kind == _OFFERS:
         return _decode_offers(head)
     if kind == _CLOCK:
-        return Clock(_time(head))
+        return Clock(_time(head), bool(head.number(1) & _JUMPED))
     if kind == _BUNDLE or not _OFFERS < kind <= _ACK:
         raise ProtocolError(f"a service message of unknown kind {kind}")
     number = head.number(8)

@@ -55,7 +55,7 @@ _log = logging.getLogger(__name__)
 _MAX_LOST_CALLERS = 1024
 _MAX_LINGER = 2.0
 """Seconds that a leaving node waits for its callers to confirm its last messages."""
-_CLOCK_INTERVAL = 10.0
+_CLOCK_INTERVAL = 5.0
 """Seconds after which a call with a timeout gets its caller a new reading of this node's clock."""
 _CLOCK_TOLERANCE = 0.01
 """A deadline that is later than its timeout by more seconds than this shows that a clock has stopped or jumped."""
@@ -365,13 +365,16 @@ class Provider:
         deadline = request.deadline
         if deadline is None:
             return CallState(expires_at, expires_at)
-        if now > client.clock_sent_at + _CLOCK_INTERVAL or deadline > expires_at + _CLOCK_TOLERANCE:
+        if deadline > expires_at + _CLOCK_TOLERANCE:
+            self._send_clock(client, has_jumped=True)
+            deadline = expires_at
+        elif now > client.clock_sent_at + _CLOCK_INTERVAL:
             self._send_clock(client)
-        return CallState(deadline if deadline < expires_at else expires_at, expires_at, request.properties)
+        return CallState(deadline, expires_at, request.properties)
 
-    def _send_clock(self, client: _Client) -> None:
+    def _send_clock(self, client: _Client, *, has_jumped: bool = False) -> None:
         client.clock_sent_at = boot_time()
-        self.sender.send(client.uuid, Clock(client.clock_sent_at))
+        self.sender.send(client.uuid, Clock(client.clock_sent_at, has_jumped))
 
     def handle_credit(self, uuid: UUID, credit: Credit) -> None:
         """Let the handler of a stream continue."""

@@ -15,7 +15,8 @@ def test_a_deadline_is_never_late_and_early_by_little(offset, rate):
 
     clock = ProviderClock()
     clock.update(provider_time(100), 100.01)
-    clock.update(provider_time(110), 115)  # The caller was stalled.
+    for now in (110, 120):
+        clock.update(provider_time(now), now + 5)  # The caller was stalled.
     assert 0 < provider_time(202) - clock.deadline(2, 200) < 0.03
 
 

@@ -60,6 +60,23 @@ async def test_a_call_does_not_start_after_its_timeout(world, fault, is_stream):
     assert (started, counters.served_refused + counters.served_failed) == ([], 1)
 
 
+@pytest.mark.parametrize("jump", [-1e5, 1e5])
+@simulated
+async def test_deadlines_hold_after_the_providers_clock_has_jumped(world, monkeypatch, jump):
+    started = []
+    provider, caller = await start_pair(world, {"move": started.append})
+    for module in ("provider", "runner"):
+        monkeypatch.setattr(f"covey.mesh.services.{module}.boot_time", lambda: world.now + jump)
+    await caller.run(caller.node.call("move", timeout=0.3))
+    provider.stop()
+    with pytest.raises(covey.CallTimeout):
+        await caller.run(caller.node.call("move", timeout=0.3))
+    await asyncio.sleep(0.01)
+    provider.resume()
+    await asyncio.sleep(1)
+    assert len(started) == 1
+
+
 @simulated
 async def test_a_job_that_has_failed_at_a_silent_worker_does_not_start_later(world):
     started = []
