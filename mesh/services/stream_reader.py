@@ -58,8 +58,6 @@ class _Inbox:
 
     async def wait(self) -> None:
         """Wait for an item. Raises the error that ended the stream, or StopAsyncIteration."""
-        if asyncio.get_running_loop() is not self.loop:
-            raise StateError("a stream must be read in the event loop of its node")
         if self.task is None and not self._is_closed:
             self.task = self.loop.create_task(self._run(), name="a stream")
             self.task.add_done_callback(self._handle_end)

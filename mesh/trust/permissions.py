@@ -55,6 +55,11 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     services.Failure: None,
     services.Forget: None,
     services.Started: None,
+    services.Items: None,
+    services.Credit: None,
+    services.Clock: None,
+    services.Piece: None,  # The message that it completes is checked.
+    services.Ack: None,
     group_messages.Key: Action.GROUP,
     group_messages.Have: Action.GROUP,
     group_messages.Want: Action.GROUP,

@@ -152,7 +152,7 @@ def test_recalls_and_bundles_are_flags_after_the_fields_that_older_nodes_read() 
     assert [decode(encode(message)) for message in (recall, offers)] == [recall, offers]
 
 
-@given(st.lists(said.filter(lambda message: type(message) in BUNDLED_TYPES), max_size=5))
+@given(st.lists(said).map(lambda messages: [one for one in messages if type(one) in BUNDLED_TYPES]))
 def test_a_bundle_holds_the_same_messages_as_single_whispers(messages: list[ServiceMessage]) -> None:
     assert decode_bundle(encode_bundle(messages)) == [decode(encode(message)) for message in messages]
     assert [decode_bundle(encode(message)) for message in messages] == [None] * len(messages)
