@@ -7,15 +7,16 @@ to their subscribers, `multicast/`, without affecting the protocol below.
 The delivery protocol
 ---------------------
 The protocol guarantees that a subscription gets the messages of a topic and publisher in order and at most once, and
-that every lost message is counted. A message has no sequence number. Its publisher's timestamp identifies it, because
-the timestamps of one node strictly increase.
+that every lost message is counted. Timestamps order all messages of a publisher, because they strictly increase. In
+addition, the messages of each topic have *numbers*, from 1 on, which show how many are missing.
 
 Session
     A subscriber has one session for each publisher, which outlives their connections. Within it, each subscription has
-    a *cursor*: a state, and a *position*, the timestamp up to which it has that publisher's messages.
+    a *cursor*: a state, a *position* (the timestamp up to which it has that publisher's messages), and for each topic
+    the number of the last message that it has accounted for.
 
 Catch-up
-    On SUBSCRIBE, the publisher sends its last words (WILL), and frames addressed to that subscription alone: kept
+    On OPEN, the publisher sends its last words (WILL), and frames addressed to that subscription alone: kept
     values (KEPT), then messages from its *replay buffer* that are newer than the position (RECENT). CURRENT ends the
     catch-up. A node with a keeper continues with stored values (STORED) and ends them with COMPLETE.
 
@@ -24,14 +25,18 @@ Live delivery
     subscriptions that match. If the subscriber's queue at the publisher is full, the message is dropped and reported
     (MISSED).
 
-Checkpoint
-    A MARK frame starts a checkpoint, from which both sides count messages for each topic. After a reconnect, the
-    publisher reports how many it has published since then and cannot replay (SINCE). The subscriber subtracts those
-    that it received; the rest were lost. A connection may also break during a catch-up, before the next MARK. So
-    each catch-up begins with the number of earlier messages on each topic (TOTALS), to compare with the next one.
+Numbers
+    Live frames carry no numbers: each message counts one, and MISSED counts those that were left out at its place. In a
+    catch-up, frames state their numbers (NUMBERED), and NUMBERS lists those up to which nothing will follow.
+    `Cursor.advance` compares each stated number with its own, and so decides whether a message is new, a duplicate, or
+    follows a gap. Stating a number twice does no harm, so no count is ever taken back.
 
-Duplicates
-    Messages can also arrive by a second route: a repeated catch-up, a keeper, or last words. Each subscription's
+Leaving
+    A publisher that runs out of time discards its queue. It then sends each subscription its last words and its final
+    numbers, followed by END.
+
+Other routes
+    Messages can also come from a keeper, or as the last words of a dead node. They have no numbers. Each subscription's
     *ledger* (`ledger.py`) decides whether it already has such a message, or a newer one.
 
 Flow control
@@ -41,9 +46,12 @@ Flow control
 
 ::
 
-    subscriber                                 publisher
-    MARK, HELLO, SUBSCRIBE ..., MARK    --->
-                                        <---   CLOCK, [SINCE ...]
-                                        <---   TOTALS, WILL ..., KEPT ..., RECENT ..., CURRENT    for each subscription
-                                        <---   MARK, MESSAGE, BLOCK, ...
+    subscriber               publisher
+    HELLO, OPEN ...   --->
+                      <---   CLOCK
+                      <---   NUMBERS (start), WILL ..., KEPT ..., RECENT ..., CURRENT      for a new subscription
+                      <---   WILL ..., KEPT ..., RECENT ..., NUMBERS (missed), CURRENT     for one that resumes
+                      <---   MESSAGE, BLOCK, BUNDLE, MISSED ...
+
+Nodes of earlier releases count from checkpoints instead. The two files `legacy.py` translate for them.
 """

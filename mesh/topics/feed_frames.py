@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from covey.errors import ProtocolError
 from covey.transports.zmtp.frames import FrameDecoder, Message, encode_individually
@@ -54,11 +54,11 @@ def as_skipped(frame: Message) -> Message:
     return SKIPPED_HEAD.pack(Kind.SKIPPED, 0, count) + topic
 
 
-def rest_as_missed(rest: Message, spare: Callable[[Message], bool] = lambda _: False) -> tuple[Message, int]:
-    """Replace the messages in a REST frame with loss reports, unless spared. Return the new frame and their number."""
+def rest_as_missed(rest: Message) -> tuple[Message, int]:
+    """Replace the messages in a REST frame with loss reports. Return the new frame and their number."""
     first, frames = decode_rest(rest)
-    replaced = [frame if spare(frame) else as_missed(frame) for frame in frames]
-    return encode_rest(first, replaced), sum(map(messages_in, frames)) - sum(map(messages_in, replaced))
+    replaced = [as_missed(frame) for frame in frames]
+    return encode_rest(first, replaced), sum(map(messages_in, frames))
 
 
 def messages_in(frame: Message) -> int:

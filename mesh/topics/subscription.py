@@ -116,7 +116,7 @@ class Subscription(Generic[T]):
         self.since = since
         """Keepers send all messages from this time on, in nanoseconds; 0 for only the newest values."""
         self.wants = WANTS_KEPT | WANTS_HISTORY * bool(since)
-        """The flags of its SUBSCRIBE frame (`wire.py`)."""
+        """The flags of its request (`wire.py`)."""
         self.opened_at = self.began = 0.0
         """When it was opened, as monotonic and as Unix time. Older kept values are marked as `kept`."""
         self.lookback = 0.0
@@ -289,12 +289,6 @@ class Subscription(Generic[T]):
         if count:
             self.missed += count
             self._lost_before_new.add(count, topic, publisher)
-
-    def recover(self, count: int, topic: str, publisher: UUID) -> None:
-        """Take back up to `count` losses that no message has reported yet, because they are being replayed."""
-        pending = self._lost_before_new.get((topic, publisher), 0)
-        self.missed -= min(count, pending)
-        self._lost_before_new.limit(max(0, pending - count), topic, publisher)
 
     @property
     def has_ended(self) -> bool:

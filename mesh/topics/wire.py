@@ -2,7 +2,7 @@
 
 Both ends announce these frames in their handshake (`PROPERTY`). Other subscribers, such as libzmq, subscribe to
 prefixes and get each message as two frames, topic and data. Frames marked * require `ACKS_PROPERTY` at both ends.
-Kinds from 48 on belong to multicast (`multicast/wire.py`).
+Frames marked + require `NUMBERS_PROPERTY`. Kinds 48 to 63 belong to multicast (`multicast/wire.py`).
 
 ::
 
@@ -13,16 +13,17 @@ Kinds from 48 on belong to multicast (`multicast/wire.py`).
     BUNDLE    40  count(4) MessagePack                          small messages of any topics (`bundle.py`)
     KEPT       3  subscription(4) MESSAGE                       a kept value
     RECENT    10  subscription(4) MESSAGE or BLOCK              from the replay buffer
+    NUMBERED+ 43  number(8) KEPT or RECENT                      with the number of its last message (`numbers.py`)
+    NUMBERS+  44  subscription(4) reason(1) last(1) MessagePack by topic, the number up to which nothing will follow
+    EVICTED+  45  number(8) topic                               the topic's last number; it starts again from 1
     WILL       7  MESSAGE                                       to be delivered if the publisher is lost
     LEAVING   42  time(8)                                       the messages after this time are last words
-    CURRENT    4  subscription(4) more(1)                       ends the catch-up; `more` if COMPLETE will follow
+    CURRENT    4  subscription(4) more(1) time(8)               ends the catch-up; `more` if COMPLETE will follow
     STORED     9  subscription(4) uuid(16) length(1) name       a value from a keeper
                   sent(8) MESSAGE
     HISTORY   23  subscription(4) MessagePack                   many messages from a keeper
     COMPLETE  11  subscription(4) [failed(1)]                   ends the stored messages
     MISSED     5  count(8) topic                                lost messages; an empty topic means unknown
-    MARK      24  time(8)                                       starts a checkpoint
-    SINCE     25  count(8) topic                                published since the checkpoint, and not replayed
     CLOCK      6  sent_at(8) time(8)                            answers HELLO and ASK_CLOCK
     COUNTERS  13  subscription(4) time(8) MessagePack           counters of topics, once a second
     NODE      14  subscription(4) time(8) MessagePack           counters of the node, once a second
@@ -35,26 +36,19 @@ Kinds from 48 on belong to multicast (`multicast/wire.py`).
     SYNC*     28  token(8)                                      requests an ACK
     HELD*     34  topic                                         a newer message of the topic is being held back
     SKIPPED*  35  subscription(4) count(8) topic                messages skipped for `latest`; 0 means all that match
-    GAP*      38  subscription(4) count(8) topic                answers OVERTAKEN: messages lost after that one
     END*      36                                                everything was sent or reported
 
     from the subscriber
-    HELLO       16  session(16) received(8) clock(8) newest(8)
-    SUBSCRIBE   17  subscription(4) flags(1) since(8) age(4) pattern
-    ENTERING    22  microseconds(4)                             the next SUBSCRIBE looks back this far
-    FORGOTTEN   26  since(8)                                    the next SUBSCRIBE also wants deletions since then
-    LATEST*     33                                              the next SUBSCRIBE wants only the newest messages
-    OVERTAKEN*  37  times(8 each)                               the next SUBSCRIBE got these messages from keepers
-    EXACT       46                                              the next SUBSCRIBE's pattern is not a prefix
-    SYNCHRONIZED 47                                             the next SUBSCRIBE's time is by the publisher's clock
+    HELLO       16  session(16) count(8) clock(8) newest(8)     `count` subscriptions follow
+    OPEN+       64  MessagePack                                 subscribes (`request.py`)
     UNSUBSCRIBE 18  subscription(4)
     ASK_CLOCK   19  clock(8)
-    MARK        24  time(8)                                     states the newest checkpoint; after HELLO, also
-                                                                requests another
     HAS_MEMORY  21  1                                           accepts the shared memory
     ACK*        29  token(8)                                    everything before that SYNC has been delivered
     PAUSE*      30  subscription(4)                             publishers with `wait=True` block on its topics
     RESUME*     31  subscription(4)
+
+The other kinds are for nodes of earlier releases (`publishing/legacy.py`, `subscribing/legacy.py`).
 """
 
 from __future__ import annotations
@@ -84,6 +78,8 @@ ACKS_PROPERTY: Final = "X-Covey-Topic-Acks"
 """Handshake property of nodes that support acknowledgements, per-subscription backpressure and conflation."""
 BUNDLES_PROPERTY: Final = "X-Covey-Topic-Bundles"
 """Handshake property of subscribers that read BUNDLE frames."""
+NUMBERS_PROPERTY: Final = "X-Covey-Topic-Numbers"
+"""Handshake property of nodes that number messages, and subscribe with OPEN."""
 MULTICAST_PROPERTY: Final = "X-Covey-Multicast"
 """Handshake property of subscribers that accept the offer of a multicast feed. "2" adds MOVE. Any higher
 value would make some earlier publishers send keys that this node cannot use."""
@@ -104,7 +100,7 @@ PREVIEW_BYTES: Final = 64
 
 
 class Kind(enum.IntEnum):
-    """The first byte of a frame. 0 and 1 are ZeroMQ's subscriptions."""
+    """The first byte of a frame. 0 and 1 are ZeroMQ's subscriptions, and earlier releases use 37, 38 and 41."""
 
     MESSAGE = 2
     KEPT = 3
@@ -141,12 +137,12 @@ class Kind(enum.IntEnum):
     HELD = 34
     SKIPPED = 35
     END = 36
-    OVERTAKEN = 37
-    GAP = 38
     ASK_TOTALS = 39
     BUNDLE = 40
-    TOTALS = 41
     LEAVING = 42
+    NUMBERED = 43
+    NUMBERS = 44
+    EVICTED = 45
     EXACT = 46
     SYNCHRONIZED = 47
     OFFER = 48
@@ -161,6 +157,7 @@ class Kind(enum.IntEnum):
     STOP = 57
     MUTE = 58
     MOVE = 59
+    OPEN = 64
 
 
 HEAD = Struct("!BH")
@@ -293,7 +290,7 @@ WANTS_VALUES: Final = 32
 WANTS_LARGE: Final = 64
 WANTS_NODE: Final = 128
 WANTS_BATCHES: Final = WANTS_VALUES
-"""Flags of SUBSCRIBE.
+"""Flags of a subscription.
 
 WANTS_KEPT: send kept values.
 WANTS_HISTORY: send everything that keepers have stored since the given time.

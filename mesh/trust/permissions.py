@@ -77,8 +77,9 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.MISSED: Action.PUBLISH,
     Kind.SINCE: Action.PUBLISH,
     Kind.SKIPPED: Action.PUBLISH,
-    Kind.GAP: Action.PUBLISH,
-    Kind.TOTALS: Action.PUBLISH,
+    Kind.NUMBERED: Action.PUBLISH,
+    Kind.NUMBERS: Action.PUBLISH,
+    Kind.EVICTED: Action.PUBLISH,
     Kind.COUNTERS: Action.PUBLISH,
     Kind.TOMBSTONE: None,  # every member may pass it on; the node that signed it must be permitted to publish
     Kind.NODE: None,
@@ -98,6 +99,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     **dict.fromkeys((Kind.AFTER, Kind.GO, Kind.FENCE, Kind.MOVE)),
     # Topics, from subscribers
     Kind.REPORT: None,
+    Kind.OPEN: Action.SUBSCRIBE,
     Kind.SUBSCRIBE: Action.SUBSCRIBE,
     Kind.HELLO: None,
     Kind.ENTERING: None,
@@ -107,7 +109,6 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.LATEST: None,
     Kind.SYNCHRONIZED: None,
     Kind.EXACT: None,
-    Kind.OVERTAKEN: None,
     Kind.ASK_TOTALS: None,
     Kind.ACK: None,
     Kind.PAUSE: None,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import subprocess
@@ -22,6 +23,7 @@ ROOT = Path(__file__).parents[2]
 PROGRAM = Path(__file__).parent / "programs" / "any_release.py"
 COMMITS = ("c992b84", "4ec92f87")
 RELEASES = ("current", *COMMITS)
+LAST_WITH_CHECKPOINTS = "0498adc7"
 PARTS = ("src", "discovery", "mesh", "messaging", "security", "tools", "transports")
 
 
@@ -29,7 +31,7 @@ PARTS = ("src", "discovery", "mesh", "messaging", "security", "tools", "transpor
 def sources(tmp_path_factory):
     """Return the folder from which each member imports covey."""
     found = {"current": ROOT / "src"}
-    for commit in COMMITS:
+    for commit in (*COMMITS, LAST_WITH_CHECKPOINTS):
         command = ["git", "-c", "safe.directory=*", "archive", commit, *PARTS]
         archive = subprocess.run(command, cwd=ROOT, capture_output=True)
         if archive.returncode:
@@ -150,6 +152,20 @@ async def test_releases_on_one_link_resume_after_a_reset_and_say_goodbye(lan, st
     await check_numbers(members)
     await check_services_and_kept_values(members)
     await check_goodbyes(members, staying)
+
+
+async def test_releases_replay_or_count_the_messages_of_an_outage(lan, start_mesh):
+    names = (*RELEASES, LAST_WITH_CHECKPOINTS)
+    hosts = dict(zip(names, lan(hosts=len(names)).hosts, strict=True))
+    members = await start_mesh(hosts, "open")
+    hosts["current"].cut()
+    await command(members, "overflow")
+    await asyncio.sleep(9)  # Publishers disconnect from a machine that acknowledges nothing.
+    hosts["current"].heal()
+    for name, report in (await command(members, "stop")).items():
+        assert report["missed"] > 0, name
+        assert report["miscounted"] == [], name
+    await check_services_and_kept_values(members)
 
 
 @pytest.mark.parametrize("seed", RELEASES)

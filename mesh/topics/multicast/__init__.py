@@ -2,7 +2,7 @@
 
 A *feed* is a stream of numbered datagrams from one publisher to some of its subscribers, its *members*. Each member
 keeps its connection, which carries keys, repairs and all other frames. It merges both streams into exactly the frames
-that the connection alone would have carried, so sessions, checkpoints and catch-ups know nothing of multicast.
+that the connection alone would have carried, so sessions, numbers and catch-ups know nothing of multicast.
 
 The publisher holds each frame until all members have acknowledged it in a report. A member for which multicast fails
 gets the rest of the feed over its connection. So multicast can delay a message, but not lose it.

@@ -200,7 +200,6 @@ class MulticastFeed:
     def admit(self, slot: FeedSlot) -> None:
         """Send a subscriber's messages through the feed from now on. If it has not answered yet, they wait for that."""
         self.conflator.release_all()  # It has these messages, or newer ones.
-        slot.published_before = self.sender.queue.published
         slot.drained_at = delivered_by(slot.pipe) + backlog_of(slot.pipe)
         self.sender.admit(slot.member)
         self._on_change(slot)
@@ -286,16 +285,12 @@ class MulticastFeed:
         if member.holding:
             self.pace.begin_recovery()
         rest, held = slot.rest() if slot.is_connected else (None, {})
-        # The connection counts the messages that were taken out of the queue when it releases them.
-        subscriber.written -= len(held.keys() - self.conflator.held.keys())
         self.sender.dismiss(member, rest)
         self.write_output()
         del self.slots[slot.member]
         slot.subscriber.feed_slot = None
-        if slot.is_admitted:
-            slot.subscriber.written += self.sender.queue.published - slot.published_before
-            if rest is not None and subscriber.latest:
-                subscriber.conflator.take_over(held, sum(entry.size for entry in rest))
+        if slot.is_admitted and rest is not None and subscriber.latest:
+            subscriber.conflator.take_over(held, sum(entry.size for entry in rest))
         if not (admitted := self.admitted):
             self.conflator.clear()
         if not any(other.is_drained for other in admitted):

@@ -77,8 +77,6 @@ class FeedSlot:
         self.feed, self.subscriber, self.pipe = feed, subscriber, pipe
         self.member = Member(member_id)
         self.is_connected = True
-        self.published_before = 0
-        """The number of messages that the feed had carried when the subscriber was admitted."""
         self.drained_at = 0
         """The position of the last byte that was written to its connection before it was admitted."""
         self.was_idle = backlog_of(pipe) <= SMALL_BACKLOG
@@ -135,13 +133,11 @@ class FeedSlot:
         pipe.flushes_immediately = False
         if is_urgent:
             self._count_urgent(frame)
-            subscriber.extra += 1
             subscriber.urgent_until = pipe.write_ahead(frame, behind=subscriber.urgent_until)
             pipe.full |= subscriber.backlog.is_behind
             return
         # From here on, these messages count as the connection's and not as the feed's.
-        subscriber.written -= messages
-        subscriber.extra -= messages
+        subscriber.queued += messages
         if subscriber.backlog.is_behind:
             subscriber.backlog.add(frame, messages)
         else:

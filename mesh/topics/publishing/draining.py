@@ -5,17 +5,16 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping
-from functools import partial
+from collections.abc import Callable, Collection, Iterable
 
 from covey.messaging.pipe import Pipe
 from covey.messaging.socket import Socket
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
 
-from ..bundle import read_bundle
-from ..feed_frames import messages_in, rest_as_missed
-from ..wire import WITH_NUMBER, Kind, published_in
+from ..feed_frames import messages_in
+from ..wire import Kind
+from .final_report import LastWords, replace_queue
 from .progress import delivered_by
 from .subscriber import TopicSubscriber
 from .table import TopicTable
@@ -29,10 +28,6 @@ _STABLE_AFTER = 1.0
 _POLL_INTERVAL, _ACK_POLL_INTERVAL = 0.005, 0.001
 _REPORT_STALL_TIMEOUT, _REPORT_TIMEOUT = 0.2, 5.0
 """The stall timeout and total timeout, in seconds, for passing the final loss report to the kernel on close."""
-_DISCARDABLE = frozenset(
-    (Kind.KEPT, Kind.STORED, Kind.HISTORY, Kind.COMPLETE, Kind.COUNTERS, Kind.NODE, Kind.WILL, Kind.SYNC)
-)
-"""Frames that a closing publisher may discard without counting a lost message."""
 
 
 class Barrier:
@@ -123,15 +118,13 @@ async def wait_while_progressing(
         await asyncio.sleep(_POLL_INTERVAL)
 
 
-async def finish(
-    socket: Socket, table: TopicTable, deadline: float, last_words: Mapping[bytes, Message]
-) -> None:
+async def finish(socket: Socket, table: TopicTable, deadline: float, last_words: LastWords) -> None:
     """Send what is queued until the deadline (loop time). Then replace the rest with a loss report for both sides.
 
     Subscribers that already have their report are skipped, so this can be repeated for late subscriptions.
 
     Args:
-        last_words: by topic, the final messages that even a slow subscriber gets.
+        last_words: the final messages that even a slow subscriber gets.
     """
 
     def unfinished() -> list[tuple[Pipe, TopicSubscriber]]:
@@ -151,7 +144,7 @@ async def finish(
         await asyncio.sleep(_POLL_INTERVAL)
     slow = behind()
     for pipe, subscriber in slow.items():
-        lost = _discard_messages(pipe, subscriber, last_words)
+        lost = replace_queue(table, pipe, subscriber, last_words)
         socket.count_dropped(pipe, lost, "the node left before the subscriber had read them")
         if lost:
             _log.warning(
@@ -200,71 +193,6 @@ async def _leave_feeds(table: TopicTable, deadline: float) -> None:
         pipe.flush()
 
 
-def _discard_messages(pipe: Pipe, subscriber: TopicSubscriber, last_words: Mapping[bytes, Message]) -> int:
-    """Replace the queued messages, except for last words, with MISSED frames, and return their number."""
-    pending = dict(last_words)
-    frames = [*pipe.outbox, *subscriber.backlog.take_all()]
-    pipe.reset()
-    lost, lost_from_feed = Counter[bytes](), 0
-    replays: dict[bytes, Counter[bytes]] = {}
-    replayed_words: list[Message] = []
-    for frame in frames:
-        head = frame if isinstance(frame, bytes) else frame[0]
-        if head and head[0] == Kind.RECENT:
-            topic, count = published_in(head[WITH_NUMBER.size :])
-            # A live copy of the last words would also reach the subscriptions that already have them.
-            if not lost[topic] and _replays(frame, last_words.get(topic)):
-                pending.pop(topic, None)
-                replayed_words.append(frame)
-            else:
-                replays.setdefault(head[: WITH_NUMBER.size], Counter())[topic] += count
-        elif head and head[0] == Kind.REST:
-            replacement, count = rest_as_missed(frame, partial(_take_last_words, pending))
-            pipe.write(replacement)
-            lost_from_feed += count
-        elif head and head[0] == Kind.BUNDLE:
-            topics, indices, times, *_ = read_bundle(head)
-            lost.update(map(topics.__getitem__, indices or [0] * len(times)))
-        elif (published := published_in(frame))[1]:
-            lost[published[0]] += published[1]
-        elif head[0] not in _DISCARDABLE:
-            pipe.write(frame)
-    lost += _union(replays.values())
-    spared = [topic for topic in pending if lost[topic]]
-    lost -= Counter(spared)
-    for topic, count in lost.items():
-        subscriber.report_loss(topic, count)
-    # Last words follow the reports, so that they carry the count of their topic.
-    for frame in (*replayed_words, *(last_words[topic] for topic in spared)):
-        subscriber.send_message(frame)
-    return lost.total() + lost_from_feed
-
-
-def _take_last_words(pending: dict[bytes, Message], frame: Message) -> bool:
-    """Return whether a frame is one of these last words, and remove it, so that it is not sent twice."""
-    topic = published_in(frame)[0]
-    if is_last := topic in pending and _joined(frame) == _joined(pending[topic]):
-        del pending[topic]
-    return is_last
-
-
-def _replays(frame: Message, message: Message | None) -> bool:
-    """Return whether a RECENT frame wraps this message."""
-    return message is not None and _joined(frame)[WITH_NUMBER.size :] == _joined(message)
-
-
-def _joined(frame: Message) -> bytes:
-    return frame if isinstance(frame, bytes) else b"".join(frame)
-
-
-def _union(counters: Iterable[Counter[bytes]]) -> Counter[bytes]:
-    """Return the highest count for each topic, because several subscriptions replay the same messages."""
-    union = Counter[bytes]()
-    for counter in counters:
-        union |= counter
-    return union
-
-
 async def wait_acknowledged(pipes: Collection[Pipe], deadline: float) -> None:
     """Wait until the subscribers' machines have acknowledged everything, or until the deadline (loop time)."""
     clock = asyncio.get_running_loop().time
@@ -276,8 +204,9 @@ def count_abandoned(table: TopicTable, tcp_pipes: Collection[Pipe]) -> int:
     """Count and log the messages for subscribers that are cut off. They cannot be notified once this node has left."""
     lost = Counter[bytes]()
     for absence in table.away.values():
-        published = table.checkpoints.since(absence.checkpoints[-1]) if absence.topics else {}
-        lost[absence.node] += absence.in_transit + sum(published.get(topic, 0) for topic in absence.topics)
+        if absence.was_cut_off:
+            published = sum(topic.messages - number for topic, number in absence.numbers.items())
+            lost[absence.node] += absence.in_transit + published
     for pipe, subscriber in table.subscribers.items():
         link = pipe.link if pipe in tcp_pipes else None
         if isinstance(link, StreamLink) and (link.is_retransmitting or link.is_unacknowledged):
@@ -291,7 +220,7 @@ def count_in_transit(pipe: Pipe, subscriber: TopicSubscriber) -> int:
     """Return how many messages the kernel has accepted that the subscriber's machine has not acknowledged."""
     if not isinstance(pipe.link, StreamLink):
         return 0
-    accepted = subscriber.count_written(pipe) - count_unsent(pipe) - subscriber.backlog.messages
+    accepted = subscriber.queued - count_unsent(pipe) - subscriber.backlog.messages
     subscriber.send_log.record(pipe.link.sent, accepted)
     return subscriber.send_log.count_after(delivered_by(pipe))
 

@@ -1,7 +1,7 @@
 """Remembers when the latest messages on stored topics were published, for longer than their data is held.
 
 A keeper may give a subscription a message while the publisher is away. When the publisher returns, its next message
-must report only the losses that follow the keeper's message, and only the publisher can count those.
+must report only the losses that follow the keeper's message, and only the publisher knows that message's number.
 """
 
 from __future__ import annotations
@@ -45,23 +45,13 @@ class Timeline:
         if len(self._times) > 2 * _MIN_MESSAGES:
             del self._times[:-_MIN_MESSAGES], self._topics[:-_MIN_MESSAGES]
 
-    def following(
-        self, times: Collection[int], end: int, topics: Iterable[Topic]
-    ) -> dict[Topic, tuple[int, int]]:
-        """Count the messages that followed each of the given messages on its topic.
-
-        Args:
-            times: the timestamps of the given messages. Unknown ones are ignored.
-            end: later messages are not counted.
-            topics: the topics to consider.
-
-        Returns:
-            By topic, the timestamp and the number of messages after it.
-        """
-        found: dict[int, tuple[int, int]] = {}
+    def numbers_of(self, times: Collection[int], topics: Iterable[Topic]) -> dict[bytes, int]:
+        """Return, for each of these topics, the number of its last message that has one of these timestamps."""
+        followers: dict[int, int] = {}
         for at, key in zip(self._times, self._topics, strict=True):
             if at in times:
-                found[key] = at, 0
-            elif key in found and at <= end:
-                found[key] = found[key][0], found[key][1] + 1
-        return {topic: found[hash(topic.name)] for topic in topics if hash(topic.name) in found}
+                followers[key] = 0
+            elif key in followers:
+                followers[key] += 1
+        found = ((topic, followers[hash(topic.name)]) for topic in topics if hash(topic.name) in followers)
+        return {topic.encoded: topic.messages - count for topic, count in found if count < topic.messages}

@@ -234,12 +234,16 @@ class FeedReader:
         waiting = (frame for receiver in self._receivers() for frame in receiver.waiting)
         return [frame for frame in waiting if kind_of(frame) in (Kind.WILL, Kind.FORGOTTEN)]
 
-    def salvage(self) -> list[Message]:
-        """Return a MISSED frame for the messages that cannot be repaired now, and the frames that waited for them."""
+    def salvage(self, *, needs_topic: bool) -> list[Message]:
+        """Return a MISSED frame for the messages that cannot be repaired now, and the frames that waited for them.
+
+        With `needs_topic`, there is no MISSED frame if the feed has carried several topics.
+        """
         frames: list[Message] = []
         for receiver in self._receivers():
-            if missing := receiver.count_missing():
+            missing = receiver.count_missing()
+            if missing and (receiver.sole_topic or not needs_topic):
                 frames.append(WITH_LONG_NUMBER.pack(Kind.MISSED, missing) + receiver.sole_topic)
-            # A checkpoint would claim that nothing before it is missing.
+            # These frames would claim that nothing before it is missing.
             frames += [frame for frame in receiver.waiting if kind_of(frame) not in (Kind.MARK, Kind.END)]
         return frames

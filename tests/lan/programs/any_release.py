@@ -36,19 +36,26 @@ class Member:
         self.numbers = {peer: [] for peer in peers}
         self.stopped_peers = set()
         self.missed = 0
+        self.miscounted = []
+        self.oversized = 0
 
     async def publish_numbers(self):
         await self.node.wait_subscribed("numbers", len(self.peers))
         number, last = 0, False
         while not last:
             last, fill = self.stopping, bytes(30_000 * (number % 10 == 0))
+            if self.oversized:
+                fill, self.oversized = bytes(self.oversized), 0
             await self.node.publish("numbers", {"number": number, "last": last, "fill": fill})
             number += 1
             await asyncio.sleep(0.05)
 
     async def read_numbers(self, messages):
         async for message in messages:
-            self.numbers[message.sender.name].append(message.value["number"])
+            numbers, number = self.numbers[message.sender.name], message.value["number"]
+            if numbers and number - numbers[-1] - 1 != message.missed:
+                self.miscounted.append([message.sender.name, numbers[-1], number, message.missed])
+            numbers.append(number)
             self.missed += message.missed
             if message.value["last"]:
                 self.stopped_peers.add(message.sender.name)
@@ -71,11 +78,17 @@ class Member:
         kept = {message.topic: message.value for message in await self.node.get("state/", timeout=None)}
         return {"answers": answers, "results": results, "kept": kept}
 
+    async def overflow(self):
+        """Publish a number that pushes all earlier ones out of the replay buffer."""
+        self.oversized = 33 << 20
+        await until(lambda: not self.oversized)
+        return {}
+
     async def stop(self):
         """Publish a last number, and wait for that of every peer."""
         self.stopping = True
         await until(lambda: len(self.stopped_peers) == len(self.peers))
-        return {"numbers": self.numbers, "missed": self.missed}
+        return {"numbers": self.numbers, "missed": self.missed, "miscounted": self.miscounted}
 
 
 async def report_exits(node):

@@ -18,9 +18,7 @@ from covey.mesh.topics.latest import LatestSubscription
 from covey.mesh.topics.message import message_of
 from covey.mesh.topics.properties import WAITED
 from covey.mesh.topics.publishing.publisher import TopicPublisher
-from covey.mesh.topics.publishing.request_handler import RequestHandler
 from covey.mesh.topics.subscription import Subscription
-from covey.mesh.topics.wire import Kind
 from tests.waiting import until
 
 PEER = Peer(UUID(int=1), "a", "")
@@ -96,10 +94,12 @@ async def test_a_message_with_wait_reports_the_messages_that_were_dropped_before
     assert reported == 1 + heard.dropped
 
 
-async def test_a_subscriber_without_checkpoints_learns_of_dropped_messages_after_a_reconnect(
-    subscribe, publisher, monkeypatch
+@pytest.mark.parametrize("has_numbers", [True, False])
+async def test_a_subscriber_learns_of_dropped_messages_after_a_reconnect(
+    subscribe, publisher, request, has_numbers
 ):
-    monkeypatch.delitem(RequestHandler._HANDLERS, Kind.MARK)
+    if not has_numbers:
+        request.getfixturevalue("without_numbers")
     heard, published = await subscribe("t"), 1
     while publisher.publish("t", bytes(20_000)):
         published += 1

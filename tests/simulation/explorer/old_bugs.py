@@ -127,11 +127,17 @@ def missed_advertisement_is_not_repeated():
 
 @_bug("order", "--nodes 2 --trial")
 def replay_starts_too_early():
+    """Either the position or the numbers would prevent duplicates, so both fail."""
+
     def earlier(position, session, subscription):
         found = position(session, subscription)
         return found and found - 10**9
 
+    def all_new(advance, cursor, topic, number, count=0):
+        return advance(cursor, topic, number, count)._replace(new=count)
+
     _wrap("covey.mesh.topics.subscribing.session:TopicSession.position", earlier)
+    _wrap("covey.mesh.topics.subscribing.cursor:Cursor.advance", all_new)
 
 
 @_bug("count", "--nodes 2 --trial")
@@ -143,20 +149,19 @@ def losses_count_twice():
 @_bug("count", "--nodes 2 --trial")
 def message_overtakes_its_loss_report():
     path = "covey.mesh.topics.publishing.writer:TopicWriter._write_to_full"
-    _reword(path, "if subscriber.counts and", "if False and")
+    _reword(path, "if lost := subscriber.lost.pop(topic, 0):", "if lost := 0:")
 
 
 @_bug("count", "--nodes 2 --trial")
 def losses_in_a_first_catch_up_are_not_counted():
-    _disable("covey.mesh.topics.subscribing.requests:Requests._request_totals")
+    path = "covey.mesh.topics.subscribing.requests:Requests._prepare_counting"
+    _reword(path, "if cursor.is_counting:", "if cursor.is_counting and not cursor.takes_earlier:")
 
 
 @_bug("delivery", "--nodes 2 --trial")
 def kept_values_do_not_undo_last_words():
-    fixed = "not cursor.needs_kept and not was_conflated"
-    _reword(
-        "covey.mesh.topics.subscribing.requests:Requests.subscribe", fixed, f"not can_resume or ({fixed})"
-    )
+    path = "covey.mesh.topics.subscribing.requests:Requests.subscribe"
+    _reword(path, "= cursor.needs_kept or", "= (cursor.needs_kept and request.resumes) or")
 
 
 @_bug("last words", "--drills last-words")

@@ -61,7 +61,7 @@ class Trial:
             await asyncio.sleep(random.choice((1, 8, 45)) * random.uniform(0.7, 1.2))
 
     async def _first_catch_up(self):
-        """Interrupt a catch-up before the subscriber has a checkpoint from which to resume."""
+        """Interrupt a subscription's first catch-up."""
         await self._join()
         with self._overload():
             self._subscribe()

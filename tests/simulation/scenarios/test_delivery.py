@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 import covey
 from covey.mesh.topics.subscribing.requests import Requests
-from covey.mesh.topics.subscribing.source import _CHECKPOINT_INTERVAL
+from covey.mesh.topics.subscribing.source import _CLOCK_INTERVAL
 from covey.mesh.topics.wire import Kind
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.layouts import limits
@@ -41,8 +41,8 @@ async def start_slow_subscriber(world, lan):
     await slow.enter(slow.call(slow.node.subscribe, "t"))
 
 
-async def listen(process, pattern):
-    subscription, received = process.call(process.node.subscribe, pattern), []
+async def listen(process, pattern, **options):
+    subscription, received = process.call(process.node.subscribe, pattern, **options), []
     await process.enter(process.call(subscription.on_message, received.append))
     return subscription, received
 
@@ -218,22 +218,22 @@ async def overflow(pair):
 
 
 @simulated
-async def test_dropped_messages_that_a_reconnect_replays_do_not_count_as_missed(world):
+async def test_dropped_messages_count_once_whether_or_not_a_reconnect_replays_them(world):
     with limits(world, tight=True):
         pair = await Pair.start(world, size=5000, interval=25)
         await overflow(pair)
         await asyncio.sleep(12)
         pair.subscriber.host.reset_connections()
         await asyncio.sleep(5)
-        assert 0 < await pair.check(200) < pair.publisher.node.statistics().publish_dropped
+        assert 0 < await pair.check(200) <= pair.publisher.node.statistics().publish_dropped
 
 
 @simulated
-async def test_messages_dropped_before_a_checkpoint_do_not_hide_later_losses(world):
+async def test_messages_dropped_before_another_subscription_do_not_hide_later_losses(world):
     with limits(world, tight=True):
         pair = await Pair.start(world, size=5000, interval=0.5)
         await overflow(pair)
-        await pair.subscriber.enter(pair.subscriber.node.subscribe("other"))  # It asks for a checkpoint.
+        await pair.subscriber.enter(pair.subscriber.node.subscribe("other"))
         await asyncio.sleep(12)
         dropped = await pair.check()
         await pair.outage(80)
@@ -323,7 +323,8 @@ async def test_a_goodbye_that_overtakes_a_replay_causes_no_false_losses(world):
     (source,) = reader._sources.values()
     world.delay(0.1, lambda packet, _: packet.protocol is TCP and packet.sender is pair.publisher.host)
     pair.subscriber.host.reset_connections()
-    await until(lambda: source.session.resumes_from, interval=0.001)
+    await until(lambda: source.is_broken, interval=0.001)
+    await until(lambda: not source.is_broken, interval=0.001)
     await asyncio.sleep(0.05)
     pair.subscriber.call(reader.peer_exited, pair.publisher.node.uuid)
     await asyncio.sleep(3)
@@ -501,6 +502,36 @@ async def test_last_words_arrive_although_a_burst_before_them_is_discarded(
     assert publisher.node.statistics().publish_dropped == sum(one.missed for one in streams)
 
 
+@pytest.mark.parametrize("has_numbers", [True, False])
+@pytest.mark.parametrize("frames", [5, 50])
+@simulated
+async def test_each_subscription_gets_last_words_once_on_a_slow_link(world, monkeypatch, frames, has_numbers):
+    for module in () if has_numbers else ("source", "requests"):
+        monkeypatch.setattr(f"covey.mesh.topics.subscribing.{module}.NUMBERS_PROPERTY", "X-Unknown")
+    lan = world.link()
+    robot, dashboard = [await world.host(name, lan).start_node() for name in ("robot", "dashboard")]
+    dashboard.host.interface.bandwidth = 30_000
+    dashboard.host.interface.queue_size = 64_000
+    everything, plain = await listen(dashboard, "robot/")
+    status, latest = await listen(dashboard, "robot/status", latest=True)
+
+    async def work(node):
+        await node.publish("robot/status", "online", keep=True)
+        await node.publish("robot/log", "shutting down", wait=True)
+        await asyncio.sleep(0)
+        for _ in range(frames):
+            await node.publish("robot/camera", bytes(20_000))
+
+    await robot.run(robot.node.last_words("robot/status", "offline", always=True))
+    await asyncio.sleep(5)
+    await robot.run(work(robot.node))
+    await robot.exit()
+    await asyncio.sleep(60)
+    assert [[one.value for one in received].count("offline") for received in (plain, latest)] == [1, 1]
+    assert len(plain) + everything.missed == frames + 3
+    assert status.missed == 0
+
+
 @pytest.mark.parametrize("has_failed", [False, True])
 @pytest.mark.parametrize(
     ("late", "delays", "has_slow_peer"),
@@ -600,12 +631,12 @@ async def test_a_subscriber_that_reconnects_to_a_leaving_publisher_gets_everythi
     assert len(received) + len(warnings) == 2
 
 
-@pytest.mark.parametrize("start", [0, *(_CHECKPOINT_INTERVAL + shift for shift in (-1.48, -0.1, 0.02))])
+@pytest.mark.parametrize("start", [0, *(_CLOCK_INTERVAL + shift for shift in (-1.48, -0.1, 0.02))])
 @simulated
 async def test_a_subscriber_that_wakes_up_does_not_reset_the_connection_of_a_publisher_that_left(
     world, start
 ):
-    """A request for the clock or a checkpoint would do so, and the kernel would discard what it has not sent."""
+    """A request for the clock would do so, and the kernel would discard what it has not sent."""
     lan, hellos, received = world.link(latency=0.001), watch_hellos(world), []
     subscriber = await world.host("subscriber", lan).start_node()
     subscription = subscriber.call(subscriber.node.subscribe, "t")

@@ -13,10 +13,10 @@ import pytest
 
 from covey.mesh.peer import Peer
 from covey.mesh.topics.host import AccessPolicy, TopicHost
+from covey.mesh.topics.numbers import Reason, numbers_frames
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.subscribing.local import LocalDelivery
 from covey.mesh.topics.subscribing.reader import TopicReader
-from covey.mesh.topics.subscribing.requests import Requests
 from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.tombstones import TombstoneLog
 from covey.mesh.topics.wire import STAMP, WANTS_COUNTERS, Kind
@@ -196,16 +196,12 @@ async def test_a_returning_peer_replays_missed_messages(
 
 
 @pytest.mark.parametrize("is_gone", [False, True])
-@pytest.mark.parametrize("counts", [True, False])
+@pytest.mark.parametrize("has_numbers", [True, False])
 async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
-    reader: TopicReader,
-    publisher: TopicPublisher,
-    monkeypatch: pytest.MonkeyPatch,
-    is_gone: bool,
-    counts: bool,
+    reader: TopicReader, publisher: TopicPublisher, request, is_gone: bool, has_numbers: bool
 ) -> None:
-    if not counts:  # like nodes of earlier versions, which know only their total message count
-        monkeypatch.setattr(Requests, "request_checkpoint", lambda requests: None)
+    if not has_numbers:
+        request.getfixturevalue("without_numbers")
     async with subscription(reader, "**") as everything, subscription(reader, "b") as one:
         endpoint = await meet(reader, publisher)
         await reader.wait_complete(everything)
@@ -228,9 +224,8 @@ async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
             accounted[message.topic] += 1 + message.missed
         assert accounted.total() == publisher.table.published
         assert len(found) + everything.missed == publisher.table.published
-        if counts:
-            assert accounted == {"a": 7, "b": 9, "c": 2}
-            assert len(one.take_all()) + one.missed == 9
+        assert accounted == {"a": 7, "b": 9, "c": 2}
+        assert len(one.take_all()) + one.missed == 9
 
 
 async def test_batched_messages_are_counted_for_absent_subscribers_until_they_say_goodbye(
@@ -333,7 +328,7 @@ async def test_a_peer_can_report_no_more_losses_than_it_can_have_published(
         (subscriber,) = publisher.table.subscribers.values()
         for topic in (b"", b"t", b"t/2") * 10:
             subscriber.send_control(Struct("!BQ").pack(Kind.MISSED, 10**18) + topic)
-            subscriber.send_control(Struct("!BQ").pack(Kind.SINCE, 10**18) + topic)
+            subscriber.send_control(next(numbers_frames(heard.number, Reason.MISSED, {topic: 2**62})))
         publisher.publish("t", b"end")
         assert await take(heard, 1) == [b"end"]
         assert heard.missed < 10_000_000 * (time.monotonic() - began)
@@ -369,7 +364,7 @@ async def test_the_state_of_departed_peers_is_bounded(
         for has_died in (True, False):
             reader.peer_exited(PEER.uuid, at_once=True, has_died=has_died)
             (session,) = reader._departed.values()
-            assert not session.since_checkpoint
+            assert not session.count_numbers()
             assert not reader.wills.covers("t/0")
             reader.peer_entered(PEER, endpoint)
             await reader.wait_complete(everything)
