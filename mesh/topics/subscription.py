@@ -127,6 +127,8 @@ class Subscription(Generic[T]):
         self.publisher_lost: Callable[[UUID], None] = lambda _uuid: None
         """Called with the UUID of a peer that was lost without a goodbye."""
         self._kind = kind
+        self._converts = kind is not Any
+        """Whether messages get their typed values as they leave the queue."""
         check_type(kind)
         self._opened = opened
         self._closed = closed
@@ -454,7 +456,7 @@ class Subscription(Generic[T]):
         is_reported, batch = bool(self._reserved), self._next_batch()
         try:
             taken = [*(batch if is_reported or not self._lost_before_queued else self._report_dropped(batch))]
-            if self._kind is not Any:
+            if self._converts:
                 taken = self._read_all(taken)
             if self.drain_callbacks:
                 self._notify_drained()
@@ -480,6 +482,11 @@ class Subscription(Generic[T]):
         self._waiting -= len(taken)
         self._bytes -= size
         return taken
+
+    def _take_over_conversion(self) -> Callable[[list[TopicMessage[T]]], list[TopicMessage[T]]] | None:
+        """Leave `type=` to `covey.blocking`, which applies the returned function outside its lock."""
+        self._converts = False
+        return None if self._kind is Any else self._read_all
 
     def _read_all(self, messages: list[TopicMessage[T]]) -> list[TopicMessage[T]]:
         """Return the messages whose values have the expected type, with those values."""

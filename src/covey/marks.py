@@ -9,7 +9,9 @@ from collections.abc import Callable
 from typing import Any, Literal, TypeVar
 
 T = TypeVar("T")
-Role = Literal["sends", "receives", "closes", "drains", "takes handler", "takes jobs", "takes values"]
+Role = Literal[
+    "sends", "receives", "closes", "drains", "takes data", "takes handler", "takes jobs", "takes values"
+]
 FastPath = Literal["next", "publish", "recv", "recv_multipart", "send"]
 
 

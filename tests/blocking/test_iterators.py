@@ -8,12 +8,15 @@ import subprocess
 import sys
 import threading
 import traceback
+from dataclasses import dataclass
 
+import numpy
 import pytest
 
 import covey as asynchronous
 import covey.blocking as covey
 from covey.blocking.program import Program
+from covey.blocking.signals import Lock
 from tests.waiting import blocking_until
 
 
@@ -139,3 +142,56 @@ def test_with_on_an_asyncio_node_names_the_blocking_api():
 def test_generic_classes_can_be_used_in_annotations():
     assert covey.Subscription[float].__origin__ is covey.Subscription
     assert covey.JobResult[bytes].__origin__ is covey.JobResult[bytes, int].__origin__ is covey.JobResult
+
+
+@pytest.mark.parametrize(
+    "read", [lambda messages: messages.next(timeout=60), lambda messages: messages.next_many(timeout=60)[0]]
+)
+def test_validators_run_outside_the_lock_and_ctrl_c_in_one_loses_nothing(pair, read):
+    held = []
+
+    @dataclass
+    class Reading:
+        value: int
+
+        def __post_init__(self):
+            held.append(Lock.is_any_held())
+            if len(held) == 1:
+                raise KeyboardInterrupt
+
+    node, _ = pair
+    with node.subscribe("t", own=True, type=Reading) as messages:
+        node.publish_many("t", [{"value": "wrong"}, {"value": 1}])
+        with pytest.raises(KeyboardInterrupt):
+            read(messages)
+        assert read(messages).value.value == 1
+        assert messages.rejected >= 1
+    assert not any(held)
+
+
+def test_values_are_encoded_outside_the_lock(pair):
+    held = []
+
+    class Tensor:
+        def __array__(self, *_, **__):
+            held.append(Lock.is_any_held())
+            return numpy.arange(3)
+
+    node, provider = pair
+    with provider.serve("sum", lambda call: int(call.value.sum())):
+        node.wait_for_service("sum", timeout=60)
+        assert node.call("sum", Tensor(), timeout=60) == 3
+    for send in (node.publish, node.keep, node.last_words):
+        send("t", Tensor())
+    assert held
+    assert not any(held)
+
+
+def test_a_message_that_was_read_ahead_expires(pair):
+    node, _ = pair
+    with node.subscribe("t", own=True, max_age=60) as messages:
+        node.publish_many("t", [1, 2])
+        assert messages.next(timeout=60).value == 1
+        messages.max_age = 1e-9
+        with pytest.raises(TimeoutError):
+            messages.next(timeout=0)

@@ -21,6 +21,7 @@ async def node():
         lambda node: node.flush(),
         lambda node: node.forever(),
         lambda node: node.find("port"),
+        lambda node: node.publish("topic", 1),
         lambda node: node.publish("topic", 1, wait=True),
         lambda node: node.wait_for_peers(),
         lambda node: node.wait_subscribed("topic"),
@@ -38,6 +39,8 @@ async def node():
 )
 async def test_a_call_from_another_loop_is_refused_with_the_remedy(node, prepare):
     await node.publish("topic", 1)
+    await node.flush()
+    await asyncio.sleep(0)
     with pytest.raises(covey.StateError, match="run_coroutine_threadsafe"):
         await asyncio.to_thread(asyncio.run, prepare(node))
 

@@ -24,7 +24,7 @@ from covey.system.threads import ThreadedIterator
 from covey.transports.authentication import with_authenticator
 
 from .iterators import Reader
-from .messages import FAST_PATHS
+from .messages import FAST_PATHS, PLAIN_TYPES, load_encoder
 from .program import Program, in_threads, program
 from .reruns import current_run
 from .signals import signals
@@ -397,13 +397,31 @@ def _method(original: Callable[..., Any], role: Role | None) -> Callable[..., An
     @functools.wraps(original)
     def method(self: Blocking, /, *arguments: Any, **options: Any) -> Any:
         timeout = options.pop("timeout", None) if adds_timeout else None
-        if adapt is not None:
+        if role == "takes data":
+            arguments, options = _with_encoded_data(arguments, options)
+        elif adapt is not None:
             arguments, options = _adapted(adapt, signature, arguments, options)
         if can_wait:
             return self._wait(name, role, arguments, options, timeout)
         return self._call(name, arguments, options)
 
     return _copy_signature(method, original, signature, adds_timeout=adds_timeout)
+
+
+def _with_encoded_data(
+    arguments: tuple[Any, ...], options: dict[str, Any]
+) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Encode a method's second argument, `data`, outside the lock. `_adapted` would be too slow for `Node.call`."""
+    is_positional = len(arguments) == 2
+    data = arguments[1] if is_positional else options.get("data")
+    if type(data) in PLAIN_TYPES or options.get("encoding"):
+        return arguments, options
+    encode_value, names = load_encoder()
+    kind, content = encode_value(data)
+    encoding = names[kind]
+    if is_positional:
+        return (arguments[0], content), options | {"encoding": encoding}
+    return arguments, options | {"data": content, "encoding": encoding}
 
 
 def _adapted(
@@ -521,7 +539,7 @@ def _next(self: Blocking, *, timeout: float | None = None) -> Any:
     """
     reader: Reader = self._reader  # type: ignore[assignment]
     try:
-        return reader.buffer.popleft()  # This saves a call for nearly every message of a stream.
+        return reader.finished.popleft()  # This saves a call for nearly every message of a stream.
     except IndexError:
         pass
     return reader.read(timeout)

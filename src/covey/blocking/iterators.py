@@ -37,9 +37,16 @@ class Reader:
         """Only its holder waits for the source, so that the other threads wake up as soon as there are items."""
         self._take_ready: Callable[[], list[Any]] | None = getattr(source, "_take_ready", None)
         """Returns the results of jobs that have arrived. They remain readable after closing."""
+        is_subscription = hasattr(source, "next_many")
         # With `latest`, messages that waited in the buffer would become outdated.
-        self._reads_ahead = hasattr(source, "next_many") and not source.latest
+        self._reads_ahead = is_subscription and not source.latest
         self._has_max_age = getattr(source, "max_age", None) is not None
+        self._convert: Callable[[list[Any]], list[Any]] | None = (
+            source._take_over_conversion() if is_subscription else None
+        )
+        self._is_plain = not self._has_max_age and self._convert is None
+        self.finished: deque[Any] = self.buffer if self._is_plain else deque()
+        """The buffer if its items can be returned as they are; otherwise always empty."""
 
     def read(self, timeout: float | None) -> Any:
         """Return the next item. Raises TimeoutError, and StopIteration at the end."""
@@ -50,9 +57,9 @@ class Reader:
             except IndexError:
                 pass
             else:
-                if not self._has_max_age:
+                if self._is_plain:
                     return item
-                if fresh := self._without_expired([item]):
+                if fresh := self._finish([item]):
                     return fresh[0]
                 continue
             if not self._wait(timeout, deadline, many=self._reads_ahead):
@@ -66,17 +73,22 @@ class Reader:
         deadline = None if timeout is None else monotonic() + timeout
         if self.buffer:
             self._program.wait_for(self._top_up)
-        while not (items := self._without_expired(self._drain())):
+        while not (items := self._finish(self._drain())):
             if not self._wait(timeout, deadline, many=True):
                 raise StopAsyncIteration
         return items
 
-    def _without_expired(self, items: list[Any]) -> list[Any]:
-        """Leave out the messages that have passed the subscription's `max_age` in the buffer."""
-        if not self._has_max_age:
+    def _finish(self, items: list[Any]) -> list[Any]:
+        """Apply a subscription's `max_age`, which messages may pass in the buffer, and its `type=`."""
+        if self._has_max_age:
+            items = self._program.call(partial(self._source.without_expired, items))
+        if self._convert is None:
             return items
-        fresh: list[Any] = self._program.call(partial(self._source.without_expired, items))
-        return fresh
+        try:
+            return self._convert(items)
+        except (KeyboardInterrupt, SystemExit):
+            self.buffer.extendleft(reversed(items))
+            raise
 
     def drop_messages(self) -> None:
         """Drop the messages that were read ahead, because their source was closed."""

@@ -6,7 +6,7 @@ Each has the arguments, results and errors of the asynchronous method that it re
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
+from functools import cache, partial
 from time import monotonic
 from typing import Any, TypeVar
 
@@ -19,7 +19,8 @@ from .socket import LARGE, MAX_BATCH, SMALL, BlockingSocket
 
 T = TypeVar("T")
 _BATCH_LIMIT = MAX_BATCH - 1
-_PLAIN = frozenset({bytes, str, int, float})
+PLAIN_TYPES = frozenset({bytes, str, int, float, type(None)})
+"""Encoding these runs no application code."""
 
 
 def _make_send() -> Callable[..., None]:
@@ -108,10 +109,16 @@ def _call_socket(self: Any, function: Callable[[], T], timeout: float | None) ->
         self._program.check()
 
 
-def _make_publish() -> Callable[..., int]:
-    from covey.mesh.topics.values import Encoding, encode_value  # programs with only sockets do not need it
+@cache
+def load_encoder() -> tuple[Callable[[object], tuple[int, bytes]], dict[int, str]]:
+    """Return `encode_value` and the names of the encodings. Programs with only sockets do not import them."""
+    from covey.mesh.topics.values import Encoding, encode_value
 
-    names = {kind.value: kind.name.lower() for kind in Encoding}
+    return encode_value, {kind.value: kind.name.lower() for kind in Encoding}
+
+
+def _make_publish() -> Callable[..., int]:
+    encode_value, names = load_encoder()
 
     def publish(
         self: Any,
@@ -136,7 +143,7 @@ def _make_publish() -> Callable[..., int]:
             if count is not None:
                 return count
             data, encoding, keep = content, names[kind], keep or 0  # It is not encoded a second time.
-        elif not encoding and type(data) not in _PLAIN:
+        elif not encoding and type(data) not in PLAIN_TYPES:
             kind, data = encode_value(data)  # This may call the application, so it happens outside the lock.
             encoding = names[kind]
         call = partial(node.publish, topic, data, keep, wait, encoding, properties)
