@@ -88,7 +88,8 @@ class Completeness:
         self._silent_servers = 0
         self._changed = asyncio.Event()
         self._census = census = connections.announcer.census
-        census.members, census.on_census = self._members_for, self._wake
+        census.members = self._members_for
+        census.on_census = self._wake
 
     # -- for callers
 
@@ -102,7 +103,10 @@ class Completeness:
     def is_confirmed(self) -> bool:
         """Whether a census has completed discovery, and no peer has entered since."""
         has_census = self._is_confirmed or bool(self._census.senders)
-        return has_census and self.is_complete and self._is_confirmed and self._entered_at == -inf
+        # `is_complete` checks the gaps, which may set the two fields below.
+        if not (has_census and self.is_complete):
+            return False
+        return self._is_confirmed and self._entered_at == -inf
 
     def missing(self, *, is_certain: bool = False) -> list[str]:
         """Return why peers may be missing, as phrases such as "2 members have not answered".
@@ -188,7 +192,8 @@ class Completeness:
     def handle_event(self, event: Event) -> None:
         """Handle a peer event."""
         if isinstance(event, Entered):
-            uuid, now = event.peer.uuid, self._loop.time()
+            uuid = event.peer.uuid
+            now = self._loop.time()
             if uuid not in self._census.senders:
                 self._entered_at = now
             round_trip = self._connections.table.round_trip(uuid)
@@ -212,10 +217,13 @@ class Completeness:
 
     def _check(self, now: float) -> list[_Gap]:
         """Return the current gaps, and ask again where that may close one."""
-        expects_list, silent = self._connections.arrivals.expects_seeds, self._sources.unanswered()
+        expects_list = self._connections.arrivals.expects_seeds
+        silent = self._sources.unanswered()
         if expects_list or len(silent) < self._silent_servers:
-            self._has_found_all, self._listed_at = False, now
-        self._silent_servers, limit = len(silent), now + _MAX_WAIT if expects_list else -inf
+            self._has_found_all = False
+            self._listed_at = now
+        self._silent_servers = len(silent)
+        limit = now + _MAX_WAIT if expects_list else -inf
         servers = [_Gap(reason, limit, inf, is_certain=True) for reason in silent]
         if expects_list and not silent:
             servers.append(_Gap("a discovery backend has not reported yet", limit, limit))
@@ -225,7 +233,8 @@ class Completeness:
         if not gaps and not expects_list:
             self._has_found_all = True
             if self._census.senders and now < self._started_at + _MAX_WAIT:
-                self._is_confirmed, self._entered_at = True, -inf
+                self._is_confirmed = True
+                self._entered_at = -inf
             self._census.close()
         return servers + gaps
 
@@ -260,14 +269,18 @@ class Completeness:
             yield _Gap(f"no member has answered on {', '.join(silent)}", quiet_at, quiet_at)
         if (mdns := self._sources.mdns) is None:
             return
-        if absent or not (peers or self._sources.has_list) or (mdns.urgent.is_set() and not census.senders):
+        has_found_nobody = not (peers or self._sources.has_list)
+        is_still_needed = mdns.urgent.is_set() and not census.senders
+        if absent or has_found_nobody or is_still_needed:
             if start + _MDNS_AFTER <= now < limit:
                 mdns.urgent.set()
-            if now < (end := min(mdns.round_end, limit + _MAX_WAIT * mdns.urgent.is_set())):
+            end = min(mdns.round_end, limit + _MAX_WAIT if mdns.urgent.is_set() else limit)
+            if now < end:
                 yield _Gap("mDNS is still searching", end, end)
 
     def _arrival_gaps(self, now: float) -> Iterator[_Gap]:
-        arrivals, limit = self._connections.arrivals, self._arrivals_end()
+        arrivals = self._connections.arrivals
+        limit = self._arrivals_end()
         if arrivals and not arrivals.expects_seeds and now < limit:
             yield _Gap(f"{_count(len(arrivals.expected()), 'announced node')} not been reached", limit, limit)
         if now < (end := min(self._services_due, limit + timeouts.SERVICES.seconds)):
@@ -275,7 +288,8 @@ class Completeness:
 
     def _refresh_census(self, now: float) -> None:
         if self._refreshed_at + _REFRESH_INTERVAL <= now < self._census.wanted_until:
-            self._refreshed_at, announcer = now, self._connections.announcer
+            self._refreshed_at = now
+            announcer = self._connections.announcer
             for uuid in list(islice(filter(announcer.is_present, self._census.senders), _REFRESH_FANOUT)):
                 announcer.ping(uuid, now)
             announcer.transmit()
@@ -284,7 +298,8 @@ class Completeness:
 
     def _members_for(self, place: Place, uses_several_links: bool) -> Sequence[UUID] | None:  # noqa: FBT001 - a callback
         """Return the nodes that a new node at a place should find; None if this node cannot tell yet."""
-        connections, now = self._connections, self._loop.time()
+        connections = self._connections
+        now = self._loop.time()
         if not self._is_confirmed and now < self._started_at + ESTABLISHED_AFTER:
             return None
         peers = connections.table.peers

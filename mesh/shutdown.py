@@ -167,8 +167,9 @@ class Shutdown:
             if uuid in unconnected or _is_lost(connections, uuid):
                 self.missed.append(name)
         for record in table.records.values():
-            # It has announced its subscriptions, but no connection works, so it has not entered.
-            if record.place and record.path.failure and not (record.is_ready or record.has_no_subscriptions):
+            has_announced_subscriptions = record.place is not None and not record.has_no_subscriptions
+            is_unreachable = not record.is_ready and record.path.failure is not None
+            if has_announced_subscriptions and is_unreachable:
                 self.missed.append(record.name)
         others = [
             table.peers[uuid].name

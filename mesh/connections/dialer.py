@@ -56,7 +56,8 @@ class Dialer:
 
     def __init__(self, driver: PeerDriver) -> None:
         self.on_relayed: Callable[[UUID], None] = lambda _hub: None
-        self.driver, self._dialing = driver, driver.membership.dialing
+        self.driver = driver
+        self._dialing = driver.membership.dialing
 
     def transport(self, uuid: UUID, target: Target, direct: StreamTransport) -> StreamTransport:
         """Return a transport that connects to a peer by `direct`, or by a dial-back."""
@@ -133,7 +134,8 @@ class Dialer:
         if (record := self.driver.table.records.get(uuid)) is None:
             return Evidence.SILENT
         if (plan := self._dialing.plan_probe(record)).at_port:
-            found, plan = await at_port(), self._dialing.plan_probe(record)
+            found = await at_port()
+            plan = self._dialing.plan_probe(record)
             if found is not Evidence.REFUSED or not plan.asks_hubs:
                 return found
             if await self.is_at_hub(uuid, asks_peers=plan.asks_peers, timeout=self._lookup_timeout(record)):
@@ -171,7 +173,8 @@ class Dialer:
         self, record: PeerRecord, timeout: float, interim: _Interim, *, asks_peers: bool
     ) -> Evidence:
         """A dial-back takes several round trips, so it continues while its timeouts count as failed probes."""
-        clock, accepted = self.driver.clock, partial(interim, Evidence.ACCEPTS)
+        clock = self.driver.clock
+        accepted = partial(interim, Evidence.ACCEPTS)
 
         async def keep_asking() -> tuple[socket.socket, Hub | None]:
             while True:
@@ -212,8 +215,12 @@ class _PeerTransport(TcpTransport):
     """Dials one connection to a peer, and again after each loss. It never listens."""
 
     def __init__(self, dialer: Dialer, uuid: UUID, target: Target, direct: StreamTransport) -> None:
-        self._dialer, self._driver, self._dialing = dialer, dialer.driver, dialer.driver.membership.dialing
-        self._uuid, self._target, self._direct = uuid, target, direct
+        self._dialer = dialer
+        self._driver = dialer.driver
+        self._dialing = dialer.driver.membership.dialing
+        self._uuid = uuid
+        self._target = target
+        self._direct = direct
         self._direct_at = -inf
         """When the last direct connection was made."""
 
@@ -224,7 +231,8 @@ class _PeerTransport(TcpTransport):
         return self._direct.peer_address(sock)
 
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
-        uuid, direct_failed = self._uuid, asyncio.Event()
+        uuid = self._uuid
+        direct_failed = asyncio.Event()
         delay, head_start = self._dialing.delays(uuid, self._direct_at)
         round_trip = self._driver.table.round_trip(uuid)
         timed = replace(options, connect_timeout=timeouts.CONNECT.at(round_trip))

@@ -63,14 +63,17 @@ class PeerDriver(MembershipHost, ABC):
         new_announcer: NewAnnouncer,
         on_event: Callable[[AnyEvent], None],
     ) -> None:
-        self.config, self.ports, self._on_event = config, ports, on_event
+        self.config = config
+        self.ports = ports
+        self._on_event = on_event
         self.clock = asyncio.get_running_loop().time
         self.is_protected = config.trust is not None
         self.is_open = self._is_reporting = False
         self.relays: RelayClient | None = None
         self.timer = EarliestTimer(self._on_timer, config.timings.late)
         self.membership = Membership(config.uuid, config.mesh, config.timings, self, new_announcer)
-        self.table, self.announcer = self.membership.table, self.membership.announcer
+        self.table = self.membership.table
+        self.announcer = self.membership.announcer
         self.arrivals = Arrivals(self.table.round_trip, timeouts.ARRIVAL)
         self.publishers = Publishers(self.table)
         self._background: dict[str, dict[object, asyncio.Task[None]]] = {}
@@ -143,9 +146,11 @@ class PeerDriver(MembershipHost, ABC):
         """Do the same after a peer's message. Most are whispers that leave the detector's `wake_at` as it was."""
         table = self.table
         events = table.events
-        if len(events) == 1 and type(events[0]) is Whisper and not (table.actions or table.changes):
+        is_one_whisper = len(events) == 1 and type(events[0]) is Whisper
+        if is_one_whisper and not (table.actions or table.changes):
             self._report(events.popleft())
-            if not (events or table.actions or table.changes or table.detector.wake_at < wake_at):
+            has_more = events or table.actions or table.changes
+            if not has_more and table.detector.wake_at >= wake_at:
                 return
         self.process_actions()
 

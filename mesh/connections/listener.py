@@ -77,8 +77,10 @@ class PeerListener:
 
     async def open(self, ports: Ports) -> None:
         """Accept connections at these ports, and take ownership of them."""
-        mailbox, topics = ports.mailbox, ports.topics
-        ports.mailbox, ports.topics = [], []
+        mailbox = ports.mailbox
+        topics = ports.topics
+        ports.mailbox = []
+        ports.topics = []
         await _adopt_sockets(self.router, mailbox)
         await _adopt_sockets(self.publisher, topics)
         if HAS_ABSTRACT_NAMES:

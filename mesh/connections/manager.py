@@ -90,8 +90,12 @@ class Connections(PeerDriver):
         introduce: Callable[[Peer], None],
     ) -> None:
         super().__init__(config, ports, new_announcer, on_event)
-        self._tasks, self._directory, self._permitted = tasks, directory, permitted
-        self._prepare, self._on_open, self._introduce = prepare, on_open, introduce
+        self._tasks = tasks
+        self._directory = directory
+        self._permitted = permitted
+        self._prepare = prepare
+        self._on_open = on_open
+        self._introduce = introduce
         self._settled_at = 0.0
         self._prober: Prober | None = None
         self.shouts_dropped = 0
@@ -117,7 +121,9 @@ class Connections(PeerDriver):
 
             self.listener, self.topics, own = self._prepare()
             self.zre_io = zre_io = ZreIo(self._tasks, self, own, self.listener, self.topics)
-            self.core, self.outgoing, self.dialer = zre_io.core, zre_io.outgoing, zre_io.dialer
+            self.core = zre_io.core
+            self.outgoing = zre_io.outgoing
+            self.dialer = zre_io.dialer
             self.is_open = True
             try:
                 self._on_open()
@@ -201,7 +207,8 @@ class Connections(PeerDriver):
         """
         if (record := self.table.records.get(uuid)) is None or not record.is_connected:
             self.reach(uuid)
-        outgoing, scan_at = self.outgoing, self.core.connector.scan_at
+        outgoing = self.outgoing
+        scan_at = self.core.connector.scan_at
         outgoing.at_once = at_once
         try:
             is_peer = self.core.whisper(uuid, content)

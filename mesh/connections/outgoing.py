@@ -239,7 +239,8 @@ class OutgoingConnection:
     @property
     def undelivered(self) -> int:
         """Number of the application's whispers and shouts that were not sent yet."""
-        pipe = dealer.pipe if (dealer := self._dealer or self._lingering) and self._is_up else None
+        dealer = self._dealer or self._lingering
+        pipe = dealer.pipe if dealer and self._is_up else None
         in_dealer = islice(reversed(self._sent), pipe.unsent if pipe is not None else 0)
         queue = chain(in_dealer, islice(self._queue, self._retransmissions, None))
         return sum(len(frames) > 1 and is_application_message(frames[1:2]) for frames in queue)
@@ -247,9 +248,10 @@ class OutgoingConnection:
     @property
     def has_unsent(self) -> bool:
         """Whether the kernel has yet to accept some messages. It never will once `asyncio.run` has cancelled `run`."""
+        if self._task is not None and self._task.cancelled():
+            return False
         pipe = self._dealer.pipe if self._dealer is not None else None
-        is_cancelled = self._task is not None and self._task.cancelled()
-        return not is_cancelled and bool(self._queue or (pipe is not None and pipe.unsent))
+        return bool(self._queue) or (pipe is not None and pipe.unsent > 0)
 
     @property
     def is_unreached(self) -> bool:
@@ -304,7 +306,8 @@ class OutgoingConnection:
                 self._lingering = dealer
                 unsent = await dealer.close(int(1000 * self._linger))
                 self._queue.extendleft([self._sent.pop() for _ in range(min(unsent, len(self._sent)))])
-                self._lingering, self._is_up = None, False
+                self._lingering = None
+                self._is_up = False
 
     def _start_warning_timer(self) -> None:
         timeout = timeouts.RECONNECT._replace(seconds=self._warn_after).at(self.pool.round_trip(self.uuid))
@@ -434,7 +437,8 @@ class OutgoingConnections:
 
     async def close(self, linger: float = _LINGER) -> None:
         """Send the last messages, for at most `linger` seconds, and close everything."""
-        connections, self._connections = self._connections, {}
+        connections = self._connections
+        self._connections = {}
         for connection in connections.values():
             connection.close(linger)
         try:

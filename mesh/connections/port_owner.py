@@ -23,7 +23,8 @@ _YES, _NO = b"\x01", b"\x02"
 async def has_other_owner(endpoint: str, uuid: UUID, timeout: float) -> bool:
     """Whether an endpoint is closed, or says that it is not that node's mailbox. A busy or older node says nothing."""
     try:
-        address, loop = parse_tcp(endpoint, for_bind=False), asyncio.get_running_loop()
+        address = parse_tcp(endpoint, for_bind=False)
+        loop = asyncio.get_running_loop()
         async with asyncio.timeout(timeout):
             place = (await lookup(address.host, address.port))[0]
             with await connect(place, _HEAD + member_digest(uuid)) as sock:

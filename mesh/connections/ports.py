@@ -161,7 +161,8 @@ class Ports:
         self.stop_accepting()
         for sock in self.sockets:
             sock.close()
-        self.mailbox, self.topics = [], []
+        self.mailbox = []
+        self.topics = []
 
 
 def _is_closed(sock: socket.socket) -> bool:

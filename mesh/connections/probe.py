@@ -186,7 +186,8 @@ class Prober:
 
     def __init__(self, tasks: asyncio.TaskGroup, report: Callable[[UUID, Evidence], None]) -> None:
         self.route: ProbeRoute = lambda _uuid, probe_port, _timeout, _interim: probe_port()
-        self._tasks, self._report = tasks, report
+        self._tasks = tasks
+        self._report = report
         self._running: dict[UUID, asyncio.Task[None]] = {}
         self._accepted: set[UUID] = set()
         """Peers with an open connection on which nothing has arrived yet."""
@@ -226,7 +227,9 @@ class Prober:
         return is_renewed
 
     async def _probe(self, uuid: UUID, endpoint: str, timeout: float) -> None:
-        found, interim, is_reported = Evidence.SILENT, partial(self._handle_interim, uuid), False
+        found = Evidence.SILENT
+        interim = partial(self._handle_interim, uuid)
+        is_reported = False
 
         def is_repeated() -> bool:
             nonlocal is_reported

@@ -47,7 +47,8 @@ def own_node(
     headers = {**config.discover.announced(config.headers), **link_headers(config.timings, config.interfaces)}
     if config.trust is not None:
         headers[HEADER_KEY] = config.trust.keys.public
-    towards, is_protected = OwnAddresses(ports.addresses).towards, config.trust is not None
+    towards = OwnAddresses(ports.addresses).towards
+    is_protected = config.trust is not None
     own = OwnNode(config.uuid, config.name, config.mesh, ports.port, towards, ports.topics_port, headers)
     return replace(own, secret=is_protected, cluster=cluster, rank=rank)
 
@@ -64,7 +65,10 @@ class ZreIo:
         topics: Topics,
     ) -> None:
         config = driver.config
-        self._driver, self._table, self._listener, self._topics = driver, driver.table, listener, topics
+        self._driver = driver
+        self._table = driver.table
+        self._listener = listener
+        self._topics = topics
         self._has_backlog = False
         self.core = core = ZreCore(own, config.timings, self._table, driver.membership.own_groups)
         if config.trust is not None:
@@ -89,7 +93,8 @@ class ZreIo:
         """Listen on the node's ports, and feed the messages of peers to the core until cancelled."""
         router = self._listener.router
         await self._listener.open(self._driver.ports)
-        self._has_backlog, router.intercept = router.can_receive, self._intercept
+        self._has_backlog = router.can_receive
+        router.intercept = self._intercept
         try:
             while True:
                 self._receive(await router.recv_many(_RECEIVE_BATCH))
@@ -126,7 +131,8 @@ class ZreIo:
 
         A hub acknowledges the data of relayed connections, so they never look dead to the kernel.
         """
-        uuid, record = action.uuid, self._table.records.get(action.uuid)
+        uuid = action.uuid
+        record = self._table.records.get(action.uuid)
         if record is None or not record.is_connected or (connection := self.outgoing.get(uuid)) is None:
             return False
         may_be_stuck = record.connection.had_outage or Target.MAILBOX in record.path.relays
@@ -164,7 +170,8 @@ class ZreIo:
 
     def reroute(self, record: PeerRecord) -> None:
         """Replace the connections to a peer that take the direct path if it has failed, and a hub otherwise."""
-        uuid, path = record.uuid, record.path
+        uuid = record.uuid
+        path = record.path
         if (Target.TOPICS in path.relays) != path.is_indirect:
             self._topics.reconnect_peer(uuid)
         if path.is_indirect:

@@ -64,8 +64,12 @@ class Departures:
         detector: Detector,
         remove: Callable[[PeerRecord, ExitReason], None],
     ) -> None:
-        self._records, self._actions, self._timings = records, actions, timings
-        self._detector, self._interval, self._exit = detector, detector.schedule.interval, remove
+        self._records = records
+        self._actions = actions
+        self._timings = timings
+        self._detector = detector
+        self._interval = detector.schedule.interval
+        self._exit = remove
         self._early: BoundedTable[UUID, None] = BoundedTable(_MAX_EARLY)
         """Nodes whose goodbye arrived before they entered; the reply that proved their presence may predate it."""
         self.ignored_until: BoundedTable[UUID, float] = BoundedTable(_MAX_IGNORED)
@@ -75,7 +79,9 @@ class Departures:
 
     def reported(self, sighting: Sighting, now: float, *, is_protected: bool) -> bool:
         """Handle a backend's report that a node has left or is out of reach; return whether it has certainly left."""
-        uuid, via, record = sighting.uuid, sighting.via, self._records.get(sighting.uuid)
+        uuid = sighting.uuid
+        via = sighting.via
+        record = self._records.get(sighting.uuid)
         if sighting.out_of_reach:
             if record is not None and record.is_on_tipc:
                 self._exit(record, "out of reach")
@@ -111,11 +117,13 @@ class Departures:
             self._early[uuid] = None
         elif (leaving := record.leaving).confirm_at == inf:
             _log.debug("%s (%s): its goodbye is being verified", uuid, record.name)
-            leaving.said_at, leaving.has_open_port = now, False
+            leaving.said_at = now
+            leaving.has_open_port = False
             if record.is_connected:
                 timings = self._timings
                 timeout = timings.last_messages if record.is_broken else min(_PING_TIMEOUT, timings.evasive)
-                leaving.confirm_at, leaving.refuting_ping = now + timeout, record.session.pings_sent + 1
+                leaving.confirm_at = now + timeout
+                leaving.refuting_ping = record.session.pings_sent + 1
                 self._actions.append(SendPing(uuid))
             else:
                 leaving.confirm_at = now + _TIMEOUT * self._interval(record)
@@ -131,7 +139,8 @@ class Departures:
         """Handle the reply to a PING, or by default any other sign of life."""
         if record.leaving.confirm_at < inf and ping >= record.leaving.refuting_ping:
             _log.debug("%s (%s) has refuted its goodbye", record.uuid, record.name)
-            record.leaving.confirm_at, record.leaving.refuting_ping = inf, 0
+            record.leaving.confirm_at = inf
+            record.leaving.refuting_ping = 0
 
     def probed(self, record: PeerRecord, found: Evidence, now: float) -> bool:
         """Handle the result of a probe; return False if it does not concern a goodbye."""

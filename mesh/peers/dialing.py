@@ -64,9 +64,10 @@ class Dialing:
     def may_dial_back(self, uuid: UUID) -> bool:
         """Whether to request a dial-back now. Those to a reported node that has never answered back off."""
         record = self._table.records.get(uuid)
-        if record is None or record.is_ready or record.hello_size or record.health.interval is not None:
+        if record is None or record.is_ready:
             return True
-        return self._retries.dial_back.take(uuid, self._host.clock())
+        has_answered = record.hello_size > 0 or record.health.interval is not None
+        return has_answered or self._retries.dial_back.take(uuid, self._host.clock())
 
     def owner_query(self, uuid: UUID, last_direct_at: float) -> tuple[str, UUID, float] | None:
         """Return the endpoint, owner and timeout of a query if a direct connection may lead to another node."""
@@ -80,14 +81,19 @@ class Dialing:
 
     def hubs_among_peers(self) -> list[tuple[PeerRecord, int]]:
         """Return a few peers that run a hub which this node can connect to, each with the hub's port."""
-        ports = ((record, record.headers.get(HEADER_HUB, "")) for record in self._table.peers.values())
-        return [
-            (record, int(port))
-            for record, port in ports
-            if port.isdecimal() and len(port) <= len("65535") and int(port) < 1 << 16
-            if not (record.is_on_tipc or "%" in record.endpoint or MAILBOX in record.path.relays)
-            if not (record.path.is_indirect and record.path.hub is not None)
-        ][:_MAX_HUBS]
+        hubs = []
+        for record in self._table.peers.values():
+            port = record.headers.get(HEADER_HUB, "")
+            if not (port.isdecimal() and len(port) <= len("65535") and int(port) < 1 << 16):
+                continue
+            if record.is_on_tipc or "%" in record.endpoint:
+                continue  # Other members could not use this address.
+            needs_hub = MAILBOX in record.path.relays or (
+                record.path.is_indirect and record.path.hub is not None
+            )
+            if not needs_hub:
+                hubs.append((record, int(port)))
+        return hubs[:_MAX_HUBS]
 
     def connected(self, uuid: UUID, target: int, relay: Relay | None, *, is_direct: bool) -> None:
         """Handle a new connection to a node, which is direct, dialed back, or relayed by a hub."""

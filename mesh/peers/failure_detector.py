@@ -209,7 +209,8 @@ class FailureDetector:
             self._reporter.departed(record, now)
         self._lost_neighbours.clear()
         self.wake_at = min(self.wake_at, max(now, self._reporter.next_timeout()))
-        before, added = self.ring.neighbours, self.ring.update()
+        before = self.ring.neighbours
+        added = self.ring.update()
         for record in before:
             record.health.is_neighbour = False
         for record in self.ring.neighbours:
@@ -250,12 +251,15 @@ class FailureDetector:
         """Move the timer of a peer that was just heard, which saves a needless wake-up."""
         if self._lost_neighbours:
             self._update_neighbours(now)
-        health, left = record.health, self._timers.due.get(record, now) - now
+        health = record.health
+        left = self._timers.due.get(record, now) - now
         interval = health.interval or inf
         step = interval if health.is_neighbour else min(interval, health.probe_interval or inf)
         if _JUST_HEARD[0] * step < left < _JUST_HEARD[1] * interval and not record.is_off_link:
             return  # Its next announcement will move the timer in time, or the timer shares the wake-up of a tick.
-        if record.is_routine and not (health.needs_ping or record.is_evasive) and self.wake_at > now:
+        if not record.is_routine or health.needs_ping or record.is_evasive:
+            return  # A check is under way, and keeps its timer.
+        if self.wake_at > now:
             self._timers.set(record, max(now, self.schedule.first_ping_at(record)))
             self.wake_at = self._next_timeout()
 
@@ -267,7 +271,8 @@ class FailureDetector:
         connection is broken, it extends the time allowed for reconnecting, up to a limit.
         """
         is_proven = interval is not None and record.speaks_covey
-        health, state = record.health, record.connection.state
+        health = record.health
+        state = record.connection.state
         if not is_proven and state is not ConnectionState.CONNECTING and endpoint != record.endpoint:
             return
         if not is_proven and state is not ConnectionState.UP:
@@ -276,7 +281,8 @@ class FailureDetector:
         if is_proven:
             health.interval = interval
         else:
-            health.estimated_interval, health.sighted_at = self.schedule.estimate(record, now), now
+            health.estimated_interval = self.schedule.estimate(record, now)
+            health.sighted_at = now
         self.heard(record, now)
 
     # -- reasons to check a peer
@@ -436,7 +442,8 @@ class FailureDetector:
         is_awaited = bool(silence.reporters) and self._mass_failure.is_ongoing(now)
         # All nodes make the last probe together.
         is_last_due = silence.failed_probes == _PROBES - 1
-        if record.health.is_neighbour and (has_hung_up or is_awaited or is_last_due):
+        is_report_due = has_hung_up or is_awaited or is_last_due
+        if record.health.is_neighbour and is_report_due:
             self._report(record, now)
         interval = self.schedule.interval(record)
         if silence.failed_probes >= _PROBES and now < self._kept_until(record):

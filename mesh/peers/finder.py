@@ -72,7 +72,8 @@ class Finder:
         self._host = host
         self._clock = host.clock
         self._referrals: Referrals | None = None
-        self._referrals_due, self._reported_at = inf, -inf
+        self._referrals_due = inf
+        self._reported_at = -inf
         self._checking: set[UUID] = set()
         """The nodes whose port is being checked although no datagram has come from there."""
         self._hub_retries = TokenBucket(*_HUB_RETRIES)
@@ -89,7 +90,8 @@ class Finder:
     def _reset_limits(self) -> None:
         """Allow more of the attempts that mostly fail, because one has succeeded."""
         self._udp_retries = TokenBucket(*_UDP_RETRIES)
-        self._hub_lookups, self._peer_lookups = TokenBucket(*_HUB_LOOKUPS), TokenBucket(*_PEER_LOOKUPS)
+        self._hub_lookups = TokenBucket(*_HUB_LOOKUPS)
+        self._peer_lookups = TokenBucket(*_PEER_LOOKUPS)
 
     @property
     def _has_hub(self) -> bool:
@@ -116,9 +118,10 @@ class Finder:
 
     def _seek(self, sighting: Sighting, now: float, *, is_retry: bool) -> None:
         uuid = sighting.uuid
-        record, path = self._table.records.get(uuid), self._table.paths.get(uuid)
-        was_indirect = record is None and path is not None and path.is_indirect and sighting.via != "beacon"
-        if was_indirect and not self._announcer.knows(uuid, now):
+        record = self._table.records.get(uuid)
+        path = self._table.paths.get(uuid)
+        was_indirect = record is None and path is not None and path.is_indirect
+        if was_indirect and sighting.via != "beacon" and not self._announcer.knows(uuid, now):
             can_forward = self.forwarding is not None and self.forwarding.can_forward_to(uuid)
             if can_forward and (not is_retry or self._hub_retries.take(now)):
                 self.meet(uuid, now)
@@ -133,7 +136,8 @@ class Finder:
 
     def _query_by_datagram(self, sighting: Sighting, now: float) -> bool:
         """Query a reported node by datagram; return False if it needs a connection instead, or already has one."""
-        uuid, announcer = sighting.uuid, self._announcer
+        uuid = sighting.uuid
+        announcer = self._announcer
         if uuid in self._table or not announcer.is_served or not announces(uuid):
             return False
         if self._referrals is None:
@@ -178,7 +182,8 @@ class Finder:
 
     def _unproven_checked(self, sighting: Sighting, failure: OSError | None, *, has_asked: bool) -> None:
         """Handle the port check of a silent node. If it failed, the node needs a hub even if datagrams pass."""
-        uuid, now = sighting.uuid, self._clock()
+        uuid = sighting.uuid
+        now = self._clock()
         self._checking.discard(uuid)
         if (record := self._table.records.get(uuid)) is not None:
             if record.path.hub is not None and (has_asked or failure is not None):
@@ -241,18 +246,24 @@ class Finder:
         return True
 
     def _query_through_hub(self, uuid: UUID, number: int, now: float) -> None:
-        path, record = self._table.paths.get(uuid), self._table.records.get(uuid)
-        if self.forwarding is not None and self.forwarding.datagrams.hubs and number < _MAX_QUERIES:
-            if number and record and record.place and record.path.failure and not record.is_ready:
-                self._block(record, now)  # A node that hears us on its link answers only by UDP.
-            key = path.sightings[0].public_key if path and path.sightings else None
-            self.forwarding.query(uuid, key, now)
-        else:
+        path = self._table.paths.get(uuid)
+        record = self._table.records.get(uuid)
+        if self.forwarding is None or not self.forwarding.datagrams.hubs or number >= _MAX_QUERIES:
             self.not_met(uuid)
+            return
+        if number > 0 and record is not None and not record.is_ready:
+            # A node that hears us on its link answers only by UDP.
+            has_answered_by_udp = record.place is not None and record.path.failure is not None
+            if has_answered_by_udp:
+                self._block(record, now)
+        key = path.sightings[0].public_key if path and path.sightings else None
+        self.forwarding.query(uuid, key, now)
 
     def _use_hub(self, record: PeerRecord) -> bool:
         """Handle a node that has answered, but whose port is unreachable; return False if it needs a connection."""
-        uuid, path, now = record.uuid, record.path, self._clock()
+        uuid = record.uuid
+        path = record.path
+        now = self._clock()
         if self.forwarding is None or not record.is_off_link:
             return False
         if path.hub is None and self.forwarding.datagrams.is_client(uuid):
@@ -282,7 +293,9 @@ class Finder:
 
     def _fall_back(self, uuid: UUID) -> None:
         """Connect to a node whose port has just been unreachable. Most lost nodes are dead, so ask for them first."""
-        record, path, now = self._table.records.get(uuid), self._table.paths.get(uuid), self._clock()
+        record = self._table.records.get(uuid)
+        path = self._table.paths.get(uuid)
+        now = self._clock()
         if path is None or path.failure is None or uuid in self._table:
             return
         if record is not None:
@@ -327,7 +340,8 @@ class Finder:
 
     def rerouted(self, record: PeerRecord, now: float, *, was_direct: bool) -> None:
         """Handle a node whose datagrams have moved to a hub, to another one, or back to UDP."""
-        uuid, path = record.uuid, record.path
+        uuid = record.uuid
+        path = record.path
         if path.hub is None:
             # The check that `admit` has begun counts only for the path through the hub.
             if not record.is_ready:
@@ -345,7 +359,8 @@ class Finder:
         self.retries.query_udp.add(uuid, now)
 
     def _recheck(self, record: PeerRecord) -> None:
-        path, place = record.path, udp_place(record.endpoint)
+        path = record.path
+        place = udp_place(record.endpoint)
         topics_port = record.headers.get(HEADER_TOPICS, "").rpartition(":")[2]
         is_for_topics = bool(path.relays) and not path.is_indirect and topics_port.isdecimal()
         if place is not None and is_for_topics:
@@ -359,7 +374,9 @@ class Finder:
             self._host.reroute(record)
 
     def _rechecked(self, record: PeerRecord, failure: OSError | None) -> None:
-        path, was_indirect, now = record.path, record.path.is_indirect, self._clock()
+        path = record.path
+        was_indirect = record.path.is_indirect
+        now = self._clock()
         if not record.is_ready:
             return
         if failure is not None:
@@ -378,11 +395,14 @@ class Finder:
     def _query_udp(self, uuid: UUID, _number: int, now: float) -> None:
         """Try UDP if this node is the one to do so. With UDP, failures are detected sooner."""
         record = self._table.records.get(uuid)
-        path, place = (record.path, udp_place(record.endpoint)) if record else (Path(uuid), None)
+        if record is None or (place := udp_place(record.endpoint)) is None:
+            self.retries.query_udp.cancel(uuid)
+            return
+        path = record.path
         is_hub = self.forwarding is not None and self.forwarding.datagrams.is_hub(uuid)
         is_responsible = is_hub or (path.udp_returns > 0 and not path.is_indirect)
         is_unheard = path.datagrams is Datagrams.NONE and path.is_direct and announces(uuid)
-        if record and place and (is_unheard or (path.hub is not None and is_responsible)):
+        if is_unheard or (path.hub is not None and is_responsible):
             self._announcer.query(uuid, place, now, record.public_key)
             self.retries.query_udp.add(uuid, now)
         else:
@@ -427,7 +447,8 @@ class Finder:
 
     def lost(self, record: PeerRecord, on_link: Place | None, now: float) -> str:
         """Plan to find a peer again that has exited without a goodbye; return when, for the log."""
-        path, is_dead = record.path, record.silence.is_closed
+        path = record.path
+        is_dead = record.silence.is_closed
         sources = {sighting.via for sighting in path.sightings} | {record.via}
         path.lost(on_link, now)
         self.retries.referral_reply.cancel(record.uuid)  # A short-lived node would seem to have ignored it.
@@ -475,12 +496,14 @@ class Finder:
                 self.forget(uuid)
             return
         has_backend = (self._has_hub or self._reported_at > expires_at) and not path.is_manual
-        if now > expires_at and (is_refused or not elsewhere or has_backend):
+        is_pointless = is_refused or not elsewhere or has_backend
+        if now > expires_at and is_pointless:
             _log.debug("%s: given up until it is reported again", uuid)
             self.retries.find.cancel(uuid)
             return
         # A node that returns to a hub is reported from there, so only other cases need frequent attempts.
-        is_urgent = not is_dead and (is_suggested or path.is_manual or not self._has_hub)
+        is_left_to_hub = self._has_hub and not (is_suggested or path.is_manual)
+        is_urgent = not is_dead and not is_left_to_hub
         delay = min(self.retries.find.delay(uuid), _URGENT_RETRY if is_urgent else inf)
         self.retries.find.hasten(uuid, now + delay)
         _log.debug("%s: attempt %d to find it again; the next in %.0f s", uuid, number, delay)
@@ -491,7 +514,8 @@ class Finder:
 
     def _query_lost(self, uuid: UUID, _number: int, now: float) -> None:
         """Keep nodes that are gone for good from delaying the attempts for one that returns."""
-        path, place = self._table.paths.get(uuid), self.reported_place(uuid)
+        path = self._table.paths.get(uuid)
+        place = self.reported_place(uuid)
         if path is None or place is None or uuid not in self.retries.find:
             self.retries.query_lost.cancel(uuid)
         elif not (self._has_hub or self.retries.find.is_waiting(uuid, now)):

@@ -70,8 +70,12 @@ class Forwarding(DatagramListener):
         self.datagrams = DatagramClient(self)
         self.monitor = self.datagrams.monitor = HubMonitor(table, announcer, self.datagrams, host)
         self.wake_at = inf
-        self._table, self._detector, self._announcer = table, table.detector, announcer
-        self._finder, self._host, self._clock = finder, host, host.clock
+        self._table = table
+        self._detector = table.detector
+        self._announcer = announcer
+        self._finder = finder
+        self._host = host
+        self._clock = host.clock
         self._unconfirmed: set[UUID] = set()
         self._on_confirmed: Callable[[], None] = lambda: None
         self._has_left = self._is_monitored = False
@@ -89,7 +93,8 @@ class Forwarding(DatagramListener):
 
     def close(self) -> bool:
         """Say goodbye to the peers that are reached through hubs, and answer no more; return False if none is."""
-        had_left, self._has_left = self._has_left, True
+        had_left = self._has_left
+        self._has_left = True
         has_peers = not had_left and self._announcer.forward_goodbyes(self._clock())
         self.monitor.close()
         self._announcer.forward = lambda *_: None  # In an open mesh, a later ping would refute the goodbye.
@@ -136,11 +141,13 @@ class Forwarding(DatagramListener):
 
     def try_detour(self, record: PeerRecord) -> None:
         """Query a suspect peer through every hub, because only its direct path may have failed."""
-        uuid, now = record.uuid, self._clock()
+        uuid = record.uuid
+        now = self._clock()
         has_hub = self.datagrams.hubs or (self.datagrams.is_client(uuid) and not record.path.is_indirect)
         has_relay = not record.path.is_indirect and self._host.has_relays(besides=self._table.own)
-        is_possible = (has_hub or has_relay) and record.path.hub is None and self._announcer.is_present(uuid)
-        if is_possible and self._announcer.retries.detour.take(uuid, now):
+        if not (has_hub or has_relay) or record.path.hub is not None:
+            return
+        if self._announcer.is_present(uuid) and self._announcer.retries.detour.take(uuid, now):
             _log.debug("%s: silent on its direct path, so it is queried through hubs", uuid)
             record.path.tried_hubs()
             if has_hub:
@@ -200,7 +207,8 @@ class Forwarding(DatagramListener):
 
     def disconnected(self, hub: UUID) -> None:
         """Handle the end of the last connection to a hub."""
-        record, now = self._table.records.get(hub), self._clock()
+        record = self._table.records.get(hub)
+        now = self._clock()
         if record is not None and now < record.health.heard_at + _JUST_HEARD:
             self._await_restart(hub, now)
         if self.has_hub and not self._has_left:
@@ -212,13 +220,15 @@ class Forwarding(DatagramListener):
 
     def kept_until(self, record: PeerRecord) -> float:
         """Return until when a peer's silence proves nothing, because the hub that it needs may be restarting."""
-        path, kept = record.path, [-inf]
+        path = record.path
+        kept = [-inf]
         is_on_udp = path.is_indirect and path.datagrams is Datagrams.UDP
         has_fallen_back = is_on_udp and not self.datagrams.is_client(record.uuid)
         for hub, (ended_at, until) in self._restarting.items():
             is_unheard = record.uuid != hub and record.health.heard_at < ended_at + _JUST_HEARD
             was_last = ended_at < self._reconnected_at or not self.has_hub
-            if path.uses(hub) or (has_fallen_back and is_unheard and was_last):
+            may_have_used = has_fallen_back and is_unheard and was_last
+            if path.uses(hub) or may_have_used:
                 kept.append(until)
         return max(kept)
 
@@ -228,14 +238,16 @@ class Forwarding(DatagramListener):
         Without another hub, those with a UDP address are reached directly again, and the others will expire.
         """
         orphans = [record for record in self._table.peers.values() if record.path.hub == hub]
-        for record in () if self.has_hub else orphans:
-            self._announcer.stop_forwarding(record.uuid)
+        if not self.has_hub:
+            for record in orphans:
+                self._announcer.stop_forwarding(record.uuid)
         # A peer behind NAT has to ping first, to open its mapping.
         self._detector.ping((one for one in orphans if one.path.hub or not one.path.is_indirect), now)
 
     def reconnected(self, hub: UUID) -> None:
         """Ping the peers that had no connected hub, because reports about them may have been missed."""
-        others, now = set(self.datagrams.hubs.values()) - {hub}, self._clock()
+        others = set(self.datagrams.hubs.values()) - {hub}
+        now = self._clock()
         self._reconnected_at = now  # Its other clients may take longer.
         self._restarting = {
             other: (ended_at, max(until, now + _RECONNECT_TIME))
@@ -290,9 +302,11 @@ class Forwarding(DatagramListener):
         self.wake_at = now + _STALL_CHECK if self._stalled or self._silent_relays else inf
         for hub in [hub for hub, due in self._silent_relays.items() if now >= due]:
             self._leave_relay(hub)
-        undeliverable, self._undeliverable = self._undeliverable, {}
-        for uuid in () if self._has_left else undeliverable:
-            self._give_up(uuid, now)
+        undeliverable = self._undeliverable
+        self._undeliverable = {}
+        if not self._has_left:
+            for uuid in undeliverable:
+                self._give_up(uuid, now)
         for hub in list(self._stalled):
             record = self._table.records.get(hub)
             if record is None or not record.is_evasive:

@@ -25,8 +25,12 @@ class HubMonitor(SwitchListener):
     def __init__(
         self, table: PeerTable, announcer: Announcer, datagrams: DatagramClient, host: MembershipHost
     ) -> None:
-        self._table, self._detector, self._announcer = table, table.detector, announcer
-        self._datagrams, self._host, self._clock = datagrams, host, host.clock
+        self._table = table
+        self._detector = table.detector
+        self._announcer = announcer
+        self._datagrams = datagrams
+        self._host = host
+        self._clock = host.clock
         self._is_closed = False
         self._served: BoundedTable[UUID, None] = BoundedTable(_MAX_MEMBERS)
         """The members that this hub has forwarded for before they became its peers."""
@@ -42,7 +46,8 @@ class HubMonitor(SwitchListener):
 
     def forwarded_for(self, member: UUID) -> None:
         """Monitor a member, because those that reach it through this hub rely on its reports."""
-        record, now = self._table.records.get(member), self._clock()
+        record = self._table.records.get(member)
+        now = self._clock()
         if record is None or not record.is_ready:
             self._served[member] = None
             return

@@ -40,14 +40,18 @@ class MemberQueries:
     """Sends and answers member queries, and passes member hints to `sink`."""
 
     def __init__(self, table: PeerTable, announcer: Announcer, sink: SightingSink) -> None:
-        self._table, self._announcer, self._sink = table, announcer, sink
+        self._table = table
+        self._announcer = announcer
+        self._sink = sink
         self._turns = count(table.own.int)  # Members that ask at the same time choose different peers.
-        self._send_limit, self._receive_limit = TokenBucket(*_HINT_LIMIT), TokenBucket(*_HINT_LIMIT)
+        self._send_limit = TokenBucket(*_HINT_LIMIT)
+        self._receive_limit = TokenBucket(*_HINT_LIMIT)
         announcer.handlers = {KIND_MEMBER_QUERY: self._handle_query, KIND_MEMBER_HINT: self._handle_hint}
 
     def ask(self, now: float) -> None:
         """Ask the next peer for the members that this node lacks."""
-        table, turn = self._table, next(self._turns)
+        table = self._table
+        turn = next(self._turns)
         if not (peers := self._candidates(is_selective=turn % 2 == 0)):
             return
         reported = (uuid for uuid, path in table.paths.items() if now < path.reported_at + _REPEAT_AFTER)
@@ -62,7 +66,8 @@ class MemberQueries:
 
     def _candidates(self, *, is_selective: bool) -> list[PeerRecord]:
         """Return the peers to ask. A hub would add nothing to its tuples, and a public peer knows the most members."""
-        hubs, is_present = self._table.detector.hubs, self._announcer.is_present
+        hubs = self._table.detector.hubs
+        is_present = self._announcer.is_present
         peers = [one for one in self._table.peers.values() if is_present(one.uuid) and not one.is_suspect]
         peers = [one for one in peers if hubs is None or not hubs.is_hub(one.uuid)]
         public = [one for one in peers if one.is_off_link and one.path.is_direct]
@@ -91,7 +96,8 @@ class MemberQueries:
 
     def _handle_hint(self, notice: Notice, now: float) -> None:
         fields = Fields(notice.content, "a member hint")
-        uuid, endpoint = UUID(bytes=fields.take(16)), fields.text()
+        uuid = UUID(bytes=fields.take(16))
+        endpoint = fields.text()
         key = None if self._announcer.is_open else checked_key(fields.take(32))
         peer = self._table.peers.get(uuid)
         is_news = notice.uuid in self._table and (_may_have_moved(peer) if peer else uuid != self._table.own)

@@ -60,7 +60,8 @@ class Membership(AnnouncementListener):
         new_announcer: Callable[[AnnouncementListener], Announcer],
     ) -> None:
         self.announcer = announcer = new_announcer(self)
-        rtt, retries = announcer.rtt, announcer.retries
+        rtt = announcer.rtt
+        retries = announcer.retries
         self._intervals = intervals = OwnIntervals()
         self.table = PeerTable(mesh, timings, intervals, host.wall_offset, rtt, own=own, retries=retries)
         self.own_groups = OwnGroups()
@@ -91,20 +92,24 @@ class Membership(AnnouncementListener):
 
     def _with_relay(self, record: PeerRecord) -> Peer:
         """Return a peer with the name of the node that relays its connections, or is expected to."""
-        peer, forwarding = self.table.value(record), self.forwarding
+        peer = self.table.value(record)
+        forwarding = self.forwarding
         if forwarding is None:
             return peer
         relay = next((relay for relay in record.path.relays.values() if relay.uuid != self.table.own), None)
         if relay is None and not record.is_connected and forwarding.needs_relay(record):
             relay = Relay(record.path.hub, "")
-        hub = self.table.records.get(relay.uuid) if relay and relay.uuid else None
-        return replace(peer, relay=(hub.name if hub else "") or relay.host) if relay else peer
+        if relay is None:
+            return peer
+        hub = self.table.records.get(relay.uuid) if relay.uuid else None
+        return replace(peer, relay=hub.name if hub and hub.name else relay.host)
 
     # -- for the driver
 
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`; infinite for never."""
-        due, forwarding = min(self._detector.wake_at, self.finder.next_timeout()), self.forwarding
+        due = min(self._detector.wake_at, self.finder.next_timeout())
+        forwarding = self.forwarding
         return due if forwarding is None else min(due, forwarding.wake_at)
 
     def handle_timeout(self, now: float) -> None:
@@ -147,7 +152,9 @@ class Membership(AnnouncementListener):
 
     def _release(self, record: PeerRecord, reason: ExitReason | None) -> None:
         """Release all that is kept about a node, except the path of one that may return."""
-        uuid, announcer, now = record.uuid, self.announcer, self._clock()
+        uuid = record.uuid
+        announcer = self.announcer
+        now = self._clock()
         place = announcer.direct_place(uuid)
         announcer.forget(uuid, now + (self._timings.departed if reason == "goodbye" else 0.0))
         if reason == "unpinned" and place is not None:
@@ -170,7 +177,8 @@ class Membership(AnnouncementListener):
 
     def sighted(self, sighting: Sighting) -> None:
         """Handle a backend's report of a node, or of its departure."""
-        uuid, now = sighting.uuid, self._clock()
+        uuid = sighting.uuid
+        now = self._clock()
         if sighting.endpoint is not None:
             self.finder.sighted(sighting, now)
         else:
@@ -199,14 +207,17 @@ class Membership(AnnouncementListener):
 
     def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:
         """Handle a node that proved its presence; return False if it is refused."""
-        table, now, hub = self.table, self._clock(), place.relay
+        table = self.table
+        now = self._clock()
+        hub = place.relay
         address = place if hub is None else self.finder.reported_place(uuid)
         if address is None or not self._host.admits(uuid, advertisement.public_key):
             return False
         where = _as_sighting(uuid, advertisement, address, self.finder.found_by(uuid))
         advertisement = self._host.permitted(advertisement, where)
         self._host.verified(where)
-        record, is_pending = table.records.get(uuid), False
+        record = table.records.get(uuid)
+        is_pending = False
         if record is not None and (record.is_ready or record.hello_size):  # It connected to this node before.
             table.heard(uuid, advertisement, now, partial=partial)
         elif partial:
@@ -251,7 +262,9 @@ class Membership(AnnouncementListener):
         """Handle a peer whose datagrams now travel through this hub, or directly again."""
         if (record := self.table.records.get(uuid)) is None:
             return
-        former, is_off_link, now = record.path.hub, self.announcer.is_off_link(uuid), self._clock()
+        former = record.path.hub
+        is_off_link = self.announcer.is_off_link(uuid)
+        now = self._clock()
         record.path.heard_by(Datagrams.HUB if hub else Datagrams.UDP if is_off_link else Datagrams.LINK, hub)
         if hub != former and self.forwarding is not None:
             self._detector.rerouted(record, now)
@@ -260,7 +273,8 @@ class Membership(AnnouncementListener):
 
     def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None:
         """Handle a datagram from a peer, with its advertisement if that changed."""
-        record, now = self.table.records.get(uuid), self._clock()
+        record = self.table.records.get(uuid)
+        now = self._clock()
         if record is None or (where := record.place) is None:
             self.announcer.forget(uuid, now)  # It was removed, so it must prove its presence again.
             return

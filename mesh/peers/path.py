@@ -136,7 +136,8 @@ class Path:
         _log.debug("%s: datagrams %s -> %s %s", self.uuid, self.datagrams, datagrams, hub or "")
         if self.hub is not None and hub is None and not self.is_indirect:
             self.udp_returns = max(0, self.udp_returns - 1)
-        self.datagrams, self.hub = datagrams, hub
+        self.datagrams = datagrams
+        self.hub = hub
         self._describe()
 
     def change(self, cause: Cause) -> None:
@@ -148,7 +149,8 @@ class Path:
             self.udp_returns = _UDP_RETURNS
         if state is not self.connections:
             _log.debug("%s: connections %s -> %s: %s", self.uuid, self.connections, state, cause)
-            self.connections, self.is_indirect = state, state not in (Route.UNKNOWN, Route.DIRECT)
+            self.connections = state
+            self.is_indirect = state not in (Route.UNKNOWN, Route.DIRECT)
             self._describe()
 
     def attempt(self, attempt: Attempt) -> None:
@@ -212,7 +214,8 @@ class Path:
 
     def lost(self, on_link: Place | None, now: float) -> None:
         """Record that it has exited without a goodbye."""
-        self.on_link, self.lost_at = on_link, now
+        self.on_link = on_link
+        self.lost_at = now
 
     def timed(self, seconds: float | None, now: float) -> None:
         """Record a round trip, or with None that one is being measured."""

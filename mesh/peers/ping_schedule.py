@@ -95,7 +95,9 @@ class PingSchedule:
         """Return when to ping a peer if it stays silent."""
         if has_fixed_times(record):
             return min(fixed_times(record, self._timings))
-        interval, since, is_off_link = self.interval(record), record.health.silent_since, record.is_off_link
+        interval = self.interval(record)
+        since = record.health.silent_since
+        is_off_link = record.is_off_link
         if record.health.is_neighbour and (is_off_link or self._announcement_interval(record) > interval):
             if self._ring.is_ahead(record):
                 return self._tick(since + _LATEST_TICK * interval, interval, floor)
@@ -135,7 +137,8 @@ class PingSchedule:
 
     def estimate(self, record: PeerRecord, now: float) -> float:
         """Return the interval of a peer that does not announce one, now that it has been sighted again."""
-        sample, estimate = now - record.health.sighted_at, record.health.estimated_interval
+        sample = now - record.health.sighted_at
+        estimate = record.health.estimated_interval
         if sample < _SMOOTHING * estimate:
             return estimate
         estimate += _SMOOTHING * (min(sample, _MAX_SAMPLE * estimate) - estimate)
@@ -155,7 +158,8 @@ def fixed_times(record: PeerRecord, timings: Timings) -> tuple[float, float, flo
     gets twice `evasive` seconds. So does a node that sent HELLO but was never reached, after which its
     messages are delivered anyway.
     """
-    heard_at, unreached = record.health.heard_at, min(2 * timings.evasive, timings.expired)
+    heard_at = record.health.heard_at
+    unreached = min(2 * timings.evasive, timings.expired)
     if not record.is_ready:
         return inf, inf, record.met_at + unreached if record.hello_size else heard_at + timings.expired
     ping_at = inf if record.health.is_pinged else heard_at + timings.ping

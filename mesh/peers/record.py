@@ -62,8 +62,12 @@ class Connection:
     """When the state or the endpoint last changed, and when a check last went unanswered."""
     is_remote = False
     """`PeerRecord.is_remote` at the time when it was established."""
-    checked_at, answer_by, ping = -inf, inf, 0
-    """When the PING of the check was sent, when it times out, and its number."""
+    checked_at = -inf
+    """When the PING of the check was sent."""
+    answer_by = inf
+    """When it times out."""
+    ping = 0
+    """Its number."""
     moved_to = ""
     """The endpoint to use if the check fails."""
     had_outage = False

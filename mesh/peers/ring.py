@@ -59,7 +59,8 @@ class Ring:
 
         A neighbour with unanswered pings stays one, because the node that displaced it may never have met it.
         """
-        nearest, before = self.around(self._own), set(self.neighbours)
+        nearest = self.around(self._own)
+        before = set(self.neighbours)
         chosen = dict.fromkeys(nearest + [record for record in self.hub_clients if record.health.is_on_ring])
         pinged = [record for record in self.neighbours if record.silence.pings and record.is_ready]
         self.neighbours = list(chosen | dict.fromkeys(pinged))
@@ -67,7 +68,8 @@ class Ring:
 
     def around(self, uuid: UUID) -> list[PeerRecord]:
         """Return the neighbours of a node."""
-        start, size = bisect_left(self._positions, uuid.int), len(self.members)
+        start = bisect_left(self._positions, uuid.int)
+        size = len(self.members)
         after = self._side(uuid, range(start - size, start))
         before = self._side(uuid, range(start - 1, start - 1 - size, -1))
         return list(dict.fromkeys((*after, *before)))
@@ -78,7 +80,8 @@ class Ring:
         The next one steps in for a suspect neighbour. While all nearer ones are suspect, two do, so that a long run of
         failed nodes is covered in logarithmic time.
         """
-        wanted, healthy = _NEIGHBOURS_PER_SIDE, 0
+        wanted = _NEIGHBOURS_PER_SIDE
+        healthy = 0
         for index in islice(indexes, _MAX_PER_SIDE):
             record = self.members[index]
             if record.uuid.int == uuid.int:

@@ -45,7 +45,8 @@ class PeerSession:
         self._modulus = _MODULUS
         self.retained: list[Any] | None = None
         self._retained_bytes = self._retained_until = 0
-        self.received, self.received_at = FIRST_SEQUENCE - 1, 0.0
+        self.received = FIRST_SEQUENCE - 1
+        self.received_at = 0.0
         self.begin(0)
 
     def begin(self, number: int) -> None:
@@ -117,7 +118,9 @@ class PeerSession:
 
     def start_retaining(self) -> None:
         """Keep the messages sent from now on until the next PING is answered."""
-        self.retained, self._retained_bytes, self._retained_until = [], 0, self.pings_sent + 1
+        self.retained = []
+        self._retained_bytes = 0
+        self._retained_until = self.pings_sent + 1
 
     def keep(self, message: object, size: int) -> None:
         """Keep a message, if there is room."""
@@ -145,7 +148,8 @@ class PeerSession:
             self.retained = None
         ping, count, app_sent = self._awaited
         if self._replies == ping:
-            self._app_acked, self._confirmed = app_sent, count
+            self._app_acked = app_sent
+            self._confirmed = count
             if count >= self._last_content:
                 self._last_content = 0
         return self._replies

@@ -106,7 +106,8 @@ class PeerTable:
             self, own, timings, intervals or OwnIntervals(), rtt or RttEstimator()
         )
         self.departures = Departures(self.records, self.actions, timings, self.detector, self._exit)
-        self.own, self._mesh = own, mesh
+        self.own = own
+        self._mesh = mesh
         self._wall_offset = wall_offset
         self._at: dict[str, UUID] = {}
         """The node that was last seen at each endpoint."""
@@ -288,7 +289,8 @@ class PeerTable:
     def set_subscription_flag(self, record: PeerRecord, flag: bool | None) -> None:  # noqa: FBT001
         """Store `has_no_subscriptions` from a HELLO or PING; None if the message lacks it."""
         if flag is not None:
-            record.has_no_subscriptions, record.sends_subscription_flag = flag, True
+            record.has_no_subscriptions = flag
+            record.sends_subscription_flag = True
 
     def mark_publishing(self, record: PeerRecord) -> None:
         """Note that a peer may publish from now on."""
@@ -304,8 +306,10 @@ class PeerTable:
 
     def restate(self, record: PeerRecord, groups: Collection[str], services: Collection[str]) -> None:
         """Set the groups and services of a peer, and report the changes."""
-        old_groups, old_services = record.groups, record.services
-        record.groups, record.services = set(groups), frozenset(services)
+        old_groups = record.groups
+        old_services = record.services
+        record.groups = set(groups)
+        record.services = frozenset(services)
         if not record.is_ready or (old_groups == record.groups and old_services == record.services):
             return
         peer = self.value(record)
@@ -349,9 +353,11 @@ class PeerTable:
         record.via = via
         if is_reached and record.path.datagrams is Datagrams.NONE:
             record.path.heard_by(Datagrams.LINK if via == "beacon" else Datagrams.UDP)
-        record.name, record.public_key = advertisement.name, advertisement.public_key
+        record.name = advertisement.name
+        record.public_key = advertisement.public_key
         record.headers = self._headers(advertisement, place)
-        record.groups, record.services = set(advertisement.groups), frozenset(advertisement.services)
+        record.groups = set(advertisement.groups)
+        record.services = frozenset(advertisement.services)
         self.set_details(record, advertisement.headers.get(HEADER_DETAILS, ""))
         record.status = advertisement.status
         _adopt_link(record, advertisement)
@@ -387,7 +393,8 @@ class PeerTable:
 
     def located(self, record: PeerRecord, where: Sighting, *, is_on_link: bool = False) -> None:
         """Store the source of a node's announcements; `is_on_link` if its broadcasts have begun to arrive."""
-        record.place, record.via = where, "beacon" if is_on_link else record.via
+        record.place = where
+        record.via = "beacon" if is_on_link else record.via
         record.path.sighted(where)
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:

@@ -43,8 +43,11 @@ class Connector:
     """Keeps the state of each connection. `scan_at` is when to call `handle_timeout`, in monotonic seconds."""
 
     def __init__(self, outbound: Outbound, timings: Timings) -> None:
-        self.scan_at, self._scanned_at = inf, -inf
-        self._outbound, self._table, self._timings = outbound, outbound.table, timings
+        self.scan_at = inf
+        self._scanned_at = -inf
+        self._outbound = outbound
+        self._table = outbound.table
+        self._timings = timings
         self._turns = self._table.retries.next_endpoint
 
     # -- new connections
@@ -77,7 +80,8 @@ class Connector:
 
     def _change(self, record: PeerRecord, state: ConnectionState, now: float) -> None:
         _log.debug("%s: connection %s -> %s", record.uuid, record.connection.state.value, state.value)
-        record.connection.state, record.connection.since = state, now
+        record.connection.state = state
+        record.connection.since = now
         self._turns.cancel(record.uuid)
         self.wake_for(record)
 
@@ -119,7 +123,9 @@ class Connector:
     def moved(self, uuid: UUID, endpoint: str, now: float) -> None:
         """Handle a peer that has answered at an address other than its connection's; both may work."""
         record = self._table.records.get(uuid)
-        if record is not None and record.is_connected and (record.is_ready or record.speaks_covey):
+        if record is None or not record.is_connected:
+            return
+        if record.is_ready or record.speaks_covey:
             record.connection.moved_to = endpoint
             if record.path.is_indirect:  # The old one is unreachable, even if the connection works.
                 record.endpoints.use(endpoint)
@@ -146,7 +152,9 @@ class Connector:
         if ping == connection.ping and (seconds := now - connection.checked_at) < record.path.rtt:
             record.path.timed(seconds, now)
         if ping >= connection.ping:
-            connection.answer_by, connection.had_outage, connection.moved_to = inf, False, ""
+            connection.answer_by = inf
+            connection.had_outage = False
+            connection.moved_to = ""
         self._table.departures.answered(record, ping)
 
     # -- checks
@@ -164,7 +172,8 @@ class Connector:
 
     def _conclude(self, record: PeerRecord, now: float) -> None:
         connection = record.connection
-        connection.answer_by, connection.concluded_at = inf, now
+        connection.answer_by = inf
+        connection.concluded_at = now
         if connection.moved_to:
             record.endpoints.use(connection.moved_to)
         elif record.health.heard_at <= connection.checked_at:
@@ -214,7 +223,8 @@ class Connector:
         """Try further endpoints, check idle connections, and act on checks that have timed out."""
         if now < min(self.scan_at, self._scanned_at + _SCAN_INTERVAL):
             return
-        self.scan_at, self._scanned_at = inf, now
+        self.scan_at = inf
+        self._scanned_at = now
         for record in [record for record in self._table.records.values() if record.is_connected]:
             try:
                 self._advance(record, now)

@@ -85,7 +85,9 @@ class ZreCore:
         self.table = table or PeerTable(own.mesh, timings)
         self.outbound = Outbound(own, self.table, groups or OwnGroups())
         self.connector = Connector(self.outbound, timings)
-        self._own, self._timings, self._departures = own, timings, self.table.departures
+        self._own = own
+        self._timings = timings
+        self._departures = self.table.departures
         self._claims = Claims(MAX_PEERS + MAX_CANDIDATES)
         self._unknown_nodes = RateLimits(*_UNKNOWN_NODE_LIMITS)
 
@@ -93,7 +95,8 @@ class ZreCore:
 
     def next_action(self) -> Action | None:
         """Return the next action, or None. Liveness queries to connected peers are converted into messages."""
-        actions, records = self.table.actions, self.table.records
+        actions = self.table.actions
+        records = self.table.records
         while actions:
             action = actions.popleft()
             if isinstance(action, SendPing):
@@ -103,7 +106,8 @@ class ZreCore:
                 # The UDP probe usually suffices.
                 is_routine = record.health.is_on_ring and record.silence.pings == 1
                 is_leaving = record.is_connected and record.leaving.refuting_ping > record.session.pings_sent
-                if is_leaving or (record.is_connected and not record.health.is_pinged and not is_routine):
+                is_due = record.is_connected and not record.health.is_pinged and not is_routine
+                if is_leaving or is_due:
                     self.outbound.ping(record)
                 if is_leaving or record.health.interval is None:
                     continue
@@ -136,7 +140,9 @@ class ZreCore:
 
     def sighting(self, sighting: Sighting, now: float) -> None:
         """Handle the endpoint of a node that is connected, or needs a connection."""
-        uuid, endpoint, record = sighting.uuid, sighting.endpoint, self.table.records.get(sighting.uuid)
+        uuid = sighting.uuid
+        endpoint = sighting.endpoint
+        record = self.table.records.get(sighting.uuid)
         if uuid == self._own.uuid or endpoint is None:
             return
         if not self._own.can_connect_to(endpoint):
@@ -167,7 +173,8 @@ class ZreCore:
         return self.connector.greet(new, now)
 
     def _handle_new_node(self, sighting: Sighting, endpoint: str, now: float) -> None:
-        uuid, key = sighting.uuid, sighting.public_key if self._own.secret else None
+        uuid = sighting.uuid
+        key = sighting.public_key if self._own.secret else None
         if now < self._departures.ignored_until.get(uuid, now):
             return
         if self._own.secret:
@@ -237,7 +244,8 @@ class ZreCore:
 
     def _handle_hello(self, uuid: UUID, hello: Hello, now: float, size: int) -> None:
         """Handle a HELLO of `size` bytes. Raises ProtocolError for an unusable endpoint, or another node's key."""
-        key, record = self._proven_key(uuid, hello), self.table.records.get(uuid)
+        key = self._proven_key(uuid, hello)
+        record = self.table.records.get(uuid)
         if is_link_local(hello.endpoint) and record is not None and record.is_ready:
             hello = replace(hello, endpoint=record.endpoint)
         if not self._own.can_connect_to(hello.endpoint):
@@ -329,7 +337,8 @@ class ZreCore:
 
     def _handle_message(self, record: PeerRecord, message: Message, sequence: int, now: float) -> None:
         """Handle a message from a peer that sent HELLO. Raises ProtocolError if messages are missing before it."""
-        is_new, table = record.session.accept(sequence, now), self.table
+        is_new = record.session.accept(sequence, now)
+        table = self.table
         table.detector.heard(record, now)
         if not (is_new or _is_missing_change(record, message)):
             return
@@ -415,7 +424,8 @@ class ZreCore:
         gossip mode, which receive no beacons; gossip cannot report a departure.
         """
         for record in self.table.records.values():
-            if record.is_connected and (record.speaks_covey or not record.is_ready or record.via != "beacon"):
+            gets_beacon = record.is_ready and not record.speaks_covey and record.via == "beacon"
+            if record.is_connected and not gets_beacon:
                 self.outbound.send(record, Goodbye())
 
 

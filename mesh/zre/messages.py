@@ -225,7 +225,8 @@ def encode(message: Message, sequence: int) -> list[bytes]:
 def _decode_hello(fields: Fields) -> Hello:
     endpoint = fields.text()
     groups = tuple([fields.text(4) for _ in range(fields.count(4, MAX_GROUPS))])
-    status, name = fields.number(1), fields.text()
+    status = fields.number(1)
+    name = fields.text()
     headers = {fields.text(): fields.text(4) for _ in range(fields.count(4, MAX_HEADERS))}
     session, heard = (fields.number(4), fields.number(4)) if fields.left >= _SESSION.size else (0, 0)
     has_no_subscriptions = fields.number(1) == 1 if session and fields.left else None

@@ -35,7 +35,8 @@ class Outbound:
 
     def send(self, record: PeerRecord, message: Message, post: Post | None = None) -> None:
         """Sequence a message and queue a `Send`, or pass it straight to `post` if no action is pending."""
-        session, speaks_covey = record.session, record.speaks_covey
+        session = record.session
+        speaks_covey = record.speaks_covey
         if isinstance(message, _CONTENT):
             sequence = session.next_sequence(
                 is_content=True, is_own=not is_application_message(message.content)
@@ -80,7 +81,8 @@ class Outbound:
         """Start a new session by sending HELLO, which resets the sequence."""
         self._sessions += 1
         record.session.begin(self._sessions)
-        own, endpoint = self.own, record.endpoint
+        own = self.own
+        endpoint = record.endpoint
         abandoned, _ = self.table.former_sessions.get(record.uuid, (0, 0))
         hello = Hello(
             own.endpoint_towards(endpoint),
@@ -97,7 +99,8 @@ class Outbound:
 
     def readdress(self, frame: bytes, endpoint: str) -> list[bytes]:
         """Update a HELLO that has waited for a connection. A peer that has dropped us may know no other address."""
-        (hello, sequence), own = decode([frame]), self.own
+        (hello, sequence) = decode([frame])
+        own = self.own
         hello = replace(hello, endpoint=own.endpoint_towards(endpoint), headers=own.headers_towards(endpoint))
         return encode(hello, sequence)
 
@@ -129,7 +132,8 @@ class Outbound:
 
     def is_stale_hello(self, uuid: UUID, number: int) -> bool:
         """Whether a HELLO predates the node's latest one; an abandoned connection may deliver it late."""
-        record, (former, _) = self.table.records.get(uuid), self.table.former_sessions.get(uuid, (0, 0))
+        record = self.table.records.get(uuid)
+        (former, _) = self.table.former_sessions.get(uuid, (0, 0))
         return 0 < number < max(former, record.session.heard if record and record.is_connected else 0)
 
     def adopt_session(self, record: PeerRecord, number: int, now: float) -> None:
