@@ -85,6 +85,8 @@ class Completeness:
         self._has_found_all = False
         """Set once only servers are left to wait for. Nodes that start later do not make discovery incomplete."""
         self._is_confirmed = self._is_closed = self._has_warned = False
+        self._has_given_up = False
+        """Whether `wait_for_known` has ended although a neighbour had not answered."""
         self._silent_servers = 0
         self._changed = asyncio.Event()
         self._census = census = connections.announcer.census
@@ -130,6 +132,8 @@ class Completeness:
         missing = self.missing(is_certain=True)
         if includes_overdue and not missing and (overdue := self._connections.arrivals.count_overdue()):
             missing.append(f"{_count(overdue, 'announced node')} not been reached")
+        if includes_overdue and self._has_given_up and self._connections.announcer.has_unverified():
+            missing.append("a node on the link has not answered")
         if missing and not self._has_warned:
             self._has_warned = True
             _log.warning("some nodes may be missing: %s", "; ".join(missing))
@@ -152,19 +156,26 @@ class Completeness:
             async with asyncio.timeout(timeout):
                 await self._wait(is_strict=True)
 
-    async def wait_for_neighbours(self) -> None:
-        """Wait for the nodes on the link that are known to exist. A new node without peers first listens for one."""
-        connections = self._connections
-        while not self._is_closed and (now := self._loop.time()) < self._neighbours_end():
-            peers = connections.table.peers
-            is_unanswered = self._census.count_missing(peers) or connections.announcer.has_unverified()
-            is_too_early = not peers and self._settle > 0 and now < self._started_at + _UNHEARD_AFTER
-            if not (is_unanswered or is_too_early):
-                return
+    async def wait_for_known(self) -> None:
+        """Wait for the neighbours and seeds that are known to exist, for a node that has to reach all of them."""
+        has_waited = False
+        while not self._is_closed and self._expects_answer(now := self._loop.time()):
+            has_waited = True
             self._refresh_census(now)
             with suppress(TimeoutError):
                 async with asyncio.timeout(_POLL_INTERVAL):
                     await self._changed.wait()
+        self._has_given_up |= has_waited and self._connections.announcer.has_unverified()
+
+    def _expects_answer(self, now: float) -> bool:
+        peers = self._connections.table.peers
+        has_unverified = self._connections.announcer.has_unverified()
+        if peers:
+            return now < self._neighbours_end() and (has_unverified or self._census.count_missing(peers) > 0)
+        # Without any peer, nothing shows yet how slow the link is.
+        if has_unverified or self._sources.is_pending:
+            return now < self._started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
+        return self._settle > 0 and now < self._started_at + _UNHEARD_AFTER
 
     async def _wait(self, *, is_strict: bool) -> None:
         while not self._is_closed:

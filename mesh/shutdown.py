@@ -5,12 +5,13 @@
     a leaving node waits for         if                                      at most
     seeds and the nodes they list    it has published                        ARRIVAL for each step
     nodes on its link                it has published with `wait=True`       CENSUS after its start
+    any neighbour or seed            the same, and it has no peer            FIRST_PEER after its start
     subscribers to connect           the same, or if they are distant        SUBSCRIBE
     distant peers to be connected    whispers or shouts wait for them        LAST_WHISPERS
     all that is still missing        always                                  `Timings.leaving` plus CLOSING
     acknowledgements                 it has published with `wait=True`       while they make progress
 
-The names are those of `covey.timeouts`. A cancelled or interrupted program gets only the fifth row.
+The names are those of `covey.timeouts`. A cancelled or interrupted program gets only the sixth row.
 """
 
 from __future__ import annotations
@@ -95,6 +96,7 @@ class Shutdown:
         if not self._is_cancelled:
             started_at = self._loop.time()
             if has_published:
+                topics.publisher.table.recent.hold()
                 await self.wait_for_subscribers(connections, discovery, is_reliable=is_reliable)
             await _wait_for_distant_peers(connections, started_at)
             closing = timeouts.CLOSING.at(_slowest(connections, connections.table.peers))
@@ -139,8 +141,10 @@ class Shutdown:
         table = connections.table
         await connections.arrivals.wait()
         if is_reliable:
-            await discovery.wait_for_neighbours()
-            await connections.arrivals.wait()  # The ports of those that have answered are being checked.
+            await discovery.wait_for_known()
+            await (
+                connections.arrivals.wait()
+            )  # Those that have answered may still be checked, or list others.
         # Peers that enter later were not running when the messages were published.
         peers = {uuid for uuid in table.peers if is_reliable or _is_distant(connections, uuid)}
         while True:

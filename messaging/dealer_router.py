@@ -295,3 +295,13 @@ def unanswered_for(router: Router, identity: bytes) -> float:
     """Return how many seconds a peer's host has been silent while sent data is unacknowledged; otherwise 0."""
     pipe = router._routes.get(identity)
     return pipe.link.unanswered_for if pipe is not None and isinstance(pipe.link, StreamLink) else 0.0
+
+
+def extend_maxrt(socket: Dealer | Router, seconds: float, identity: bytes | None = None) -> None:
+    """Give a ROUTER's peer, or all peers, this much longer than `tcp_maxrt` to acknowledge data."""
+    pipes: list[Pipe | None] = [*socket._pipes] if identity is None else []
+    if isinstance(socket, Router) and identity is not None:
+        pipes.append(socket._routes.get(identity))
+    for pipe in pipes:
+        if pipe is not None and isinstance(pipe.link, StreamLink):
+            pipe.link.set_user_timeout(socket.tcp_maxrt + int(1000 * seconds))

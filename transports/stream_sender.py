@@ -30,6 +30,7 @@ from covey.system.sockets import (
     limit_unsent,
     send_buffer_size,
     send_buffers,
+    set_user_timeout,
     unacknowledged,
     unanswered_for,
 )
@@ -153,6 +154,11 @@ class StreamSender:
     def unanswered_for(self) -> float:
         """Seconds since the last acknowledgement if one is outstanding; 0 otherwise, or if unknown."""
         return unanswered_for(self._sock) or 0.0
+
+    def set_user_timeout(self, milliseconds: int) -> None:
+        """Change `tcp_maxrt` for this connection."""
+        with suppress(OSError):  # It has just been closed.
+            set_user_timeout(self._sock, milliseconds)
 
     @property
     def is_retransmitting(self) -> bool:

@@ -42,6 +42,7 @@ _FOREIGN = 30.0
 _HANDSHAKE_TIME, _HUB_HANDSHAKE_TIME = 5.0, 30.0
 """Seconds after meeting a node in which its challenges may be retries, rather than a sign that it dropped us."""
 _TIMED_TOKENS = 3
+_SLOW_REPLY = 0.5
 _MAX_ROUND_TRIP = 8.0
 """Seconds after which a reply shows that its sender was stopped or cut off, rather than that the path is slow."""
 _REJOIN_LIMIT = (0.1, 1.0)
@@ -176,7 +177,7 @@ class Announcer:
 
     def has_unverified(self) -> bool:
         """Whether a node has announced itself and is still being queried, even if its answer is overdue."""
-        return any(one.echo != NO_TOKEN and not one.has_failed for one in self._challenges.values())
+        return any(challenge.echo != NO_TOKEN for challenge in self._challenges.values())
 
     def is_outdated(self, uuid: UUID) -> bool:
         """Whether a known node has not yet replied to a datagram that was sent after the last `repeat`."""
@@ -428,9 +429,10 @@ class Announcer:
         if now - sent_at > _MAX_ROUND_TRIP:
             return
         queries[notice.echo] = -inf
-        # On the link, a query that has the token may be the answer to an earlier broadcast instead.
+        # On the link, a query that has the token may be the answer to an earlier broadcast instead. The round trip
+        # is then longer than it seems, which matters less than having none for a slow path.
         is_off_link = notice.uuid in self._off_link or place.relay is not None
-        if is_off_link or not notice.flags & WANTS_REPLY:
+        if is_off_link or not notice.flags & WANTS_REPLY or now - sent_at > _SLOW_REPLY:
             self.listener.timed(notice.uuid, now - sent_at)
 
     def _handle_stale(self, known: ProvenNode | None, notice: Notice, place: Place, now: float) -> None:

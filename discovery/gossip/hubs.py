@@ -13,6 +13,7 @@ import random
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -22,7 +23,7 @@ from msgspec.structs import replace
 from covey import timeouts
 from covey.endpoint import TcpAddress
 from covey.errors import CoveyError
-from covey.messaging.dealer_router import Dealer
+from covey.messaging.dealer_router import Dealer, extend_maxrt
 from covey.messaging.events import Disconnected, HandshakeSucceeded, Retried
 from covey.system.descriptors import closing_on_error
 from covey.timers import wait_event
@@ -137,19 +138,25 @@ class _TimedTransport(TcpTransport):
 
     def __init__(self) -> None:
         self.round_trip = 0.0
+        self.is_unanswered = True
+        """Whether the hub's machine has neither accepted nor refused the latest attempt."""
         self._timeouts = 0
 
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
-        # Nothing tells a full queue from an outage, so some attempts allow for one.
-        assumed = _FULL_QUEUE if self._timeouts % _LONG_ATTEMPT_EVERY == 1 else self.round_trip
+        # Nothing tells a full queue from an outage, so some attempts allow for one: the very first, and every fourth.
+        turn = 1 if self.round_trip else 0
+        is_long = self._timeouts % _LONG_ATTEMPT_EVERY == turn
+        assumed = max(self.round_trip, _FULL_QUEUE) if is_long else self.round_trip
         longer = with_slack(options, timeouts.DEAD_PATH.at(assumed))
         clock = asyncio.get_running_loop().time
         started_at = clock()
         try:
             sock = await super().dial(endpoint, replace(longer, connect_timeout=timeouts.CONNECT.at(assumed)))
-        except TimeoutError:
-            self._timeouts += 1
+        except OSError as error:
+            self.is_unanswered = isinstance(error, TimeoutError)
+            self._timeouts += self.is_unanswered
             raise
+        self.is_unanswered = False
         self._timeouts = 0
         self.round_trip = clock() - started_at
         with closing_on_error(sock):
@@ -242,6 +249,12 @@ class HubConnections:
     def round_trip(self) -> float:
         """The seconds of a round trip to the most distant hub; 0 if none has accepted a connection."""
         return max((client.transport.round_trip for client in self._clients.values()), default=0.0)
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether the first answer of a hub may be on its way, because nothing has refused the connection."""
+        transports = [client.transport for client in self._clients.values()]
+        return not self.has_answer and any(one.is_unanswered or one.round_trip for one in transports)
 
     @property
     def is_connected(self) -> bool:
@@ -434,6 +447,7 @@ class HubConnections:
         # The hub of another open mesh relays connections, but it cannot monitor nodes that are not its peers.
         forwards = metadata.get(FORWARDS) == relays.datagrams.listener.mesh_name
         hub = relays.add_hub(client.address, nonce, client.try_send if forwards else None)
+        hub.extend_maxrt = partial(extend_maxrt, client.dealer)
         client.relay = hub, client.subtasks.create_task(repeat())
         register()
 

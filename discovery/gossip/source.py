@@ -14,7 +14,7 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import CoveyError, ResourceError
-from covey.messaging.dealer_router import Router, queue_length, unanswered_for
+from covey.messaging.dealer_router import Router, extend_maxrt, queue_length, unanswered_for
 from covey.messaging.events import Disconnected, EventStream, HandshakeSucceeded
 from covey.system.interface_watch import InterfaceWatch
 from covey.timers import EarliestTimer
@@ -164,6 +164,11 @@ class GossipSource:
     def round_trip(self) -> float:
         """The seconds of a round trip to the most distant hub; 0 if none has accepted a connection."""
         return self.hubs.round_trip
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether the first answer of a hub may be on its way."""
+        return self.hubs.is_pending
 
     def _publish(self, node: Announcement, host: str) -> None:
         self._core.publish(*self._codec.encode(node, host), self._now(), _TTL)
@@ -421,6 +426,7 @@ def _attach_relay(router: Router, relays: RelayClient) -> RelayHub:
 
     silence, backlog = partial(unanswered_for, router), partial(queue_length, router)
     relay = RelayHub(relays.own, lambda *frames: router.send_multipart_nowait(list(frames)), silence, backlog)
+    relay.extend_maxrt = partial(extend_maxrt, router)
     node = relays.datagrams.listener
     forwarding = {hubs.FORWARDS: node.mesh_name} if node.accepts_datagrams else {}
     router.metadata = {**router.metadata, hubs.RELAY: relay.nonce, **forwarding}

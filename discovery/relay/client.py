@@ -40,6 +40,7 @@ class Hub(Struct, eq=False):
         nonce: the value that it expects in requests.
         sees: the `host:port` at which it sees this node; empty until it has confirmed the registration.
         send: sends a frame on the gossip connection; None unless the hub forwards datagrams.
+        extend_maxrt: gives the gossip connection more seconds for its data to be acknowledged.
         rtt: the seconds from `added_at` until it confirmed the registration.
     """
 
@@ -50,6 +51,7 @@ class Hub(Struct, eq=False):
     send: Callable[[bytes], None] | None = None
     added_at: float = 0.0
     rtt: float = 0.0
+    extend_maxrt: Callable[[float], None] | None = None
 
     @property
     def host(self) -> str:
@@ -125,12 +127,21 @@ class RelayClient:
         if isinstance(message, Seen):
             hub.uuid, hub.sees = message.uuid, message.place
             hub.rtt = hub.rtt or asyncio.get_running_loop().time() - hub.added_at
+            self.follow_path(hub.uuid)
             if hub.send is not None:
                 self.datagrams.add_hub(hub.uuid, hub.send)
         elif (key := (hub.address, message.ticket)) not in self._answering and not is_busy:
             task = asyncio.create_task(self._answer(hub, message), name="answer to a relayed call")
             self._answering[key] = task
             task.add_done_callback(lambda _: self._answering.pop(key))
+
+    def follow_path(self, member: UUID) -> None:
+        """Adapt the gossip connections with a member to its round trip. Otherwise a full queue would break them."""
+        for hub in self.hubs:
+            if hub.extend_maxrt is not None and hub.uuid == member:
+                hub.extend_maxrt(timeouts.DEAD_PATH.at(self.own.round_trip(member)))
+        for relay in self._own_hubs:
+            relay.follow_path(member)
 
     def is_hub_of(self, member: UUID) -> bool:
         """Whether a member is registered at a hub that this node runs."""

@@ -73,6 +73,7 @@ class RelayHub(Reception):
         datagrams: forwards announcements between members.
         nonce: identifies this run of the hub in requests.
         share: limits and counts the work of forwarding.
+        extend_maxrt: gives a gossip client more seconds to acknowledge data.
     """
 
     def __init__(
@@ -95,6 +96,7 @@ class RelayHub(Reception):
         self._started = self._loop.time()
         self.board = Switchboard(self.nonce)
         self.share = WorkShare()
+        self.extend_maxrt: Callable[[float, bytes], None] = lambda _seconds, _client: None
         self._pending: dict[bytes, tuple[CallMember, str, _Partner]] = {}
         """The calls that wait for their callee by ticket, with the caller's address."""
         self._invitations: Invitations[_Partner] = Invitations()
@@ -131,12 +133,18 @@ class RelayHub(Reception):
             self.datagrams.handle_forward(place, request, self._loop.time())
         elif isinstance(request, Wait) and self._admits(request):
             self.board.register(request.uuid, client, place)
+            self.follow_path(request.uuid)
             if request.nonce is not None:  # Anyone can replay a request without one.
                 is_member = partial(self._may_forward, request.uuid, message[HEAD_SIZE:])
                 self.datagrams.register(request.uuid, client, place, is_member)
             seen = wire.Seen(self._own.uuid, self._own.sequence(), place)
             self._send(client, encode(seen, self._own.sealing))
             self._notify_again(request.uuid)
+
+    def follow_path(self, member: UUID) -> None:
+        """Adapt the timeout of a member's gossip connections to its round trip."""
+        for client in self.board.clients_of(member):
+            self.extend_maxrt(timeouts.DEAD_PATH.at(self._own.round_trip(member)), client)
 
     def handle_disconnect(self, place: str) -> None:
         """Handle the end of the gossip connection from `place`."""

@@ -294,7 +294,7 @@ class _PeerTransport(TcpTransport):
             except OSError as error:
                 failure = error
                 if direct_failed.is_set() or not head_start:
-                    self._driver.arrivals.resolve(self._uuid)
+                    self._dialing.give_up_waiting(self._uuid, error)
             # A newcomer may register at a hub a moment later, long before the direct attempt times out.
             if failure is not None and (direct_failed.is_set() or self._uuid in self._driver.table):
                 raise failure

@@ -260,6 +260,10 @@ class PeerDriver(MembershipHost, ABC):
     def is_hub_of(self, uuid: UUID) -> bool:
         return self.relays is not None and self.relays.is_hub_of(uuid)
 
+    def path_timed(self, uuid: UUID) -> None:
+        if self.relays is not None:
+            self.relays.follow_path(uuid)
+
     def expect(self, uuid: UUID) -> None:
         self.arrivals.announced(uuid)
 

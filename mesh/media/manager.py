@@ -142,6 +142,11 @@ class Sources:
         return max((getattr(source, "round_trip", 0.0) for source in self._running), default=0.0)
 
     @property
+    def is_pending(self) -> bool:
+        """Whether the first answer of a server may be on its way."""
+        return any(getattr(source, "is_pending", False) for source in self._running)
+
+    @property
     def has_list(self) -> bool:
         """Whether a server has sent its list of nodes."""
         return any(getattr(source, "unanswered", None) == "" for source in self._running)

@@ -19,6 +19,7 @@ from ..headers import HEADER_HUB
 from .host import MembershipHost
 from .meeting import Meeting
 from .path import MAILBOX, Relay
+from .ping_schedule import SLOW_RTT
 from .record import ConnectionState, PeerRecord, PeerState
 from .table import PeerTable
 
@@ -122,7 +123,14 @@ class Dialing:
             if uuid in self._retries.find and not (record.speaks_covey or record.hello_size):
                 self._table.drop(record)  # The schedule has its next attempt, so it needs no reconnecting.
                 self._host.flush()
-        self._host.stop_expecting(uuid)
+        self.give_up_waiting(uuid, error)
+
+    def give_up_waiting(self, uuid: UUID, error: OSError) -> None:
+        """Let callers go on without a node whose dial has failed, unless its path has turned out to need more time."""
+        record = self._table.records.get(uuid)
+        is_slow = record is not None and record.path.recent > SLOW_RTT
+        if not (is_slow and isinstance(error, TimeoutError)):
+            self._host.stop_expecting(uuid)
 
     def unreached(self) -> list[PeerRecord]:
         """Return the nodes that were announced some time ago, and cannot be reached or do not connect back."""

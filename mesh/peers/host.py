@@ -87,6 +87,9 @@ class MembershipHost:
     def advertised(self, record: PeerRecord, advertisement: Advertisement) -> None:
         """Handle a peer's first or changed advertisement."""
 
+    def path_timed(self, uuid: UUID) -> None:
+        """Handle a new measurement of the round trip to a node."""
+
     def expect(self, uuid: UUID) -> None:
         """Handle a node that will probably enter soon."""
 

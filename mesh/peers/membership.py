@@ -336,6 +336,7 @@ class Membership(AnnouncementListener):
         if is_slow and not path.round_trips and (to_seed := self.table.seed_round_trip()) > SLOW_RTT:
             path.timed(to_seed, now)  # This node's own link is slow, which confirms the first sample.
         path.timed(seconds, now)
+        self._host.path_timed(uuid)
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Handle the new address of a peer."""

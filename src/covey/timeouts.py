@@ -74,6 +74,8 @@ FIRST_MESSAGE = Timeout(10.0, 24)
 
 # -- leaving
 
+FIRST_PEER = Timeout(8.0, 6)
+"""The first answer of a neighbour or seed, for a node that has no peer. Its link's queue may be full."""
 SUBSCRIBE = Timeout(3.0, 16)
 """A subscriber's connection and its subscriptions, through a hub if necessary."""
 FIRST_SUBSCRIBERS = Timeout(5.0, 16)

@@ -44,6 +44,7 @@ class ReplayBuffer:
         self._bundled = 0
         """The number of messages in bundles, minus the number of bundles."""
         self._now = now
+        self._is_held = False
         self._loop = asyncio.get_running_loop()
         self._release: asyncio.TimerHandle | None = None
         self._bytes, self._max_bytes = 0, _MAX_BYTES
@@ -113,8 +114,14 @@ class ReplayBuffer:
             self._release.cancel()
         self._release = self._loop.call_later(_MAX_AGE, self._release_old)
 
+    def hold(self) -> None:
+        """Let no more frames expire, because the node is leaving and waits for distant subscribers."""
+        self._is_held = True
+
     def _release_old(self) -> None:
         """Evict expired frames, and return to the usual size limit."""
+        if self._is_held:
+            return
         self._max_bytes = _MAX_BYTES
         held, old = self.frames, self._now() - int(_MAX_AGE * 1e9)
         while held and (held[0][0] < old or self._bytes > self._max_bytes):

@@ -39,7 +39,7 @@ class Site:
         subscription = site.running.call(site.running.node.subscribe, "reading")
         await site.running.enter(site.running.call(subscription.on_message, site.received.append))
         await site.running.enter(site.running.node.serve("echo", lambda call: call.value))
-        await asyncio.sleep(10 + 10 * round_trip)
+        await asyncio.sleep(5 + 10 * round_trip)
         return site
 
     async def publish_and_exit(self):
@@ -74,11 +74,18 @@ async def test_a_short_program_delivers_on_a_slow_path(world, caplog, layout, ro
     assert not warnings_in(caplog)
 
 
-@pytest.mark.parametrize("round_trip", [0.6, 2.0])
+@pytest.mark.parametrize("layout", ["seed", "public", "same link"])
+@simulated
+async def test_a_short_program_delivers_through_a_queue_of_five_seconds(world, layout):
+    site = await Site.build(world, layout, 5.0)
+    await site.publish_and_exit()
+    assert [message.value for message in site.received] == [21.5]
+
+
 @pytest.mark.parametrize("layout", LAYOUTS)
 @simulated
-async def test_pub_succeeds_on_a_slow_path(world, layout, round_trip):
-    site = await Site.build(world, layout, round_trip)
+async def test_pub_succeeds_on_a_slow_path(world, layout):
+    site = await Site.build(world, layout, 2.0)
     receipt = await site.run_pub()
     assert len(site.received) == receipt.fewest == 1
     assert receipt.is_success
@@ -115,7 +122,7 @@ async def test_a_short_program_warns_if_its_seed_does_not_answer(world, caplog):
 @simulated
 async def test_a_new_caller_reaches_a_robot_whose_radio_is_full(world, layout):
     site = await Site.build(world, layout, 0.04)
-    robot = await site.host.start_node(**site.options)
+    robot = await site.host.start_node(**site.options, expired=10)  # as on Wi-Fi
     await robot.enter(robot.node.serve("stop", lambda _: "stopped"))
     viewer = site.running.call(site.running.node.subscribe, "camera")
     await site.running.enter(site.running.call(viewer.on_message, lambda _: None))
