@@ -9,7 +9,7 @@ from covey.errors import ProtocolError
 from covey.transports.zmtp.frames import FrameDecoder, Message, encode_individually
 
 from ..headers import MAX_FRAME_SIZE
-from .wire import SKIPPED_HEAD, WITH_LONG_NUMBER, Kind, published_in
+from .wire import WITH_LONG_NUMBER, Kind, published_in
 
 
 def new_decoder() -> FrameDecoder:
@@ -46,12 +46,6 @@ def as_missed(frame: Message) -> Message:
     """Return the MISSED frame that replaces a frame's messages, so that the numbers of later frames stay valid."""
     topic, count = published_in(frame)
     return WITH_LONG_NUMBER.pack(Kind.MISSED, count) + topic if count else frame
-
-
-def as_skipped(frame: Message) -> Message:
-    """Return the SKIPPED frame that replaces a MESSAGE or BLOCK."""
-    topic, count = published_in(frame)
-    return SKIPPED_HEAD.pack(Kind.SKIPPED, 0, count) + topic
 
 
 def rest_as_missed(rest: Message) -> tuple[Message, int]:

@@ -1,14 +1,13 @@
-"""Generates a publisher with subscribers, runs it with and without multicast, and compares every subscriber.
+"""Generates a publisher with subscribers, and checks the promises of multicast against a run without it.
 
 python -m tests.simulation.fan_out 100 200     seeds 100 to 199
 python -m tests.simulation.fan_out 137 -v      one seed, with its scenario and the publisher's log
 
-On an overloaded link, chance decides which connection gets ahead and which messages `latest` skips, so that two runs
-with TCP can differ by more than the rule allows. A result therefore counts as worse only if it is worse than in each of
-eight controls, which differ in nothing but their random numbers. Subscribers with the same traits are interchangeable,
-so they are compared by rank: the best with the best of a control, and so on. `--tcp` tests one more such run instead of
-multicast, and `--tcp 1.25` gives that run a faster uplink. If even this fails, the scenario's outcome depends on the
-phase in which `latest` skips messages.
+1. Order holds, and nothing is lost. All scenarios fit into the documented queue.
+2. A member that is slow, stopped or cut off from multicast returns to its connection within 2 s, and the other
+   subscribers get their messages at most that much later than by TCP.
+
+The third promise, the figures of `benchmarks.fan_out`, has its own tests in `scenarios/test_multicast.py`.
 """
 
 from __future__ import annotations
@@ -22,8 +21,7 @@ import sys
 import time
 from bisect import bisect_left
 from dataclasses import dataclass, field, replace
-from math import ceil, inf
-from operator import attrgetter, methodcaller
+from math import inf
 from unittest.mock import patch
 
 import covey
@@ -31,11 +29,11 @@ from tests.simulation import World
 
 MBIT = 125_000
 """Bytes per second."""
-MAX_DELAY, MAX_DELAY_AFTER_CUT = 0.5, 2.0
+MAX_DELAY = 2.0
+_SAMPLE_INTERVAL = 0.1
 _START = 3.0
 """Seconds in which the nodes connect, before anything is published."""
 _REPEATED_STALLS = 12
-_MAX_CONTROLS = 8
 _NUMBER = struct.Struct("!I")
 
 
@@ -85,12 +83,9 @@ class Subscriber:
         return [(self.stall[0] + shift, self.stall[1] + shift) for shift in shifts]
 
     @property
-    def max_delay(self):
-        return MAX_DELAY_AFTER_CUT if self.cut else MAX_DELAY
-
-    def running_time(self, now):
-        """Return a clock that stands still during the stalls, which would otherwise magnify any small delay."""
-        return now - sum(max(0.0, min(now, end) - begin) for begin, end in self.stalls)
+    def is_healthy(self):
+        """Whether it could always keep up with a feed."""
+        return self.port >= 1000 and not (self.work or self.stall or self.cut or self.loss)
 
 
 @dataclass(frozen=True)
@@ -111,8 +106,8 @@ class Outcome:
     numbers: dict[str, list[int]] = field(default_factory=dict)
     times: dict[str, list[float]] = field(default_factory=dict)
     missed: int = 0
-    published: dict[str, list[float]] = field(default_factory=dict)
-    """For each topic, the time at which each message was published."""
+    in_feed: list[float] = field(default_factory=list)
+    """The sampled times at which it was a member of a feed."""
 
     @property
     def received(self):
@@ -123,31 +118,12 @@ class Outcome:
         index, times = bisect_left(self.numbers.get(topic, []), number), self.times.get(topic, [])
         return times[index] if index < len(times) else inf
 
-    def latest_arrival(self, topic, number):
-        """Return `arrival` for the least favourable phase: if the message had been the first after a delivered one.
-
-        A subscriber that skips gets whichever message is the newest when its connection has room. A delivery that
-        comes slightly earlier can thus just miss a message, which then waits for the whole of the next one.
-        """
-        numbers, published = self.numbers.get(topic, []), self.published[topic]
-        first_skipped = numbers[index - 1] + 1 if (index := bisect_left(numbers, number)) else number
-        return self.arrival(topic, number) + published[number] - published[first_skipped]
-
-    def updates(self, streams):
-        """Return the sorted times of arrival. A burst counts once, because `latest` wants only its last message."""
-        bursts = {
-            (stream.topic, number // stream.burst): at
-            for stream in streams
-            for number, at in zip(
-                self.numbers.get(stream.topic, ()), self.times.get(stream.topic, ()), strict=True
-            )
-        }
-        return sorted(bursts.values())
-
 
 @dataclass
 class Run:
     outcomes: list[Outcome]
+    published: dict[str, list[float]] = field(default_factory=dict)
+    """For each topic, the time at which each message was published."""
     payload_bytes: int = 0
     sent_bytes: int = 0
     members: int = 0
@@ -260,6 +236,7 @@ class _Play:
     def __init__(self, scenario, multicast):
         self.scenario, self.multicast = scenario, multicast
         self.result = Run([Outcome() for _ in scenario.subscribers])
+        self._by_node = {}
 
     async def run(self, world):
         self.world, self.secret = world, covey.Secret.generate()
@@ -274,6 +251,7 @@ class _Play:
         if not self.scenario.starts_cold:
             await publisher.run(publisher.node.publish("greeting", b""))
         await self._sleep_until(0)
+        sampling = asyncio.create_task(self._sample_members(publisher))
         world.network.taps.append(lambda packet: self._count(packet, host))
         await asyncio.gather(
             *[publisher.run(self._publish(publisher.node, one)) for one in self.scenario.streams]
@@ -286,7 +264,16 @@ class _Play:
             await asyncio.sleep(1)
         for outcome, subscription in zip(self.result.outcomes, subscriptions, strict=True):
             outcome.missed = subscription.missed
+        sampling.cancel()
         return self.result
+
+    async def _sample_members(self, publisher):
+        while True:
+            await asyncio.sleep(_SAMPLE_INTERVAL)
+            table = publisher.node._table
+            for subscriber in table.subscribers.values() if table else ():
+                if subscriber.feed_slot is not None and subscriber.feed_slot.is_admitted:
+                    self._by_node[subscriber.node].in_feed.append(self._now)
 
     def _count(self, packet, publisher):
         self.result.sent_bytes += len(packet.data) * (packet.sender is publisher)
@@ -308,6 +295,7 @@ class _Play:
             # With this window, the port overflows only if multicast adds to the connection's traffic.
             host.tcp_buffer_size = traits.port_buffer * 3 // 4
         process = await host.start_node(secret=self.secret, multicast=traits.multicast)
+        self._by_node[process.node.uuid.bytes] = outcome
 
         def is_lost(packet, receiver):
             # Only multicast is lost, because TCP's own luck would decide the comparison.
@@ -337,7 +325,7 @@ class _Play:
     async def _read(self, subscription, traits, outcome):
         async for message in subscription:
             outcome.numbers.setdefault(message.topic, []).append(_NUMBER.unpack_from(message.data)[0])
-            outcome.times.setdefault(message.topic, []).append(traits.running_time(self._now))
+            outcome.times.setdefault(message.topic, []).append(self._now)
             if traits.work:
                 await _compute(traits.work)
 
@@ -348,8 +336,7 @@ class _Play:
             else:
                 await self._sleep_until(stream.start + step * stream.interval)
             for number in range(step * stream.burst, (step + 1) * stream.burst):
-                for traits, outcome in zip(self.scenario.subscribers, self.result.outcomes, strict=True):
-                    outcome.published.setdefault(stream.topic, []).append(traits.running_time(self._now))
+                self.result.published.setdefault(stream.topic, []).append(self._now)
                 await node.publish(stream.topic, _NUMBER.pack(number).ljust(stream.size), wait=stream.wait)
                 self.result.payload_bytes += stream.size
 
@@ -361,95 +348,72 @@ async def _compute(seconds):
     await asyncio.sleep(0)
 
 
-def _fewest_updates(times, delay):
-    """Return how many of a control's updates `latest` must get. A permitted delay excuses at most half of them."""
-    delayed = max((bisect_left(times, at + delay) - index for index, at in enumerate(times)), default=0)
-    return min(_by_chance(len(times)), max(len(times) - delayed, len(times) // 2))
-
-
-def _by_chance(count):
-    """Return a lower bound: chance decides what `latest` skips, and where a late subscription begins."""
-    return 0.85 * count - 2
-
-
-def compare(scenario, *, tcp_speed=None):
-    """Run a scenario both ways. Return the tested run, and how its subscribers did worse than in every control."""
-    if tcp_speed is None:
-        tested = run(scenario, multicast=True)
-    else:
-        tested = run(replace(_reseeded(scenario, -1), uplink=scenario.uplink * tcp_speed), multicast=False)
-    controls = []
-    for index in range(_MAX_CONTROLS):
-        controls.append(run(_reseeded(scenario, index), multicast=False))
-        if not (faults := _faults(scenario, controls, tested)):
-            break
+def compare(scenario):
+    """Run a scenario with and without multicast. Return the first run, and the promises that it has broken."""
+    tested, control = (run(scenario, multicast=multicast) for multicast in (True, False))
+    faults = []
+    for index, traits in enumerate(scenario.subscribers):
+        outcome = tested.outcomes[index]
+        found = [*_losses(traits, outcome, tested), *_late_returns(scenario, traits, outcome, tested)]
+        if traits.is_healthy:
+            found += _delays(scenario, outcome, control)
+        faults += [f"s{index} {fault}" for fault in found]
     return tested, faults
 
 
-def _reseeded(scenario, index):
-    """Return the same scenario with other random numbers, which decide the network's jitter and the nodes' order."""
-    return replace(scenario, seed=scenario.seed + index * 10**6)
+def _losses(traits, outcome, tested):
+    if outcome.missed:
+        yield f"missed {outcome.missed} messages"
+    is_from_start = traits.joins_at < 0
+    for topic, times in tested.published.items():
+        numbers = outcome.numbers.get(topic, [])
+        if not topic.startswith(traits.pattern) or not (numbers or is_from_start):
+            continue
+        if numbers != sorted(set(numbers)):
+            yield f"got messages of {topic} twice or out of order"
+        elif numbers[-1:] != [len(times) - 1]:
+            yield f"lacks the last message of {topic}"
+        elif not traits.latest and len(numbers) != len(times) - (0 if is_from_start else numbers[0]):
+            yield f"lacks messages of {topic}"
 
 
-def _faults(scenario, controls, tested):
-    faults = []
-    for traits in dict.fromkeys(scenario.subscribers):
-        twins = [index for index, its_traits in enumerate(scenario.subscribers) if its_traits == traits]
-        before = [[control.outcomes[twin] for twin in twins] for control in controls]
-        after = {f"s{twin}": tested.outcomes[twin] for twin in twins}
-        faults += _disorder(traits, after)
-        faults += _losses(traits, scenario.streams, before, after)
-        faults += _delays(traits, before, after)
-    return sorted(faults)
+def _late_returns(scenario, traits, outcome, tested):
+    """Yield a fault if it stayed in a feed for 2 s while it lacked a message that a healthy member had."""
+    others = [
+        other
+        for its_traits, other in zip(scenario.subscribers, tested.outcomes, strict=True)
+        if its_traits.is_healthy and its_traits.latest == traits.latest and other.in_feed
+    ]
+    # With other subscriptions, a topic may bypass the feed.
+    is_alike = len({one.pattern for one in scenario.subscribers}) == 1
+    if traits.is_healthy or traits.work or not others:
+        return
+    for topic in outcome.numbers if is_alike else {"t/a"} & {*outcome.numbers}:
+        for number in range(outcome.numbers[topic][0], len(tested.published[topic])):
+            due = max(other.arrival(topic, number) for other in others) + MAX_DELAY
+            published = tested.published[topic][number]
+            samples = bisect_left(outcome.in_feed, due + _SAMPLE_INTERVAL) - bisect_left(
+                outcome.in_feed, published
+            )
+            has_stayed = samples >= (due - published) / _SAMPLE_INTERVAL + 1
+            was_member = bisect_left(outcome.in_feed, published) > 0
+            if outcome.arrival(topic, number) > due and was_member and has_stayed:
+                yield f"was still in the feed 2 s after the others got message {number} of {topic}"
+                return
 
 
-def _by_rank(before, after, figure, limit, loosest):
-    """Yield each subscriber's name and figure, and the loosest limit that a control sets for its rank.
-
-    `before` has the outcomes of subscribers with the same traits in each control, and `after` by name in the test.
-    """
-    limits = map(loosest, zip(*(sorted(map(limit, twins)) for twins in before), strict=True))
-    for name, bound in zip(sorted(after, key=lambda name: figure(after[name])), limits, strict=True):
-        yield name, figure(after[name]), bound
-
-
-def _disorder(traits, after):
-    for name, one in after.items():
-        if any(numbers != sorted(set(numbers)) for numbers in one.numbers.values()):
-            yield f"{name} got messages twice or out of order"
-        has_gaps = any(numbers[-1] - numbers[0] >= len(numbers) for numbers in one.numbers.values())
-        if has_gaps and not (traits.latest or one.missed):
-            yield f"{name} lacks messages that it was not told about"
-
-
-def _losses(traits, streams, before, after):
-    def count(one):
-        return len(one.updates(streams)) if traits.latest else one.received
-
-    def fewest(one):
-        if traits.latest:
-            return _fewest_updates(one.updates(streams), traits.max_delay)
-        return one.received if traits.joins_at < 0 else _by_chance(one.received)
-
-    for name, missed, most in _by_rank(before, after, attrgetter("missed"), attrgetter("missed"), max):
-        if missed > most:
-            yield f"{name} missed {missed} messages instead of {most}"
-    for name, received, least in _by_rank(before, after, count, fewest, min):
-        if received < least:
-            yield f"{name} received {received} messages instead of at least {ceil(least)}"
-
-
-def _delays(traits, before, after):
-    lateness = dict.fromkeys(after, (0.0, "", 0))
-    for topic, numbers in before[0][0].numbers.items():
+def _delays(scenario, outcome, control):
+    """Compare with the slowest healthy subscriber by TCP, because chance decides which connection gets ahead."""
+    peers = [
+        one for traits, one in zip(scenario.subscribers, control.outcomes, strict=True) if traits.is_healthy
+    ]
+    worst = (0.0, 0, "")
+    for topic, numbers in outcome.numbers.items():
         for number in range(numbers[0], numbers[-1] + 1):
-            arrival, limit = (methodcaller(method, topic, number) for method in ("arrival", "latest_arrival"))
-            for name, arrived, due in _by_rank(before, after, arrival, limit, max):
-                lateness[name] = max(lateness[name], (arrived - due, topic, number))
-    for name, (late, topic, number) in lateness.items():
-        # A subscriber that computes looks for messages only now and then, and the two runs are not in phase.
-        if late > traits.max_delay + traits.work:
-            yield f"{name} got message {number} of {topic} {late:.2f} s later"
+            by_tcp = max((one.arrival(topic, number) for one in peers if topic in one.numbers), default=inf)
+            worst = max(worst, (outcome.arrival(topic, number) - by_tcp, number, topic))
+    if worst[0] > MAX_DELAY:
+        yield f"got message {worst[1]} of {worst[2]} {worst[0]:.2f} s later than by TCP"
 
 
 def _log_virtual_time():
@@ -470,14 +434,6 @@ def main():
     parser.add_argument(
         "-v", "--verbose", action="store_true", help="print the scenario and the publisher's log"
     )
-    parser.add_argument(
-        "--tcp",
-        type=float,
-        nargs="?",
-        const=1.0,
-        metavar="SPEED",
-        help="compare TCP with TCP, to test the comparison",
-    )
     arguments, failed = parser.parse_args(), []
     if arguments.verbose:
         _log_virtual_time()
@@ -490,7 +446,7 @@ def main():
                 *scenario.subscribers,
                 sep="\n",
             )
-        tested, faults = compare(scenario, tcp_speed=arguments.tcp)
+        tested, faults = compare(scenario)
         summary = f"{tested.copies:.2f} copies for {len(scenario.subscribers)} subscribers"
         print(f"{seed}: {summary}; {'; '.join(faults) or 'ok'}", flush=True)
         if faults:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable, Iterable
-from math import inf
 from typing import Final
 
 from covey.system.datagrams import enable_runs
@@ -26,9 +25,6 @@ class DatagramSender:
         sock: the socket.
         on_drained: called when `send` may be called again after it returned False.
         batches: whether to try segmentation offload.
-
-    Attributes:
-        idle_at: the event loop's time when waiting datagrams last found the kernel's queue empty.
     """
 
     def __init__(self, sock: socket.socket, on_drained: Callable[[], None], *, batches: bool = True) -> None:
@@ -38,7 +34,6 @@ class DatagramSender:
         self._loop = asyncio.get_running_loop()
         self._watcher = socket_watcher(self._loop)
         self._retry: asyncio.TimerHandle | None = None
-        self.idle_at = -inf
 
     @property
     def is_blocked(self) -> bool:
@@ -50,12 +45,7 @@ class DatagramSender:
         """Whether more than a datagram or two are waiting for the link, here or in the kernel."""
         if not COUNTS_UNACKNOWLEDGED or (self.is_blocked and self._output.is_queue_full):
             return self.is_blocked
-        return self.backlog > _FEW_BYTES
-
-    @property
-    def backlog(self) -> int:
-        """The bytes in the kernel that wait for the link, including its overhead; 0 if it does not tell."""
-        return unacknowledged(self._sock) if COUNTS_UNACKNOWLEDGED else 0
+        return unacknowledged(self._sock) > _FEW_BYTES
 
     @property
     def waiting(self) -> int:
@@ -67,9 +57,9 @@ class DatagramSender:
         """Datagrams that were dropped because the system refused them."""
         return self._output.refused
 
-    def send(self, data: bytes, segment: int, later: Iterable[bytes] = (), *, singly: bool = False) -> bool:
+    def send(self, data: bytes, segment: int, later: Iterable[bytes] = ()) -> bool:
         """Send `data` and `later` in datagrams of `segment` bytes; return False if some wait until `on_drained`."""
-        if self._output.send(data, segment, later, singly=singly):
+        if self._output.send(data, segment, later):
             return True
         self._wait()
         return False
@@ -104,8 +94,6 @@ class DatagramSender:
 
     def _flush(self) -> None:
         self._stop_waiting()
-        if not self.is_busy:
-            self.idle_at = self._loop.time()
         if self._output.flush():
             self._on_drained()
         else:

@@ -26,7 +26,6 @@ class OffloadedSender:
         """The runs that follow `_data`."""
         self._segment = 0
         self._position = 0
-        self._sends_singly = False
         self.refused = 0
         """Datagrams that the system refused."""
         self.is_queue_full = False
@@ -48,12 +47,8 @@ class OffloadedSender:
         sizes = (len(self._data) - self._position, *map(len, self._later))
         return sum(-(-size // max(self._segment, 1)) for size in sizes)
 
-    def send(self, data: bytes, segment: int, later: Iterable[bytes] = (), *, singly: bool = False) -> bool:
-        """Send `data`, and then each of the `later` runs, in datagrams of `segment` bytes; return False if some wait.
-
-        A queueing discipline may split a batch and drop part of it silently. It reports every drop if `singly` is set.
-        """
-        self._sends_singly = singly
+    def send(self, data: bytes, segment: int, later: Iterable[bytes] = ()) -> bool:
+        """Send `data`, and then each `later` run, in datagrams of `segment` bytes; return False if some wait."""
         self._data, self._segment, self._position = data, segment, 0
         self._later += later
         return self.flush()
@@ -90,7 +85,7 @@ class OffloadedSender:
         if len(data) <= segment:
             self._sock.send(data)
             self._position = len(data)
-        elif self._batches and self._position == 0 and not self._sends_singly:
+        elif self._batches and self._position == 0:
             send_run(self._sock, data, segment)
             self._position = len(data)
         else:

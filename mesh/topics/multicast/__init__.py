@@ -7,18 +7,19 @@ that the connection alone would have carried, so sessions, numbers and catch-ups
 The publisher holds each frame until all members have acknowledged it in a report. A member for which multicast fails
 gets the rest of the feed over its connection. So multicast can delay a message, but not lose it.
 
-One rule decides who is a member: no subscriber may do worse than on its own connection. A member that holds the feed
-back leaves it, a feed that falls behind gives up, and a subscriber returns once its connection shows that it keeps up.
+A member that holds the feed back or falls behind leaves it, and returns once its connection keeps up. `tuning.py`
+states the promises, and has the constants of these rules.
 
 | module | responsibility |
 | --- | --- |
 | `wire.py` | the formats of datagrams and frames |
 | `sealing.py` | encrypts records, and authenticates their sender |
-| `grouping.py` | decides which subscribers share a feed |
+| `start.py`, `feeds.py` | find the busy topics, and route each message to feeds and connections |
+| `eligibility.py`, `grouping.py` | decide which subscribers may enter a feed, and which share one |
+| `feed.py`, `slot.py` | run one feed: its states, its timer, and its members' connections |
 | `sender.py`, `send_queue.py`, `member.py` | the publisher's end: records, repairs, flow control, failure detection |
-| `pace.py` | compares a feed with the connections that it replaces |
 | `receiver.py`, `merger.py` | a member's end: reassembly, reports, and the order of both streams |
 | `network.py` | interfaces and sockets |
 
-Only `network.py` does I/O. `multicast/feeds.py`, `multicast/feed.py` and `subscribing/feed.py` drive the rest.
+The two ends, `grouping.py` and `sealing.py` do no I/O. `subscribing/feed.py` drives a member's end.
 """

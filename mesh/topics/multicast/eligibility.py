@@ -3,61 +3,49 @@
 from __future__ import annotations
 
 import logging
-from collections import defaultdict, deque
-from collections.abc import Iterable, Mapping
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from math import inf
 
+from covey.messaging.pipe import Pipe
 from covey.system.interface import Interface
 from covey.system.interfaces import interface_addresses, is_wireless
 
 from ..host import TopicHost
-from ..publishing.progress import backlog_of
+from ..publishing.progress import backlog_of, delivered_by
 from ..publishing.subscriber import TopicSubscriber
-from . import network
-from .lag import ConnectionLag, FeedSpeed, RateMeter, keeps_up
-from .member import OF_WHOLE_FEED, SLOWNESS, Failure
-from .pace import MAX_DELAY
+from . import network, tuning
+from .member import Failure
 from .slot import FeedSlot
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
-_FIRST_RETRY, _MAX_RETRY, _RESET_RETRY_AFTER = 1.0, 60.0, 60.0
-"""Seconds until a subscriber for which multicast failed is tried again. The delay doubles unless multicast worked for a
-while."""
-_RETRY_IF_SKIPPING = 30.0
-"""The delay for one that left because it or its feed was slow, while its connection skips messages. Nothing shows that
-it would keep up now, but on a link that copies have filled, only an attempt can tell."""
-_ANSWER_TIME, _IDLE_BACKLOG = 1.25, 32 << 10
-"""Seconds for which an offer stays open despite a lag, if no more than so many bytes are undelivered. The port is then
-not the cause, and a subscriber that has just started must import its multicast code before it can answer."""
-_BYPASS_LAG = 0.1
-"""Seconds of lag that are excused for one that left because of its other topics, which the feed does not carry."""
-_INTERFACES_MAX_AGE = 3.0
-"""Seconds for which the list of this machine's interfaces is reused."""
-_REMEMBERED_REASONS = 4
-"""On a full link, the reason why a subscriber uses TCP can change with every review."""
 
 
 class _Candidate:
-    """The multicast state of one subscriber."""
+    """The multicast state of one subscriber.
+
+    Attributes:
+        keeps_up: whether its connection has delivered, within a review interval, what it had been given.
+        logged: the reasons that were logged since it was last in a feed.
+    """
 
     def __init__(self) -> None:
         self.link: Interface | None = None
-        self.lag: ConnectionLag | None = None
-        """None until its connection is measured, and while it is admitted to a feed."""
-        self.meter: RateMeter | None = None
-        self.failure: Failure | str = ""
-        self.failed_at = self.retry_at = -inf
+        self.retry_at = -inf
         self.retry_delay = 0.0
-        self.logged: deque[str] = deque(maxlen=_REMEMBERED_REASONS)
-        """The reasons that were logged since it was last in a feed."""
+        self.keeps_up = True
+        self.logged: set[str] = set()
+        self._written = 0
+        self._skipped: int | None = None
 
-    def must_wait(self, now: float) -> bool:
-        """Return whether its last failure is too recent for another offer."""
-        is_unproven = (
-            self.failure in (*SLOWNESS, *OF_WHOLE_FEED) and self.lag is not None and self.lag.is_skipping
-        )
-        return now < self.retry_at or (is_unproven and now < self.failed_at + _RETRY_IF_SKIPPING)
+    def review(self, subscriber: TopicSubscriber, pipe: Pipe) -> None:
+        """Update `keeps_up`. A connection that skips messages for `latest` has no backlog, however slow it is."""
+        delivered = delivered_by(pipe)
+        has_skipped = self._skipped is not None and subscriber.conflator.replaced > self._skipped
+        self.keeps_up = delivered >= self._written and not has_skipped
+        self._written = delivered + backlog_of(pipe) - tuning.SMALL_BACKLOG
+        self._skipped = subscriber.conflator.replaced
 
 
 class Eligibility:
@@ -70,78 +58,44 @@ class Eligibility:
         self._is_wifi: dict[Interface, bool | None] = {}
         self._listed_at = -inf
 
+    def review(self) -> None:
+        """Look at the connections of the subscribers that no feed has admitted."""
+        for subscriber, candidate in self._candidates.items():
+            if subscriber.pipe is not None and candidate.link is not None and not _is_admitted(subscriber):
+                candidate.review(subscriber, subscriber.pipe)
+
     def links(
-        self, subscribers: Iterable[TopicSubscriber], feeds: Mapping[Interface, FeedSpeed], now: float
+        self, subscribers: Iterable[TopicSubscriber], behind: Collection[TopicSubscriber], now: float
     ) -> dict[TopicSubscriber, Interface]:
         """Return the given subscribers that are eligible for multicast, each with its link.
 
+        One whose connection does not keep up gets no offer, because the feed would flood its port (`slow-port`). But
+        if most do not keep up, the publisher's link is the cause, and only a feed can relieve it (`full-link`).
+
         Args:
             subscribers: those of busy topics.
-            feeds: for each link with feeds, their shortest lag and their highest rate.
+            behind: the members of the feeds that do not keep up.
             now: monotonic seconds.
         """
-        links, lags = self._permitted(subscribers, now), dict[TopicSubscriber, float]()
-        best = {link: speed.lag for link, speed in feeds.items()}
+        links = self._permitted(subscribers, now)
+        slow = {one for one in links if one in behind or not self._candidates[one].keeps_up}
+        on_link = Counter(links.values())
+        slow_on_link = Counter(links[subscriber] for subscriber in slow)
+        eligible = {}
         for subscriber, link in links.items():
-            if subscriber.feed_slot is None or self._candidates[subscriber].lag is not None:
-                connection = self._lag_of(subscriber)
-                connection.sample_rate(now)
-                lags[subscriber] = connection.seconds()
-                best[link] = min(best.get(link, inf), lags[subscriber])
-        for subscriber, lag in lags.items():
-            candidate, link = self._candidates[subscriber], links[subscriber]
-            was_slow, rate = candidate.failure in SLOWNESS, feeds.get(link, FeedSpeed()).rate
-            is_fast = self._lag_of(subscriber).could_take(rate, was_slow=was_slow)
-            excused = _BYPASS_LAG if candidate.failure is Failure.BYPASSED else 0.0
-            is_prompt = keeps_up(lag - excused, best[link], was_slow=was_slow)
-            if candidate.must_wait(now):
-                del links[subscriber]
-            elif not (is_fast and (is_prompt or self._may_be_starting(subscriber, now))):
-                del links[subscriber]
-                if not self.has_failed(subscriber):
-                    self.explain(subscriber, Failure.SLOW.value)
-        return links
-
-    def _may_be_starting(self, subscriber: TopicSubscriber, now: float) -> bool:
-        return (
-            isinstance(slot := subscriber.feed_slot, FeedSlot)
-            and now < slot.offered_at + _ANSWER_TIME
-            and not (self.has_failed(subscriber) or self._lag_of(subscriber).is_skipping)
-            and backlog_of(subscriber.pipe) <= _IDLE_BACKLOG
-        )
-
-    def _lag_of(self, subscriber: TopicSubscriber) -> ConnectionLag:
-        candidate = self._candidates[subscriber]
-        candidate.lag = candidate.lag or ConnectionLag(subscriber)
-        return candidate.lag
-
-    def meter_of(self, subscriber: TopicSubscriber) -> RateMeter:
-        """Return the meter of a subscriber's connection, which remembers its rate from one feed to the next."""
-        assert subscriber.pipe is not None
-        candidate = self._candidates[subscriber]
-        candidate.meter = candidate.meter or RateMeter(subscriber.pipe)
-        return candidate.meter
-
-    def measure(self) -> None:
-        """Measure the connections that no feed has admitted. This is most telling just after a write."""
-        for candidate in list(self._candidates.values()):
-            if candidate.lag is not None:
-                candidate.lag.measure()
-
-    def note_blocked_loop(self, now: float, seconds: float) -> None:
-        """Postpone offers while the program blocks its event loop for longer than a feed can tolerate."""
-        for subscriber, candidate in self._candidates.items():
-            if candidate.lag is None:
+            is_link_full = 2 * slow_on_link[link] > on_link[link]
+            if now < self._candidates[subscriber].retry_at:
                 continue
-            if candidate.failure is Failure.LOOP_BLOCKED:
-                candidate.failed_at, candidate.retry_at = now, now + candidate.retry_delay
-            elif seconds > MAX_DELAY and not self.has_failed(subscriber):
-                self.record_failure(subscriber, Failure.LOOP_BLOCKED, now)
+            if _is_admitted(subscriber) or subscriber not in slow or is_link_full:
+                eligible[subscriber] = link
+            elif not self.has_failed(subscriber):
+                self.explain(subscriber, Failure.SLOW.value)
+        return eligible
 
     def _permitted(
         self, subscribers: Iterable[TopicSubscriber], now: float
     ) -> dict[TopicSubscriber, Interface]:
-        if now > self._listed_at + _INTERFACES_MAX_AGE:
+        if now > self._listed_at + tuning.INTERFACES_MAX_AGE:
             with suppress(OSError):  # The process is out of file descriptors.
                 self._interfaces, self._is_wifi, self._listed_at = interface_addresses(), {}, now
         links, objections = {}, dict[Interface, str]()
@@ -184,42 +138,34 @@ class Eligibility:
                 return f"{name!r} at {address} may use Wi-Fi"
         return ""
 
-    def subscribers_on(self, link: Interface) -> list[TopicSubscriber]:
-        """Return the subscribers of busy topics on a link, whether they are eligible or not."""
-        return [subscriber for subscriber, candidate in self._candidates.items() if candidate.link == link]
-
     def has_failed(self, subscriber: TopicSubscriber) -> bool:
         """Return whether multicast has ever failed for a subscriber's connection."""
         return self._candidates[subscriber].retry_delay > 0
 
-    def has_lost_feed(self, subscriber: TopicSubscriber) -> bool:
-        """Return whether a subscriber is on its connection because its whole feed gave up."""
-        candidate = self._candidates[subscriber]
-        return candidate.lag is not None and candidate.failure in OF_WHOLE_FEED
-
     def record_failure(self, subscriber: TopicSubscriber, failure: Failure | str, now: float) -> None:
         """Log why multicast failed for a subscriber, and make it ineligible for a while."""
         candidate = self._candidates[subscriber]
-        is_first = now > candidate.failed_at + candidate.retry_delay + _RESET_RETRY_AFTER
-        # An offer that multicast does not reach delays no message, so it can be repeated soon.
-        backs_off = not is_first and failure is not Failure.UNREACHED
-        candidate.retry_delay = min(2 * candidate.retry_delay, _MAX_RETRY) if backs_off else _FIRST_RETRY
-        candidate.failure, candidate.failed_at, candidate.retry_at = failure, now, now + candidate.retry_delay
-        candidate.lag = ConnectionLag(subscriber, is_suspect=True)
+        is_repeated = now < candidate.retry_at + tuning.MAX_RETRY
+        # An offer that multicast does not reach delays no message, so it can be repeated soon (`forgotten`).
+        if is_repeated and failure is not Failure.UNREACHED:
+            candidate.retry_delay = min(2 * candidate.retry_delay, tuning.MAX_RETRY)
+        else:
+            candidate.retry_delay = tuning.FIRST_RETRY
+        candidate.retry_at = now + candidate.retry_delay
         self.explain(subscriber, failure if isinstance(failure, str) else failure.value)
 
     def record_admission(self, subscriber: TopicSubscriber, link: Interface) -> None:
         """Log that a subscriber has entered a feed."""
         candidate = self._candidates[subscriber]
         candidate.logged.clear()
-        candidate.lag = None
+        candidate.keeps_up = True
         _log.debug("subscriber %s enters a feed on %s", self._describe(subscriber), link.name)
 
     def explain(self, subscriber: TopicSubscriber, reason: str) -> None:
         """Log why a subscriber gets no multicast, unless it was already logged."""
         candidate = self._candidates[subscriber]
         if reason not in candidate.logged:
-            candidate.logged.append(reason)
+            candidate.logged.add(reason)
             _log.info("subscriber %s gets its topics by TCP: %s", self._describe(subscriber), reason)
 
     def _describe(self, subscriber: TopicSubscriber) -> str:
@@ -229,3 +175,7 @@ class Eligibility:
     def forget(self, subscriber: TopicSubscriber) -> None:
         """Remove a subscriber whose connection is gone."""
         self._candidates.pop(subscriber, None)
+
+
+def _is_admitted(subscriber: TopicSubscriber) -> bool:
+    return isinstance(subscriber.feed_slot, FeedSlot) and subscriber.feed_slot.is_admitted

@@ -1,16 +1,13 @@
-"""Decides when topics travel by multicast, and which route each message takes. See `multicast/`."""
+"""Decides when topics travel by multicast, and which route each message takes."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from functools import partial
 from heapq import nlargest
 from itertools import count, groupby
-from math import inf
 from typing import NamedTuple
 
 from covey.errors import ResourceError
@@ -21,45 +18,17 @@ from covey.transports.link import Message, message_size
 from ..host import TopicHost
 from ..properties import WAITED
 from ..publishing.batch import Batch
-from ..publishing.progress import delivered_by
 from ..publishing.subscriber import TopicSubscriber
 from ..publishing.table import TopicTable
 from ..publishing.topic import Topic
+from . import tuning
 from .eligibility import Eligibility
 from .feed import MulticastFeed
 from .grouping import group
-from .lag import FeedSpeed
 from .member import Failure
-from .pace import MAX_TIMER_DELAY, PAUSE, Flow
 from .slot import FeedSlot, can_be_offered
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
-_REVIEW_INTERVAL = 0.5
-_LOOP_CHECK_AFTER = 0.01
-"""Seconds from a write to a timer that shows whether the program blocks its event loop. Reviews alone would miss a
-program whose blocking calls end just when they are due."""
-_LOAD_DECAY = 0.8
-"""The weight of earlier intervals in a topic's load."""
-_COST_OF_WRITE, _BUSY_LOAD = 2000, 20_000
-"""The fixed cost of a write in bytes, and the bytes per review interval that make a topic busy."""
-_BUSY_FOR = 10.0
-"""Seconds for which a topic stays marked as busy."""
-_HEAVY_WRITE, _NEW_FOR = 128 << 10, 0.1
-"""If this many bytes are published within so many seconds after a feed was opened, their copies could fill the link. So
-they wait for the subscribers' answers instead."""
-_MAX_FIRST_COPIES = 4 << 20
-"""The bytes that the copies of each topic's first message may add up to, before these wait as well. Waiting needs the
-event loop, and only the time after a message shows whether the program blocks it."""
-_MAX_DUPLICATE = 64 << 10
-"""The size up to which a message may reach a new subscriber's port twice: in the feed, and on its connection."""
-_MIN_REMAINING = 2
-"""Minimum number of members for a feed to continue, or to resume after it gave up."""
-_MAX_FEEDS, _MAX_AUDIENCES = 16, 64
-_LEAVING_GRACE = 0.1
-"""Seconds for which a leaving node waits for the last reports, before it sends the rest over the connections."""
-_BLOCKED_AGAIN_WITHIN = 1.0
-"""A loop that blocks twice within this many seconds ends all feeds, because a repair takes several iterations."""
-_POSTPONED = "this program blocks its event loop; move long calls to a thread"
 
 _Audience = tuple[tuple[Pipe, ...], tuple[Pipe, ...]]
 """The connections that get a topic, and the subset that wants only its newest message."""
@@ -131,18 +100,9 @@ class Feeds:
         self._member_ids = count(1)
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        self._is_leaving = self._wants_measurement = False
-        self._unblocked_at = -inf
-        """When the event loop last ran again after it was blocked."""
-        self._module_count = len(sys.modules)
-        """The number of imported modules when the event loop was last checked."""
-        self._loop_delay = 0.0
-        """The seconds for which it was blocked after the last message that was checked."""
+        self._is_leaving = False
         self._explained: set[str] = set()
         """The busy topics for which the log has said why they bypass the feeds."""
-        self._sent_all_at: dict[MulticastFeed, float] = {}
-        self._first_copies: dict[str, int] = {}
-        """By topic, the bytes in the copies of its first message after the newest feed was opened."""
 
     # -- messages
 
@@ -169,7 +129,8 @@ class Feeds:
                 self._miss(topic, members, messages)
                 continue
             receivers += len(members)
-        self._fence(route, topic, size)
+        for slot in route.fenced:
+            slot.before_direct()
         return route.direct, receivers
 
     def split(self, batch: Batch) -> Iterator[Batch]:
@@ -223,9 +184,9 @@ class Feeds:
                 feed, members, batch.select(wanted), is_conflated=is_conflated, at_once=at_once
             )
             copies += sent * len(members)
-        for route, topics in by_route.items():
-            if route.fenced:
-                self._fence(route, topics[0], len(batch.bundle()))
+        for route in by_route:
+            for slot in route.fenced:
+                slot.before_direct()
         return served, copies
 
     def _write_selection(
@@ -277,14 +238,6 @@ class Feeds:
         may_use_reserve = all(member.subscriber.may_use_reserve(topic, flags) for member in members)
         return may_use_reserve and feed.reserve.take(messages, size)
 
-    def _fence(self, route: _Route, topic: Topic, size: int) -> None:
-        """Prepare for writing a topic to the connections of those that are in a feed for other topics."""
-        for slot in route.fenced:
-            # Messages for `latest` cannot pile up on a connection.
-            if slot.pipe not in topic.conflated and slot.bypass.add(size):
-                slot.feed.check_bypass(slot, size)
-            slot.before_direct()
-
     def _miss(self, topic: Topic, members: list[FeedSlot], messages: int) -> None:
         for member in members:
             member.subscriber.lost[topic] = member.subscriber.lost.get(topic, 0) + messages
@@ -329,95 +282,51 @@ class Feeds:
 
     def _add_load(self, topic: Topic, size: int, writes: int) -> None:
         audience = topic.pipes, topic.conflated
-        self._loads[audience] = load = self._loads.get(audience, 0) + size + writes * _COST_OF_WRITE
-        if load >= _BUSY_LOAD and not self._is_leaving:
-            is_new = audience not in self._busy
-            if is_new:
-                self._busy[audience] = _Load(topic, load, self._loop.time() + _BUSY_FOR)
-                if len(self._busy) <= _MAX_AUDIENCES:
+        self._loads[audience] = load = self._loads.get(audience, 0) + size + writes * tuning.COST_OF_WRITE
+        if load >= tuning.BUSY_LOAD and not self._is_leaving:
+            if audience not in self._busy:
+                self._busy[audience] = _Load(topic, load, self._loop.time() + tuning.BUSY_FOR)
+                if len(self._busy) <= tuning.MAX_AUDIENCES:
                     self._regroup()
-            if self._feeds and self._loop.time() < self._feeds[-1].opened_at + _NEW_FOR:
-                copies, is_repeated = self._first_copies, topic.name in self._first_copies
-                copies.setdefault(topic.name, size * len(topic.pipes))
-                # Copies for `latest` cannot pile up, so nothing is gained by a bet that multicast will work.
-                if load > _HEAVY_WRITE and len(topic.conflated) < len(topic.pipes):
-                    self._admit_early(is_burst=is_repeated, is_large=sum(copies.values()) > _MAX_FIRST_COPIES)
-            if size > _MAX_DUPLICATE:
-                self._admit_newcomers()
-        if self._wants_measurement and self._busy:
-            self._wants_measurement = False
-            # While the program blocks, the result would be the length of its calls. The extra frames would also
-            # disturb the round trips by which a `latest` subscriber's window is set.
-            if self._loop_delay <= PAUSE:
-                self._loop.call_soon(self._eligibility.measure)
-            due = self._loop.time() + _LOOP_CHECK_AFTER
-            self._loop.call_at(due, self._check_loop_after_write, due)
+            if load * len(topic.pipes) > tuning.MAX_FIRST_COPIES:
+                self._admit_early()
         if self._timer is None:
-            self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review)
+            self._timer = self._loop.call_later(tuning.REVIEW_INTERVAL, self._review)
 
-    def _admit_early(self, *, is_burst: bool, is_large: bool) -> None:
-        """Admit the subscribers of new feeds when they answer the offer, or at once if the load cannot wait."""
+    def _admit_early(self) -> None:
+        """Admit the subscribers of new feeds before they have answered the offer."""
         for feed in self._feeds:
-            if self._loop.time() >= (until := feed.opened_at + _NEW_FOR):
+            if self._loop.time() >= feed.opened_at + tuning.NEW_FOR:
                 continue
-            # If others have answered already, one that has not is probably stopped.
-            must_wait = is_large or (is_burst and not any(member.has_joined for member in feed.slots))
             for slot in list(feed.slots.values()):
-                if slot.was_idle and not (slot.is_admitted or self._eligibility.has_failed(slot.subscriber)):
-                    slot.trusted_until = until
-                    if must_wait or slot.member.has_joined:
-                        feed.admit(slot)
-
-    def _admit_newcomers(self) -> None:
-        """Let a large message wait for those that are just joining a feed, instead of crossing their ports twice."""
-        for feed in self._feeds:
-            for slot in feed.newcomers:
-                if not self._eligibility.has_failed(slot.subscriber):
+                if not (slot.is_admitted or self._eligibility.has_failed(slot.subscriber)):
                     feed.admit(slot)
-
-    def _check_loop_after_write(self, due: float) -> None:
-        self._check_loop(due)
-        self._loop_delay = self._loop.time() - due
-        for feed in self._feeds.copy():
-            feed.note_loop_delay(self._loop_delay)
-
-    def _check_loop(self, due: float) -> None:
-        # A node loads its modules just after it has started. That can block the loop, but does not recur.
-        has_imported, self._module_count = len(sys.modules) > self._module_count, len(sys.modules)
-        if (now := self._loop.time()) > due + MAX_TIMER_DELAY:
-            if not has_imported and self._unblocked_at <= due < self._unblocked_at + _BLOCKED_AGAIN_WITHIN:
-                for feed in self._feeds.copy():
-                    feed.give_up(Failure.LOOP_BLOCKED)
-            self._unblocked_at = now
-            self._eligibility.note_blocked_loop(now, now - due)
 
     def _review(self) -> None:
         now, busy = self._loop.time(), dict[_Audience, _Load]()
-        if self._timer is not None:
-            self._check_loop(self._timer.when())
         for audience, (topic, size, until) in self._busy.items():
             load = self._loads.get(audience, 0)
             is_sending = any(feed.sender.queue for feed, _, _ in self._feeds_of(topic))
-            if is_sending or load > _BUSY_LOAD or until > now:
+            if is_sending or load > tuning.BUSY_LOAD or until > now:
                 # The subscribers may have changed, so that several former audiences are now one.
                 key = topic.pipes, topic.conflated
                 other = busy.get(key, _Load(topic, 0, 0.0))
                 busy[key] = _Load(
                     topic,
-                    other.size + max(load + int(size * _LOAD_DECAY), size if is_sending else 1),
-                    max(other.until, now + _BUSY_FOR if is_sending or load > _BUSY_LOAD else until),
+                    other.size + max(load + int(size * tuning.LOAD_DECAY), size if is_sending else 1),
+                    max(
+                        other.until, now + tuning.BUSY_FOR if is_sending or load > tuning.BUSY_LOAD else until
+                    ),
                 )
-        self._busy, self._wants_measurement = busy, True
+        self._busy = busy
         self._loads.clear()
         self._routes.clear()
+        self._eligibility.review()
         for feed in self._feeds:
-            feed.measure()
             for slot in feed.slots.values():
                 if slot.member.seems_unreached:
                     self._eligibility.explain(slot.subscriber, Failure.UNREACHED.value)
-                elif feed.is_postponed and slot.member.is_reached and not slot.is_admitted:
-                    self._eligibility.explain(slot.subscriber, _POSTPONED)
-        self._timer = self._loop.call_later(_REVIEW_INTERVAL, self._review) if busy else None
+        self._timer = self._loop.call_later(tuning.REVIEW_INTERVAL, self._review) if busy else None
         if not self._is_leaving:
             self._regroup()
             self._explain_topics()
@@ -427,7 +336,7 @@ class Feeds:
         bypassing = {
             load.topic.name: len(_Route(load.topic, self._feeds).fenced) for load in self._heaviest()
         }
-        bypassing = {name: members for name, members in bypassing.items() if members >= _MIN_REMAINING}
+        bypassing = {name: members for name, members in bypassing.items() if members >= tuning.MIN_REMAINING}
         for name in bypassing.keys() - self._explained:
             _log.info(
                 "topic %r goes by TCP to %d subscribers: others in their feed do not get it, "
@@ -456,26 +365,21 @@ class Feeds:
             newcomers = [subscriber for subscriber in subscribers if can_be_offered(subscriber)]
             if newcomers and (feed := existing or self._open(link, newcomers)) is not None:
                 for subscriber in newcomers:
-                    if feed.can_serve(subscriber):
-                        feed.offer(subscriber, next(self._member_ids), self._eligibility.meter_of(subscriber))
+                    feed.offer(subscriber, next(self._member_ids))
                 if existing is None:
                     feed.opened_at = self._loop.time()  # On a busy machine, the offers may have taken long.
 
     def _heaviest(self) -> list[_Load]:
         return nlargest(
-            _MAX_AUDIENCES, self._busy.values(), key=lambda load: load.size * len(load.topic.pipes)
+            tuning.MAX_AUDIENCES, self._busy.values(), key=lambda load: load.size * len(load.topic.pipes)
         )
 
     def _groups(self) -> list[tuple[Interface, frozenset[TopicSubscriber]]]:
-        loads, speeds = self._heaviest(), dict[Interface, FeedSpeed]()
-        for feed in self._feeds:
-            lag, rate = speeds.get(feed.link, FeedSpeed())
-            speeds[feed.link] = FeedSpeed(
-                min(lag, feed.lag), max(rate, feed.rate) if feed.rate < inf else rate
-            )
+        loads = self._heaviest()
+        behind = {slot.subscriber for feed in self._feeds if feed.is_behind for slot in feed.admitted}
         subscribers = self._table.subscribers
         interested = {subscribers[pipe] for load in loads for pipe in load.topic.pipes if pipe in subscribers}
-        links = self._eligibility.links(interested, speeds, self._loop.time())
+        links = self._eligibility.links(interested, behind, self._loop.time())
         audiences: defaultdict[Interface, list[tuple[set[TopicSubscriber], int]]] = defaultdict(list)
         for topic, size, _ in loads:
             parts: defaultdict[tuple[Interface, bool], set[TopicSubscriber]] = defaultdict(set)
@@ -490,7 +394,7 @@ class Feeds:
             for link, link_audiences in audiences.items()
             for group_members in group(link_audiences, self._is_worthwhile, present)
         ]
-        groups = sorted(groups, key=lambda group: -len(group[1]))[:_MAX_FEEDS]
+        groups = sorted(groups, key=lambda group: -len(group[1]))[: tuning.MAX_FEEDS]
         for left_out in set(links).difference(*(members for _, members in groups)):
             self._eligibility.explain(
                 left_out, f"fewer than {self._min_members} subscribers on its link can share a feed with it"
@@ -498,11 +402,8 @@ class Feeds:
         return groups
 
     def _is_worthwhile(self, subscribers: frozenset[TopicSubscriber]) -> bool:
-        members = sum(
-            subscriber.feed_slot is not None or self._eligibility.has_lost_feed(subscriber)
-            for subscriber in subscribers
-        )
-        return len(subscribers) >= self._min_members or members >= _MIN_REMAINING
+        members = sum(subscriber.feed_slot is not None for subscriber in subscribers)
+        return len(subscribers) >= self._min_members or members >= tuning.MIN_REMAINING
 
     def _open(self, link: Interface, subscribers: list[TopicSubscriber]) -> MulticastFeed | None:
         try:
@@ -511,7 +412,6 @@ class Feeds:
                 is_protected=self._host.is_protected,
                 on_change=self._on_change,
                 on_room=self._on_feed_room,
-                traffic=partial(self._traffic_on, link),
             )
         except ResourceError as error:
             for subscriber in subscribers:
@@ -520,14 +420,7 @@ class Feeds:
                 )
             return None
         self._feeds.append(feed)
-        self._first_copies, self._wants_measurement = {}, True
         return feed
-
-    def _traffic_on(self, link: Interface) -> dict[object, Flow]:
-        """Return the feeds on a link, and the connections that carry busy topics over it."""
-        pipes = (subscriber.pipe for subscriber in self._eligibility.subscribers_on(link))
-        flows: dict[object, Flow] = {pipe: Flow(delivered_by(pipe), 1) for pipe in pipes if pipe is not None}
-        return flows | {feed: feed.flow() for feed in self._feeds if feed.link == link}
 
     def _close(self, feed: MulticastFeed) -> None:
         feed.close()
@@ -560,18 +453,32 @@ class Feeds:
         """Return a number that changes while members receive."""
         return sum(slot.received for feed in self._feeds for slot in feed.slots)
 
-    def wind_down(self) -> bool:
-        """Start no more feeds, and close those that have sent everything. Return whether any is left."""
-        self._is_leaving, now = True, self._loop.time()
+    async def leave(self, deadline: float) -> None:
+        """Send what is queued until the deadline (loop time), and then move all members back to their connections."""
+        self._is_leaving = True
+        sent_all_at: dict[MulticastFeed, float] = {}
+        while self._close_finished(sent_all_at) and self._loop.time() < deadline:  # noqa: ASYNC110 - it also polls
+            await asyncio.sleep(tuning.LEAVING_POLL)
+        # A report that reached the closed connection would reset it, which discards the rest of the feed.
+        for feed in self._feeds:
+            feed.stop_sending()
+        is_busy = any(feed.is_link_busy for feed in self._feeds)
+        while is_busy and self._loop.time() < deadline + tuning.MAX_LINK_DELAY:
+            is_busy = any(feed.is_link_busy for feed in self._feeds)
+            await asyncio.sleep(tuning.LEAVING_POLL)
+        self.close()
+
+    def _close_finished(self, sent_all_at: dict[MulticastFeed, float]) -> bool:
+        """Close the feeds that have sent everything, and return whether any is left."""
+        now = self._loop.time()
         for feed in self._feeds.copy():
-            feed.is_leaving = True
             feed.conflator.release_all()
             feed.sender.request_reports()
             feed.send()
-            is_sent = (
-                not feed.sender.queue and now >= self._sent_all_at.setdefault(feed, now) + _LEAVING_GRACE
+            is_overdue = (
+                not feed.sender.queue and now >= sent_all_at.setdefault(feed, now) + tuning.LEAVING_GRACE
             )
-            if is_sent or feed.sender.is_reported or not feed.slots:
+            if is_overdue or feed.sender.is_reported or not feed.slots:
                 self._close(feed)
         return bool(self._feeds)
 

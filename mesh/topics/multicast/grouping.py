@@ -14,12 +14,9 @@ from functools import cache
 from heapq import nlargest
 from typing import TypeVar
 
+from . import tuning
+
 S = TypeVar("S", bound=Hashable)
-_MAX_AUDIENCES, _MAX_INTERSECTIONS, _BREADTH = 16, 16, 4
-"""These bound the search, which runs twice a second: the sets of subscribers that it considers, and how many it tries
-as the first group. Each further group gets half as many tries."""
-_HYSTERESIS = 1.1
-"""The savings of a group count this much more if it keeps a present one together."""
 
 
 def group(
@@ -39,7 +36,9 @@ def group(
         loads[frozenset(audience)] += load
     is_worthwhile = cache(is_worthwhile)
     heaviest = nlargest(
-        _MAX_AUDIENCES, filter(is_worthwhile, loads), key=lambda audience: len(audience) * loads[audience]
+        tuning.SEARCH_WIDTH,
+        filter(is_worthwhile, loads),
+        key=lambda audience: len(audience) * loads[audience],
     )
     candidates = _intersections(heaviest)
     everybody = frozenset[S]().union(*loads)
@@ -51,7 +50,7 @@ def group(
         saved = max(len(members) - 1, 0.01) * sum(
             load for audience, load in loads.items() if members <= audience
         )
-        return saved * _HYSTERESIS if any(group <= members for group in intact) else saved
+        return saved * tuning.HYSTERESIS if any(group <= members for group in intact) else saved
 
     @cache
     def best(remaining: frozenset[S], breadth: int) -> tuple[float, list[frozenset[S]]]:
@@ -63,7 +62,7 @@ def group(
                 result = saved + savings(members), [members, *others]
         return result
 
-    return best(everybody, _BREADTH)[1]
+    return best(everybody, tuning.SEARCH_BREADTH)[1]
 
 
 def _intersections(audiences: list[frozenset[S]]) -> list[frozenset[S]]:
@@ -72,6 +71,6 @@ def _intersections(audiences: list[frozenset[S]]) -> list[frozenset[S]]:
     earlier: dict[frozenset[S], None] = {}
     for audience in audiences:
         earlier |= dict.fromkeys([audience, *(audience & other for other in earlier)])
-        if len(earlier) >= _MAX_INTERSECTIONS:
+        if len(earlier) >= tuning.SEARCH_WIDTH:
             break
     return list(found | earlier)

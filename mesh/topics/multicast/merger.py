@@ -14,12 +14,10 @@ from covey.transports.zmtp.frames import Message
 
 from ...headers import MAX_FRAME_SIZE
 from ..wire import Kind
+from . import tuning
 from .wire import MEMBER
 
-HIGH_WATER_MARK: Final = 32 << 20
-"""Buffered bytes at which a member stops opening records, or leaves the feed if the buffered frames came from the
-connection."""
-MAX_WAITING: Final = MAX_FRAME_SIZE + 2 * HIGH_WATER_MARK
+MAX_WAITING: Final = MAX_FRAME_SIZE + 2 * tuning.MAX_MERGING_BYTES
 """Buffered bytes at which a member closes the connection."""
 _FRAME_OVERHEAD: Final = 64
 _AFTER, _GO, _FENCE = int(Kind.AFTER), int(Kind.GO), int(Kind.FENCE)

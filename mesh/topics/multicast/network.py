@@ -15,10 +15,8 @@ from covey.transports.multicast.stripes import StripedReceiver
 from covey.transports.stream import StreamLink
 from covey.transports.transport import StreamOptions
 
+from . import tuning
 from .wire import NUMBER, PORT, group_of
-
-_SEND_BUFFER = 128 << 10
-"""Small enough that a feed neither overflows the interface's queue nor delays other traffic by much."""
 
 
 def _parse(host: str) -> IPv4Address | IPv6Address | None:
@@ -89,7 +87,7 @@ class SendingSockets:
         self._former: list[GroupSender] = []
 
     def _open(self, group: int) -> GroupSender:
-        options = StreamOptions(multicast_loop=False, sndbuf=_SEND_BUFFER)
+        options = StreamOptions(multicast_loop=False, sndbuf=tuning.SEND_BUFFER)
         # A datagram that the interface's queue dropped silently would have to be repaired for every member.
         return GroupSender(_endpoint(self._link, group), options, self._on_drained, reports_drops=True)
 
@@ -97,11 +95,6 @@ class SendingSockets:
     def is_busy(self) -> bool:
         """Whether datagrams are waiting for the link."""
         return self.current.is_busy or any(sock.is_busy for sock in self._former)
-
-    @property
-    def backlog(self) -> int:
-        """About how many bytes are waiting for the link."""
-        return sum(sock.backlog for sock in (*self._former, self.current))
 
     def close_drained(self) -> None:
         """Close the sockets of former groups that have sent everything."""

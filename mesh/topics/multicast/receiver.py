@@ -21,8 +21,8 @@ from covey.transports.zmtp.frames import Message
 
 from ..feed_frames import decode_rest, new_decoder
 from ..wire import WITH_LONG_NUMBER, Kind, published_in
-from . import wire
-from .merger import HIGH_WATER_MARK, Merger
+from . import tuning, wire
+from .merger import Merger
 from .wire import (
     ASK,
     DATAGRAM,
@@ -47,8 +47,6 @@ _FLAGS_AT: Final = _HEADER - 1
 _LOW_BYTES: Final = bytes(range(256)) * 2
 _REPORT_STEP: Final = MAX_AHEAD // 4
 """A member that catches up reports after this many datagrams, even if it was not asked."""
-_USUAL_WINDOW: Final = 4 * MAX_PIECES
-"""The datagrams that a feed can usually send at once, whatever this member's own window."""
 _MAX_EPOCHS: Final = 4096
 """Maximum number of future epochs whose keys a member stores."""
 
@@ -128,7 +126,7 @@ class FeedReceiver:
 
         A larger message may have to wait for the slowest member, which would thus set this one's pace.
         """
-        fits = self._split_size <= min(self.window, _USUAL_WINDOW) * self._size
+        fits = self._split_size <= self.window * self._size
         return self.is_in_record or (fits and not self._decoder.is_between_messages)
 
     @property
@@ -182,7 +180,7 @@ class FeedReceiver:
             self._handle_stop()
         else:
             self._merger.add_direct(frame)
-            if self._merger.direct_bytes > HIGH_WATER_MARK:
+            if self._merger.direct_bytes > tuning.MAX_MERGING_BYTES:
                 self.leave(Status.OVERFLOW)
 
     def _handle_stop(self) -> None:
@@ -355,7 +353,7 @@ class FeedReceiver:
 
     def _open_records(self) -> None:
         records = self._records
-        while records and self._merger.fed_bytes < HIGH_WATER_MARK:
+        while records and self._merger.fed_bytes < tuning.MAX_MERGING_BYTES:
             first, end, record = records[0]
             if (epoch := self._epoch_of(first, record)) is None:
                 return

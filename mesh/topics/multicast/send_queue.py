@@ -62,12 +62,6 @@ class SendQueue:
         """Return the seconds for which the oldest frame has waited."""
         return now - self._entries[0].queued_at if self._entries else 0.0
 
-    def skip(self, entry: Entry, replacement: Message) -> None:
-        """Replace the messages in a frame of which nothing has been consumed. They count as completed."""
-        self.completed += entry.messages
-        self.size += message_size(replacement) - entry.size
-        entry.frame, entry.messages, entry.size = replacement, 0, message_size(replacement)
-
     def discard(self, end: int) -> None:
         """Drop the frames before number `end`, because they have no recipients left."""
         while self.taken < end:

@@ -11,16 +11,16 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, NamedTuple
 
 from covey.transports.zmtp.frames import Message
 
-from ..feed_frames import as_skipped, encode_rest
-from ..wire import WITH_LONG_NUMBER, Kind, published_in
-from . import wire
+from ..feed_frames import encode_rest
+from ..wire import WITH_LONG_NUMBER, Kind
+from . import tuning, wire
 from .member import Member
 from .send_queue import Entry, SendQueue
 from .wire import (
@@ -35,29 +35,13 @@ from .wire import (
     PROBE,
     RECORD,
     Report,
-    Status,
 )
 
 if TYPE_CHECKING:
     from .sealing import Sealer
 
-_REPORT_REQUEST_INTERVAL = 20
-"""Ticks between report requests. Each costs the publisher an acknowledgement per member."""
-_TAIL_TICKS, _BURST_TAIL_TICKS, _BURST = 4, 2, 16
-"""A heartbeat reveals that the last datagrams were lost. It is sent after this many idle ticks, so that a steady stream
-needs no heartbeats, or sooner if at least `_BURST` datagrams were sent within a tick."""
-_KEY_TICKS, _KEY_DATAGRAMS = 4800, 1 << 22
-"""Maximum lifetime of a key: two minutes, or 6 GB."""
 _MIN_CUT_RECORD = MAX_PIECES * 3 // 4
 """The fewest datagrams to which a record is cut in order to fit into the window."""
-_LONG_FRAME = 3
-"""A frame of more than this many windows ends with a request for reports. It then needs no heartbeat, and the next one
-starts with a whole window. For shorter frames, the further reports would cost more than that saves."""
-_LAG_MEMORY = 20
-"""Ticks for which the progress of the fastest member is remembered, even if all others have caught up."""
-_BURST_TIME = 0.01
-"""Seconds within which messages form a burst, of which `latest` would get only the last on a connection too."""
-_REST_BYTES = 64 << 10
 _MAX_FRAMING = 18
 """Bytes that ZMTP adds to a frame of two parts."""
 _HEADER_ENDS = [bytes((low, 0)) for low in range(256)] * 2
@@ -80,12 +64,10 @@ class _Record(NamedTuple):
     datagrams: bytes
     entries: list[Entry]
     """The frames that end in it."""
-    tick: int
-    """When it was sent."""
 
 
 _FIRST_OF, _END_OF = attrgetter("first"), attrgetter("end")
-_HEARD_OF, _TICK_OF = itemgetter(0), itemgetter(1)
+_NUMBER_OF = itemgetter(0)
 
 
 class FeedSender:
@@ -101,7 +83,6 @@ class FeedSender:
         queue: the frames that have not been sent yet.
         output: frames for the members' connections, in order.
         is_current: set by the owner while the queue is young and it reads reports promptly, so that fewer will do.
-        guards_tail: set by the owner if a heartbeat must follow the last record at once, to reveal its loss.
     """
 
     def __init__(self, feed: int, size: int, sealer: Sealer | None) -> None:
@@ -115,8 +96,8 @@ class FeedSender:
         self._fenced: dict[Member, None] = {}
         """Members whose connections got frames after the last frame of the feed."""
         self._held: list[_Record] = []
-        self._first_heard: list[tuple[int, int]] = []
-        """The progress of the fastest member: its values of `heard`, each with the tick of its report."""
+        self._fastest: list[tuple[int, int]] = []
+        """The progress of the fastest member: its values of `received`, each with the tick of its report."""
         self._answered = 0
         """The highest `received` in a report. One about a gap may come long before the request that others answer."""
         self._marks = [1]
@@ -129,13 +110,12 @@ class FeedSender:
         self._wanted_end = 0
         """The limit that they must reach."""
         self._epoch = bytes(EPOCH_SIZE)
-        self._next = self._announced = self._sent_at_tick = self._burst_start = 1
-        """Datagram numbers: the next one to send, and its value at the last heartbeat, the last tick, and the start of
-        the current burst."""
+        self._next = self._announced = self._sent_at_tick = 1
+        """Datagram numbers: the next one to send, and its value at the last heartbeat and at the last tick."""
         self._limit = self._window = self._announced_messages = self._ask_until = 0
         self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
         self._wants_heartbeat = self._wants_probe = self._has_new_reports = False
-        self.is_current = self.guards_tail = False
+        self.is_current = False
 
     # -- members
 
@@ -191,56 +171,33 @@ class FeedSender:
         for member in members:
             self._send_urgent(member, wire.MOVE.pack(Kind.MOVE, group))
 
-    def handle_report(self, member: Member, report: Report, *, is_link_busy: bool = False) -> bool:
+    def handle_report(self, member: Member, report: Report) -> bool:
         """Retransmit what a member is missing, and return whether the next record was waiting only for this report.
 
-        Acknowledged records are released later, once per round of reports. If `is_link_busy`, datagrams also wait in
-        the publisher's own interface, so a member's delay is counted from the fastest one's report.
+        Acknowledged records are released later, once per round of reports.
         """
         self._has_new_reports = True
-        is_complete = member.handle_complete(report, self._next)
-        shows_progress = is_complete or self._examine(member, report, is_link_busy=is_link_busy)
-        if shows_progress and (not self._first_heard or self._first_heard[-1][0] < report.heard):
-            self._first_heard.append((report.heard, self._ticks))
-        if shows_progress and report.received > self._answered:
+        if not member.handle_complete(report, self._next):
+            had_joined = member.has_joined
+            for begin, end in member.handle_report(report, self._next):
+                self._repair(member, begin, end)
+            self._wants_probe |= not (had_joined or member.is_reached)
+        if member.is_started and member.failure is None and report.received > self._answered:
             self._answered = report.received
+            self._fastest.append((report.received, self._ticks))
         if member not in self._full or member.limit < self._wanted_end:
             return False
         self._full.remove(member)
         return not self._full
 
-    def _examine(self, member: Member, report: Report, *, is_link_busy: bool) -> bool:
-        """Handle the gaps and the lag in a report, and return whether it shows the progress of a working member."""
-        had_joined, lag = member.has_joined, self._lag_at(report.heard)
-        age = lag if is_link_busy else self._age_of(report.heard - 1)
-        for begin, end in member.handle_report(report, self._next, age):
-            self._repair(member, begin, end)
-        self._wants_probe |= not (had_joined or member.is_reached)
-        if not (member.failure is None and report.heard and report.status is Status.OK):
-            return False
-        if lag:
-            # A repair has to wait in the same queue again.
-            member.check_lag(self._lag_at(member.heard) * (2 if report.gaps else 1))
-        return member.is_started
-
-    def _lag_at(self, heard: int) -> int:
-        """Return the ticks since a member first reported more than `heard`."""
-        index = bisect_right(self._first_heard, heard, key=_HEARD_OF)
-        return self._ticks - self._first_heard[index][1] if index < len(self._first_heard) else 0
-
-    def _age_of(self, number: int) -> int:
-        """Return the ticks since a datagram was sent; 0 if it is not held."""
-        index = bisect_right(self._held, number, key=_END_OF)
-        is_held = index < len(self._held) and self._held[index].first <= number
-        return self._ticks - self._held[index].tick if is_held else 0
-
-    def has_overtaken(self, number: int, skips: Callable[[bytes], bool]) -> bool:
-        """Return whether a lost datagram holds up a message and its successor, on the first topic that `skips`."""
-        records = self._held[bisect_right(self._held, number, key=_END_OF) :]
-        topics = (
-            published_in(entry.frame)[0] for record in records for entry in record.entries if entry.messages
-        )
-        return next(filter(skips, topics), b"") in topics
+    def _lag_of(self, member: Member) -> int:
+        """Return the ticks since another member first reported more than this one."""
+        if not member.is_started:
+            return 0
+        # Without its key it cannot verify anything.
+        progress = member.heard if member.awaits_backlog else member.received
+        index = bisect_right(self._fastest, progress, key=_NUMBER_OF)
+        return self._ticks - self._fastest[index][1] if index < len(self._fastest) else 0
 
     def _repair(self, member: Member, begin: int, end: int) -> None:
         held, size = self._held, self.size
@@ -256,9 +213,7 @@ class FeedSender:
         started, self._has_new_reports = self._started, False
         received = min([member.received for member in started], default=self._next)
         del self._held[: bisect_right(self._held, received, key=_END_OF)]
-        # The recent ones stay, because they reveal the lag of a newcomer.
-        old = bisect_right(self._first_heard, self._ticks - _LAG_MEMORY, key=_TICK_OF)
-        del self._first_heard[: bisect_right(self._first_heard, received, hi=old, key=_HEARD_OF)]
+        del self._fastest[: bisect_right(self._fastest, received, key=_NUMBER_OF)]
         del self._marks[: bisect_right(self._marks, received) - 1]
         self._limit = min([member.limit for member in started], default=self._next + MAX_WINDOW)
         self._window = min([member.window for member in started], default=MAX_WINDOW)
@@ -268,8 +223,8 @@ class FeedSender:
 
     # -- frames
 
-    def write(self, frames: Iterable[Message], messages: int, now: float) -> None:
-        """Queue frames for all admitted members. All frames carry the same number of messages."""
+    def write(self, frame: Message, messages: int, now: float) -> None:
+        """Queue a frame with this many messages for all admitted members."""
         if self._fenced:
             self.output.extend(Output(member, bytes((Kind.GO,)), is_urgent=False) for member in self._fenced)
             self.queue.add(
@@ -278,22 +233,7 @@ class FeedSender:
                 now,
             )
             self._fenced.clear()
-        for frame in frames:
-            self.queue.add(frame, messages, now)
-
-    def skip_outdated(self, queued_before: float, skips: Callable[[bytes], bool]) -> None:
-        """Skip the old messages in the queue that have a successor there, on the topics that `skips`."""
-        entries = list(self.queue)[bool(self.queue.offset) :]
-        for entry, replacement in zip(entries, _skip_outdated(entries, skips), strict=True):
-            if replacement is not entry and entry.queued_at < queued_before:
-                self.queue.skip(entry, replacement.frame)
-
-    def blame_for_skip(self, topic: bytes, now: float) -> None:
-        """Blame the members that hold up an old message of a topic, which the others will now skip for a newer one."""
-        oldest = next((entry for entry in self.queue if entry.messages), None)
-        if oldest and oldest.queued_at < now - _BURST_TIME and published_in(oldest.frame)[0] == topic:
-            for member in self._holding_others(is_link_busy=True):
-                member.note_hold_up(self.queue.published, now)
+        self.queue.add(frame, messages, now)
 
     def before_direct(self, member: Member) -> None:
         """Keep both streams in order: a frame is about to be written to a member's connection."""
@@ -348,8 +288,6 @@ class FeedSender:
             if (end := self._record_end) <= self._limit:
                 return self._next_record(end - self._next)
             self._full, self._wanted_end = self._members_without_room(), end
-            for member in self._full:
-                member.was_full = True
             # If this process is killed now, members know how many messages they are missing.
             self._wants_heartbeat |= self._announced_messages < self.queue.published
             # The answers to the last request may make enough room.
@@ -374,7 +312,7 @@ class FeedSender:
         window, unasked = self._window, self._next - self._marks[-1]
         if self.is_current and self.queue.size > window * self.size:
             return unasked > window - MAX_PIECES
-        if completed and completed[-1].size > _LONG_FRAME * window * self.size:
+        if completed and completed[-1].size > tuning.LONG_FRAME_WINDOWS * window * self.size:
             return True
         step = min(window * 3 // 4, window - MAX_PIECES) if self.is_current else window // 2
         return unasked >= step or self._ticks >= self._ask_at
@@ -390,7 +328,7 @@ class FeedSender:
             started.append(self._waiting.popleft())
             started[-1].start(self._next)
         self._epoch = ((int.from_bytes(self._epoch) + 1) & 0xFFFF).to_bytes(EPOCH_SIZE)
-        self._key_end, self._key_ticks = self._next + _KEY_DATAGRAMS, self._ticks + _KEY_TICKS
+        self._key_end, self._key_ticks = self._next + tuning.KEY_DATAGRAMS, self._ticks + tuning.KEY_TICKS
         head = wire.KEY.pack(Kind.KEY, self._epoch, self._next, self.queue.completed)
         keys = [b""] * len(started) if self._sealer is None else self._sealer.rotate(len(started))
         for member, member_keys in zip(started, keys, strict=True):
@@ -412,10 +350,9 @@ class FeedSender:
             flags |= ASK  # This needs no heartbeat, because a missing report reveals a loss at the end.
             self._announced = self._asked = self._next
             self._marks.append(self._next)
-            self._ask_at = self._ticks + _REPORT_REQUEST_INTERVAL
-        self._wants_heartbeat |= self.guards_tail and not queue
+            self._ask_at = self._ticks + tuning.REPORT_TICKS
         datagrams = _split(self.feed, first, record, piece, flags)
-        self._held.append(_Record(first, self._next, datagrams, entries, self._ticks))
+        self._held.append(_Record(first, self._next, datagrams, entries))
         return datagrams
 
     def _heartbeat(self) -> bytes:
@@ -447,16 +384,14 @@ class FeedSender:
     @property
     def ticks_to_sleep(self) -> int:
         """The number of ticks until `tick` must be called again. A steady stream without losses needs few ticks."""
-        if self.queue or self.lagging():
-            return 1
-        return _BURST_TAIL_TICKS if self._next - self._burst_start >= _BURST else _TAIL_TICKS
+        return 1 if self.queue or self.lagging() else tuning.TAIL_TICKS
 
-    def tick(self, elapsed: int = 1, *, blame: float = 1.0, is_link_busy: bool = False) -> list[Member]:
+    def tick(self, elapsed: int = 1, *, can_send: bool = True, is_link_busy: bool = False) -> list[Member]:
         """Advance all timeouts, and return the members that have failed. Members' timers advance by only one tick.
 
         Args:
             elapsed: the ticks since the last call.
-            blame: how much this tick counts against members that hold up the others; 0 if the feed cannot send anyway.
+            can_send: whether the feed would send if all members had room. Otherwise none of them holds it up.
             is_link_busy: whether datagrams are waiting for the link, so that no member can have heard them.
         """
         if self._has_new_reports:
@@ -464,14 +399,18 @@ class FeedSender:
         self._ticks += elapsed
         if self._ticks >= self._key_ticks:
             self._key_end = 0
-        holding, lagging = self._holding_others(is_link_busy=is_link_busy) if blame else set(), self.lagging()
+        holding = self._holding_others(is_link_busy=is_link_busy) if can_send else set()
+        lagging = self.lagging()
         for member in lagging:
             if not self.queue:
                 member.holding = 0
-            if member.tick(self._ack_mark, holds_others=blame * (member in holding)):
+            lag = self._lag_of(member)
+            if member.tick(
+                self._ack_mark, lag=lag, holds_others=member in holding, is_link_busy=is_link_busy
+            ):
                 self._send_urgent(member, bytes((Kind.POLL,)))
             self._wants_probe |= member.needs_probe
-            self._wants_heartbeat |= member.is_reached and member.is_overdue and self._ticks % 2 == 0
+            self._wants_heartbeat |= member.is_overdue and self._ticks % 2 == 0
         self._check_idle(elapsed)
         return [member for member in lagging if member.failure is not None]
 
@@ -479,17 +418,12 @@ class FeedSender:
         """Send a heartbeat after the last datagrams, and eventually request reports for them."""
         self._idle_ticks = self._idle_ticks + elapsed if self._next == self._sent_at_tick else 0
         self._sent_at_tick = self._next
-        if not self._idle_ticks:
-            if self._next - self._burst_start < _BURST:
-                self._burst_start = self._next
+        if self._idle_ticks < tuning.TAIL_TICKS:
             return
-        is_burst = self._idle_ticks >= _BURST_TAIL_TICKS and self._next - self._burst_start >= _BURST
-        if is_burst:
-            self._burst_start = self._next
-        if self._idle_ticks >= _TAIL_TICKS and self._ticks >= self._ask_at and self._ack_mark < self._next:
+        if self._ticks >= self._ask_at and self._ack_mark < self._next:
             self._ask_by_heartbeat()
-            self._ask_at = self._ticks + _REPORT_REQUEST_INTERVAL
-        elif self._announced < self._next and (is_burst or self._idle_ticks >= _TAIL_TICKS):
+            self._ask_at = self._ticks + tuning.REPORT_TICKS
+        elif self._announced < self._next:
             self._wants_heartbeat = True
 
     def _holding_others(self, *, is_link_busy: bool) -> set[Member]:
@@ -528,21 +462,12 @@ def _rest_for(member: Member, entries: Iterable[Entry]) -> Iterator[Output]:
         yield Output(member, rest, is_urgent=False, messages=sum(entry.messages for entry in batch))
 
 
-def _skip_outdated(entries: list[Entry], skips: Callable[[bytes], bool]) -> Iterator[Entry]:
-    """Replace all but the newest message of each topic that `skips`, so that the frames keep their numbers."""
-    topics = [published_in(entry.frame)[0] if entry.messages else None for entry in entries]
-    newest = dict(zip(topics, entries, strict=True))
-    for topic, entry in zip(topics, entries, strict=True):
-        is_outdated = topic is not None and entry is not newest[topic] and skips(topic)
-        yield Entry(entry.number, as_skipped(entry.frame), 0, entry.queued_at) if is_outdated else entry
-
-
 def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
     """Group small entries, so that they occupy few slots in a connection's queue."""
     batch: list[Entry] = []
     size = 0
     for entry in entries:
-        if batch and size + entry.size > _REST_BYTES:
+        if batch and size + entry.size > tuning.REST_BYTES:
             yield batch
             batch, size = [], 0
         batch.append(entry)

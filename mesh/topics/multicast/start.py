@@ -11,10 +11,9 @@ from ..host import TopicHost
 from ..publishing.table import TopicTable
 from ..publishing.topic import Topic
 from ..publishing.writer import Multicast
+from . import tuning
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
-_MIN_FEED_MEMBERS, _MIN_FORCED_FEED_MEMBERS = 4, 2
-"""Minimum subscribers on one link for a topic to use multicast: by default, and with `multicast=True`."""
 
 
 class FeedStarter:
@@ -33,7 +32,7 @@ class FeedStarter:
         """Return the publisher's `Feeds`, which get these arguments, if there may be enough subscribers for one."""
         if self._host.multicast is False:
             return None
-        min_members = _MIN_FORCED_FEED_MEMBERS if self._host.multicast else _MIN_FEED_MEMBERS
+        min_members = tuning.MIN_REMAINING if self._host.multicast else tuning.MIN_MEMBERS
         remote = sum(not pipe.endpoint.startswith("ipc:") for pipe in table.subscribers)
         if remote >= min_members:
             from .feeds import Feeds

@@ -186,9 +186,7 @@ async def _leave_feeds(table: TopicTable, deadline: float) -> None:
     """Send what is queued for multicast until the deadline (loop time). Then hand the rest to the connections."""
     if (feeds := table.writer.multicast) is None:
         return
-    while feeds.wind_down() and asyncio.get_running_loop().time() < deadline:  # noqa: ASYNC110 - it also polls
-        await asyncio.sleep(_POLL_INTERVAL)
-    feeds.close()
+    await feeds.leave(deadline)
     for pipe in list(table.subscribers):
         pipe.flush()
 

@@ -410,7 +410,7 @@ async def test_a_queue_that_a_burst_has_filled_has_a_limited_reserve_for_kept_va
     world, monkeypatch, multicast, size, count, fitting
 ):
     monkeypatch.setattr("covey.mesh.topics.publishing.reserve._MAX_BYTES", 100_000)
-    monkeypatch.setattr("covey.mesh.topics.multicast.feed._MAX_BYTES", 100_000)
+    monkeypatch.setattr("covey.mesh.topics.multicast.tuning.MAX_BYTES", 100_000)
     lan, streams = world.link(), [[], [], []]
 
     async def read(node, states):
@@ -472,7 +472,7 @@ async def test_last_words_arrive_although_a_burst_before_them_is_discarded(
     world, monkeypatch, multicast, words, is_full
 ):
     if is_full:
-        monkeypatch.setattr("covey.mesh.topics.multicast.feed._MAX_BYTES", 100_000)
+        monkeypatch.setattr("covey.mesh.topics.multicast.tuning.MAX_BYTES", 100_000)
     lan, streams = world.link(), {}
     publisher = await world.host("publisher", lan).start_node(multicast=multicast)
     publisher.host.interface.bandwidth = 1e7

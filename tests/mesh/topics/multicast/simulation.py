@@ -6,10 +6,11 @@ import random
 from collections import deque
 from itertools import count
 
-from covey.mesh.topics.multicast.member import TICK, Member
+from covey.mesh.topics.multicast.member import Member
 from covey.mesh.topics.multicast.receiver import FeedReceiver
 from covey.mesh.topics.multicast.sealing import Sealer
 from covey.mesh.topics.multicast.sender import FeedSender
+from covey.mesh.topics.multicast.tuning import TICK
 from covey.mesh.topics.multicast.wire import MAX_DATAGRAM_SIZE, Report
 from covey.mesh.topics.publishing.topic import Topic
 from covey.mesh.topics.wire import Kind
@@ -128,7 +129,7 @@ class Simulation:
         frame = self.message(size)
         members = self.admitted if only is None else []
         if members:
-            self.sender.write([frame], 1, self.now * STEP)
+            self.sender.write(frame, 1, self.now * STEP)
         for member in self.subscribers if only is None else only:
             member.expected.append(frame)
             if member not in members:

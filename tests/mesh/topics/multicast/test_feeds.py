@@ -80,10 +80,10 @@ async def link(monkeypatch, loopback):
     async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
         link, write = Link(stack, tasks), FeedSender.write
 
-        def recorded(sender, frames, messages, now):
+        def recorded(sender, frame, messages, now):
             members = sum(member.first_frame is not None for member in sender.members)
-            link.multicast += [(published_in(frame)[0], members) for frame in frames]
-            write(sender, frames, messages, now)
+            link.multicast.append((published_in(frame)[0], members))
+            write(sender, frame, messages, now)
 
         monkeypatch.setattr(FeedSender, "write", recorded)
         await stack.enter_async_context(link.publisher)
@@ -143,8 +143,8 @@ async def test_records_leave_together_only_while_the_link_takes_them_at_once(lin
 
 
 async def test_drops_from_a_full_feed_are_counted_at_both_ends(link, monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.multicast.feed._MAX_BYTES", 1 << 20)
-    monkeypatch.setattr("covey.mesh.topics.multicast.feed._KERNEL_BYTES", 0)
+    monkeypatch.setattr("covey.mesh.topics.multicast.tuning.MAX_BYTES", 1 << 20)
+    monkeypatch.setattr("covey.mesh.topics.multicast.tuning.KERNEL_BYTES", 0)
     _, subscription = await link.subscribe("t")
     published = 100 + await link.publish_until("t", 1)
     for _ in range(100):
@@ -157,7 +157,7 @@ async def test_drops_from_a_full_feed_are_counted_at_both_ends(link, monkeypatch
 
 async def test_repairs_that_a_member_does_not_read_end_its_membership(link, monkeypatch, caplog):
     caplog.set_level("INFO", "covey.mesh.topics.multicast")
-    monkeypatch.setattr("covey.mesh.topics.multicast.slot._MAX_URGENT_BYTES", 100_000)
+    monkeypatch.setattr("covey.mesh.topics.multicast.tuning.MAX_URGENT_BYTES", 100_000)
     _, subscription = await link.subscribe("t")
     await link.publish_until("t", 1)
     (subscriber,) = link.publisher.table.subscribers.values()
@@ -172,14 +172,14 @@ async def test_repairs_that_a_member_does_not_read_end_its_membership(link, monk
 
 async def test_the_log_says_once_that_there_are_too_few_subscribers(link, monkeypatch, caplog):
     caplog.set_level("INFO", "covey.mesh.topics.multicast")
-    monkeypatch.setattr("covey.mesh.topics.multicast.start._MIN_FEED_MEMBERS", 4)
+    monkeypatch.setattr("covey.mesh.topics.multicast.tuning.MIN_MEMBERS", 4)
     await link.subscribe("t")
     await link.subscribe("t")
     assert caplog.messages == ["topics are sent over TCP until 4 subscribers share a link"]
 
 
 async def test_a_feed_ends_when_its_topics_fall_quiet(link, monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.multicast.feeds._BUSY_FOR", 0.6)
+    monkeypatch.setattr("covey.mesh.topics.multicast.tuning.BUSY_FOR", 0.6)
     _, subscription = await link.subscribe("t")
     await link.publish_until("t", 1)
     await until(lambda: link.count("t") == 0)

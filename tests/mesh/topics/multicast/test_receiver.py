@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 
 from covey.errors import ProtocolError
-from covey.mesh.topics.multicast import merger, wire
+from covey.mesh.topics.multicast import merger, tuning, wire
 from covey.mesh.topics.multicast.member import Failure
 from covey.mesh.topics.multicast.receiver import FeedReceiver
 from covey.mesh.topics.multicast.wire import (
@@ -146,7 +146,7 @@ def test_a_flood_of_datagrams_takes_bounded_memory(has_key):
 def test_frames_that_wait_for_the_feed_are_limited_in_bytes():
     receiver, frame = started_receiver(), bytes((Kind.MESSAGE,)) + bytes(1 << 20)
     receiver.receive_frame(WITH_LONG_NUMBER.pack(Kind.AFTER, 1))
-    for _ in range(merger.HIGH_WATER_MARK >> 20):
+    for _ in range(tuning.MAX_MERGING_BYTES >> 20):
         receiver.receive_frame(frame)
     assert Report.decode(receiver.take_report()).status is Status.OVERFLOW
     with pytest.raises(ProtocolError, match="too many frames are buffered"):  # noqa: PT012
@@ -155,7 +155,7 @@ def test_frames_that_wait_for_the_feed_are_limited_in_bytes():
 
 
 def test_a_member_stops_opening_records_while_much_waits_for_its_connection(monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.multicast.receiver.HIGH_WATER_MARK", 200_000)
+    monkeypatch.setattr("covey.mesh.topics.multicast.tuning.MAX_MERGING_BYTES", 200_000)
     feed = Simulation(1).start()
     (member,) = feed.subscribers
     feed.stream(1)

@@ -9,6 +9,7 @@ from random import Random
 import pytest
 
 from covey.mesh.topics.feed_frames import as_missed, rest_as_missed
+from covey.mesh.topics.multicast import tuning
 from covey.mesh.topics.multicast.member import Failure, Member
 from covey.mesh.topics.multicast.sender import _split
 from covey.mesh.topics.multicast.wire import (
@@ -92,7 +93,9 @@ def test_a_member_that_hears_no_probe_holds_up_the_others_on_a_busy_link_too():
     for subscriber in feed.subscribers:
         feed.offer(subscriber, admit=True)
     feed.stream(1, steps=4)
-    failed = [member for _ in range(8) for member in feed.sender.tick(is_link_busy=True)]
+    failed = [
+        member for _ in range(tuning.MAX_HOLDING_TICKS + 1) for member in feed.sender.tick(is_link_busy=True)
+    ]
     assert failed == [feed.subscribers[0].member]
 
 
@@ -242,7 +245,7 @@ def test_the_fast_path_for_reports_has_the_effect_of_the_general_one(window):
     for _ in range(1000):
         sent += choose((0, 1, 44, 176))
         member.was_full = choose((False, True))
-        member.tick(sent, holds_others=0)
+        member.tick(sent, lag=0, holds_others=False, is_link_busy=False)
         gaps = choose([[], [], [], [(sent - 1, 1)]])
         report = Report(1, Status.OK, sent - choose((0, 0, 1)), sent, window, gaps)
         fast = copy(member)
@@ -251,14 +254,6 @@ def test_the_fast_path_for_reports_has_the_effect_of_the_general_one(window):
             applied += 1
             assert vars(fast) == vars(member)
     assert applied > 100
-
-
-def test_a_member_with_heavy_loss_returns_to_its_connection():
-    feed = Simulation(2).start()
-    feed.subscribers[0].loss = 0.5
-    feed.stream(60, 60_000)
-    feed.finish()
-    assert [subscriber.failures for subscriber in feed.subscribers] == [[Failure.LOSSY], []]
 
 
 def test_the_publisher_holds_a_bounded_amount_for_a_member_whose_repairs_are_late():

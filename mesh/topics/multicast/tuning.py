@@ -1,0 +1,130 @@
+"""The constants of the multicast policy. Times are seconds, unless a name says ticks, and sizes are bytes.
+
+Feeds make three promises, which `tests/simulation/fan_out.py` checks:
+
+1. Order holds, and multicast loses nothing that the documented queue would hold.
+2. A member that is slow, stopped or cut off returns to its connection within 2 s, and delays the others no longer.
+3. The figures of `benchmarks.fan_out` hold.
+
+A rule belongs here only if a promise fails without it. Its comment names that case. The limits of the wire format are
+in `wire.py`, and those of the encryption in `sealing.py`.
+"""
+
+from __future__ import annotations
+
+# -- which topics and subscribers get a feed (`start.py`, `feeds.py`, `grouping.py`, `eligibility.py`)
+
+MIN_MEMBERS = 4
+"""Subscribers on one link that start a feed."""
+MIN_REMAINING = 2
+"""Members with which a feed continues, and which start one if `multicast=True`."""
+MAX_FEEDS = 16
+MAX_AUDIENCES = 64
+"""The sets of subscribers whose load is considered."""
+REVIEW_INTERVAL = 0.5
+"""How often loads, connections and groups are looked at."""
+BUSY_LOAD = 20_000
+COST_OF_WRITE = 2000
+"""A topic is busy with this load per interval. Each write adds this fixed cost to its size."""
+BUSY_FOR = 10.0
+LOAD_DECAY = 0.8
+"""The weight of earlier intervals in a topic's load."""
+SEARCH_WIDTH = 16
+SEARCH_BREADTH = 4
+"""These bound the search for groups: the audiences that it combines, and how many it tries as the first group."""
+HYSTERESIS = 1.1
+"""A group's savings count this much more if it keeps a present one together. Each regrouping resends frames."""
+FIRST_RETRY = 1.0
+MAX_RETRY = 60.0
+"""A former member gets no offer for a time that doubles between these, because each attempt delays the others."""
+INTERFACES_MAX_AGE = 3.0
+
+# -- starting a feed (`feeds.py`, `feed.py`)
+
+NEW_FOR = 0.1
+MAX_FIRST_COPIES = 4 << 20
+"""While a feed is new, messages wait for the answers to its offers once their copies would exceed this size. In the
+scenario `slow-link`, the copies of one message would occupy the link for a second."""
+SMALL_BACKLOG = 16 << 10
+"""A connection with no more undelivered bytes counts as drained."""
+DRAIN_GRACE = 0.5
+"""A new feed leaves the link to its members' backlogs until this long after the first is drained (`full-link`)."""
+JOIN_TIME = 0.03
+"""How long a feed pauses for its members to join another group. Without that move, a switch goes on flooding the port
+of a former member (`slow-port`)."""
+
+# -- returning a member to its connection: the second promise (`member.py`, `sender.py`, `feed.py`)
+
+TICK = 0.025
+MAX_HOLDING_TICKS = 12
+"""How long the feed may wait for one member while others have room, minus the time in which it does not (`slow-port`).
+It is well below the second for which a leaving node sends."""
+MAX_LAG_TICKS = 40
+"""How far a member may be behind the fastest one. A light stream would take long to fill a stopped member's window."""
+MAX_STALLED_TICKS = 40
+POLL_TICKS = 12
+"""A member that verifies nothing new leaves, even if all others do the same. One that also hears nothing is asked over
+its connection earlier, and leaves if it confirms that (`cut`, `forgotten`)."""
+CONGESTED_PATIENCE = 10
+"""The factor for these two times while datagrams wait for the link, or a key waits behind a backlog (`full-link`)."""
+MAX_STARVED = 1.0
+"""All members leave if frames have waited this long while the link had room. That happens if all of them are slow, or
+if the publisher computes between large messages and so sends only one window each time."""
+MAX_URGENT_BYTES = 16 << 20
+"""Repairs and keys that may pile up on a member's connection."""
+UNREACHED_TICKS = 40
+SLOW_PROBE_TICKS = 8
+MAX_OFFER_TICKS = 1200
+"""A subscriber that hears no probe is then probed less often, until its offer is withdrawn. An open offer needs no
+frame on the connection, which may be full of copies when multicast begins to work (`full-link`)."""
+LEAVING_GRACE = 0.1
+MAX_LINK_DELAY = 0.3
+LEAVING_POLL = 0.01
+"""How long a leaving node waits for the last reports, and for its datagrams to leave, and how often it checks."""
+
+# -- keys (`sender.py`)
+
+KEY_TICKS = 4800
+KEY_DATAGRAMS = 1 << 22
+"""The longest lifetime of a key: two minutes, or 6 GB."""
+
+# -- queues: the first promise (`feed.py`, `merger.py`)
+
+MAX_FRAMES = 10_000
+MAX_BYTES = 256 << 20
+KERNEL_BYTES = 16 << 20
+"""A feed queues as much as a connection, plus what the kernels at both ends would hold for one."""
+MAX_RELIABLE_FRAMES = 256
+MAX_RELIABLE_BYTES = 4 << 20
+"""Queue length and size at which `wait=True` blocks."""
+MAX_MERGING_BYTES = 32 << 20
+"""A member stops opening records while this much waits for its connection, and leaves if as much waits for the feed."""
+
+# -- the cost in bytes and CPU time: the third promise (`sender.py`, `member.py`, `feed.py`, `subscribing/feed.py`)
+
+REPORT_TICKS = 20
+"""The longest time between requests for reports. Each costs the publisher a wake-up per member."""
+CURRENT_FOR = 0.05
+"""While no frame has waited longer, a feed asks for reports less often than would keep the link busy."""
+LONG_FRAME_WINDOWS = 3
+"""A frame of more windows ends with a request for reports, so that the next one starts with a whole window."""
+TAIL_TICKS = 4
+"""After this many idle ticks, a heartbeat reveals that the last datagrams were lost (`loss`)."""
+MIN_ROUND = 128
+CONGESTION_LOSS = 0.1
+"""The window is adjusted after each round of datagrams, and halves if this part was lost. A switch with a slower port
+drops the end of each burst, which would all have to be repaired."""
+MAX_RECORDS_AT_ONCE = 16
+LARGE_RECORD = 48 << 10
+"""Records that leave together wake the members only once (`40`). Only large ones show that the link takes them."""
+SEND_BUFFER = 128 << 10
+"""Small enough that a feed neither overflows the interface's queue nor delays other traffic by much."""
+REST_BYTES = 64 << 10
+"""Small frames are resent in groups of this size, so that they occupy few places in a connection's queue."""
+WIDE_WINDOW = 768
+"""The datagrams for which a member makes room once a message has exceeded its window. A megabyte then needs one round
+of reports instead of four (`40`)."""
+COALESCE_DELAY = 0.003
+MIN_COALESCING_WINDOW = 512
+"""Without receive offload, each datagram of a large message would wake a member. So one with such a window lets them
+accumulate for this long."""
