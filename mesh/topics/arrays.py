@@ -20,6 +20,8 @@ _STRUCTURES = 2
 """The extension types of arrays."""
 _LARGE = 1 << 16
 """Arrays larger than this many bytes bypass the encoder, which would copy them."""
+_MIN_PADDED = 2_000_000
+"""Arrays of this many bytes are padded. For smaller ones, the receiver's copy hardly matters."""
 _MAX_EMPTY_ITEMS = 1 << 20
 """Maximum number of empty rows and fields in an array. They cost the sender nothing, but a reader iterates them."""
 _MAX_DIMENSIONS = 64
@@ -54,6 +56,9 @@ def _cached_headers(dtype: Any, shape: tuple[int, ...]) -> tuple[bytes, bytes] |
 
 def _plain_header(dtype: Any, shape: tuple[int, ...]) -> bytes:
     name = dtype.str.encode()
+    if prod(shape) * dtype.itemsize >= _MIN_PADDED and dtype.alignment > 1 and dtype.kind in "iufc":
+        # A name of 8 bytes aligns the elements in a message of their own, which saves each receiver a copy.
+        name = name[:2] + name[2:].zfill(6)
     return struct.pack(f"!B{len(name)}sB{len(shape)}Q", len(name), name, len(shape), *shape)
 
 

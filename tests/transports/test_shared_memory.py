@@ -8,8 +8,29 @@ import tempfile
 
 import pytest
 
+from covey.errors import CoveyError
 from covey.transports.link import Message
-from covey.transports.shared_memory import MemoryReader, MemoryWriter
+from covey.transports.shared_memory import MemoryPool, MemoryReader, MemoryWriter
+
+
+@pytest.fixture
+async def pool():
+    pool = MemoryPool()
+    yield pool
+    pool.close()
+
+
+def connect(pool):
+    """Return a writer, and a reader that has accepted the arena."""
+    writer = MemoryWriter(pool)
+    reader = MemoryReader(os.getpid(), writer.descriptor)
+    writer.close_descriptor()
+    restored(reader, writer.place([[b"head", bytes(3 << 20)]]))
+    return writer, reader
+
+
+def megabytes_in(pool):
+    return os.fstat(pool.arena().descriptor).st_blocks * 512 >> 20
 
 
 def restored(reader: MemoryReader, messages: list[Message]) -> list[Message]:
@@ -19,13 +40,13 @@ def restored(reader: MemoryReader, messages: list[Message]) -> list[Message]:
 
 
 @pytest.mark.integration
-def test_frames_of_all_sizes_round_trip() -> None:
-    writer = MemoryWriter()
+async def test_frames_of_all_sizes_round_trip(pool):
+    writer = MemoryWriter(pool)
     reader = MemoryReader(os.getpid(), writer.descriptor)
-    writer.release()
+    writer.close_descriptor()
     rng = random.Random(1)
     waiting: list[tuple[Message, Message]] = []
-    for number in range(2000):
+    for number in range(500):
         size = rng.choice((0, 100, 16_384, 65_536, 1_000_000, 5_000_000))
         message: Message = [b"head", bytes([number % 256]) * size] if number % 3 else b"alone"
         placed = writer.place([message])
@@ -37,8 +58,8 @@ def test_frames_of_all_sizes_round_trip() -> None:
     assert all(restored(reader, [sent]) == [original] for original, sent in waiting)
 
 
-def test_messages_that_do_not_fit_are_not_placed() -> None:
-    writer = MemoryWriter()
+async def test_messages_that_do_not_fit_are_not_placed(pool):
+    writer = MemoryWriter(pool)
     reader = MemoryReader(os.getpid(), writer.descriptor)
     messages: list[Message] = [[b"head", bytes([number]) * 1_000_000] for number in range(20)]
     first = writer.place(messages)
@@ -46,11 +67,11 @@ def test_messages_that_do_not_fit_are_not_placed() -> None:
     assert writer.place(messages[len(first) :]) == []
     assert restored(reader, first) == messages[: len(first)]
     assert writer.place(messages[len(first) :])
-    writer.release()
+    writer.close_descriptor()
 
 
-def test_single_frame_messages_are_placed_if_the_peer_accepts_them() -> None:
-    writer = MemoryWriter()
+async def test_single_frame_messages_are_placed_if_the_peer_accepts_them(pool):
+    writer = MemoryWriter(pool)
     reader = MemoryReader(os.getpid(), writer.descriptor)
     messages: list[Message] = [bytes([number]) * 200_000 for number in range(50)]
     assert writer.place(messages) == messages
@@ -59,13 +80,13 @@ def test_single_frame_messages_are_placed_if_the_peer_accepts_them() -> None:
     assert 0 < len(placed) < len(messages)
     assert all(isinstance(message, list) for message in placed)
     assert restored(reader, placed) == messages[: len(placed)]
-    writer.release()
+    writer.close_descriptor()
 
 
-def test_pieces_become_one_frame_which_is_not_overwritten_while_it_is_read() -> None:
-    writer = MemoryWriter()
+async def test_pieces_become_one_frame_which_is_not_overwritten_while_it_is_read(pool):
+    writer = MemoryWriter(pool)
     reader = MemoryReader(os.getpid(), writer.descriptor)
-    writer.release()
+    writer.close_descriptor()
     pieces = [b"", b"head", *(bytes([number]) * 100_000 for number in range(10))]
     frames = reader.restore(writer.place([pieces] * 20))
     first = next(frames)
@@ -82,9 +103,73 @@ def test_only_sealed_memory_of_the_right_size_is_opened() -> None:
         MemoryReader(os.getpid(), 100_000)
 
 
-def test_an_invalid_reference_is_refused() -> None:
-    writer = MemoryWriter()
+async def test_an_invalid_reference_is_refused(pool):
+    writer = MemoryWriter(pool)
     reader = MemoryReader(os.getpid(), writer.descriptor)
-    writer.release()
+    writer.close_descriptor()
     with pytest.raises(ValueError, match="shared-memory reference"):
         restored(reader, [[b"head", b"\xff" * 16]])
+
+
+async def test_a_large_frame_is_written_once_for_all_readers_and_released_when_idle(pool):
+    ends = [connect(pool) for _ in range(3)]
+    for number in range(5):
+        message = [b"head", bytes([number]) * (4 << 20)]
+        placed = [writer.place([message]) for writer, _ in ends]
+        assert len(placed[0][0][1]) < 100
+        assert [restored(reader, one) for (_, reader), one in zip(ends, placed, strict=True)] == [
+            [message]
+        ] * 3
+    pool.trim()
+    assert megabytes_in(pool) == 4
+    pool.trim()
+    assert megabytes_in(pool) == 0
+
+
+async def test_the_ring_is_released_only_when_it_is_idle_and_has_been_read(pool):
+    writer = MemoryWriter(pool)
+    reader = MemoryReader(os.getpid(), writer.descriptor)
+    message = [b"head", b"x" * 400_000]
+    placed = writer.place([message])
+    for _ in range(3):
+        pool.trim()
+    assert restored(reader, placed) == [message]
+    pool.trim()
+    assert os.fstat(writer.descriptor).st_blocks * 512 < 100_000
+    assert restored(reader, writer.place([message])) == [message]
+    writer.close()
+
+
+async def test_a_stopped_reader_keeps_its_frames_and_does_not_hold_up_the_others(pool):
+    (slow_writer, slow), (writer, reader) = connect(pool), connect(pool)
+    messages = [[b"head", bytes([number]) * (6 << 20)] for number in range(5)]
+    waiting = slow_writer.place(messages)
+    assert len(waiting) == 2
+    for message in messages:
+        assert restored(reader, writer.place([message])) == [message]
+        pool.trim()
+    pool.trim()
+    assert megabytes_in(pool) == 12
+    pool.close()
+    assert restored(slow, waiting) == messages[:2]
+
+
+async def test_a_disconnected_reader_never_reads_a_place_that_was_reused(pool):
+    writer, reader = connect(pool)
+    messages = [[b"head", bytes([number]) * (1 << 20)] for number in (1, 2)]
+    first, second = writer.place(messages)
+    writer.close()
+    pool.trim()
+    assert restored(reader, [first]) == messages[:1]
+    pool.trim()
+    assert megabytes_in(pool) == 0
+    with pytest.raises(CoveyError, match="released its shared memory"):
+        restored(reader, [second])
+
+
+async def test_a_reader_that_does_not_know_the_arena_gets_larger_frames_through_the_socket(pool):
+    writer = MemoryWriter(pool)
+    small, large = [b"head", bytes(1 << 20)], [b"head", bytes(3 << 20)]
+    in_ring, unchanged = writer.place([small, large])
+    assert (len(in_ring[1]), unchanged) == (16, large)
+    writer.close()

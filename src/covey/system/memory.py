@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import errno
+import mmap
 import os
 import sys
+from contextlib import suppress
 from typing import Final
 
 # A Python that was built with old headers, such as conda-forge's, lacks these constants and `os.memfd_create`.
@@ -46,6 +48,13 @@ def _create_with_libc(name: str, flags: int) -> int:
     if descriptor < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return descriptor
+
+
+def release_pages(memory: mmap.mmap, begin: int, end: int) -> None:
+    """Return a range of whole pages to the system, in all processes that map them. They then read as zeros."""
+    if sys.platform == "linux" and begin < end:
+        with suppress(OSError):  # Some sandboxes lack this call. The pages then stay.
+            memory.madvise(mmap.MADV_REMOVE, begin, end - begin)
 
 
 def open_memory(process: int, descriptor: int, size: int) -> int:
