@@ -260,7 +260,6 @@ class WebApi:
                 while item is not _END:
                     with self._holding(len(event := _item_json(item))):
                         await output.add(b"data: ", event, b"\n\n")
-                        await output.flush()
                     try:
                         with self._broker.exchange.services.failing_on_stop(service):
                             item = await _next_item(rest, output)
@@ -454,6 +453,9 @@ class _Output:
                 self._buffer += view[start : start + _WRITE_SIZE]
                 if len(self._buffer) >= _WRITE_SIZE:
                     await self.flush()
+                    await asyncio.sleep(
+                        0
+                    )  # Writing to a fast client never waits, and would starve the others.
 
     async def flush(self) -> None:
         data, self._buffer = self._buffer, bytearray()
@@ -470,16 +472,19 @@ class _Output:
 
 
 async def _next_item(items: AsyncIterator[object], output: _Output) -> object:
-    """Return the next item of a call or `_END`, and keep its event stream alive meanwhile."""
+    """Return the next item of a call or `_END`. If it is not there yet, flush the output and keep it alive."""
+    patience = 0.0
     while True:
         try:
-            async with asyncio.timeout(_HEARTBEAT) as heartbeat:
+            async with asyncio.timeout(patience) as waiting:
                 return await anext(items, _END)
         except TimeoutError:
-            if not heartbeat.expired():
+            if not waiting.expired():
                 raise  # The call itself has timed out.
-        await output.add(b":\n\n")
+        if patience:
+            await output.add(b":\n\n")
         await output.flush()
+        patience = _HEARTBEAT
 
 
 async def _answer_preflight(request: web.Request) -> web.StreamResponse:
