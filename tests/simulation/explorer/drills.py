@@ -288,8 +288,7 @@ class Drills:
             served.update(caller.requests.last.workers)
         self._expect("the calls of each worker", [served[run] for run in workers], [3, 3])
         await asyncio.gather(*(caller.do(caller.requests.call_worker(0.5, timeout=30)) for _ in range(12)))
-        names = sorted(run.name for run in workers)
-        self._expect("the answers to `call_all`", await caller.do(caller.requests.call_all()), names)
+        self._expect("the answers to `call_all`", await caller.do(caller.requests.call_all()), 2)
 
     @_drill
     async def cancellation(self):
@@ -328,7 +327,7 @@ class Drills:
         calls = []
         for number in range(10):
             seconds = self._random.uniform(0.5, DRAIN_TIME - 1)
-            calls.append(caller.do(caller.requests.call_worker(seconds, timeout=90)))
+            calls.append(caller.do(self._call(caller, seconds, timeout=90)))
             await asyncio.sleep(self._random.uniform(0, 0.5))
             if number == 5:
                 leaving = asyncio.create_task(worker.leave())
@@ -344,6 +343,45 @@ class Drills:
         self._expect("the error", await task, None)
         await self._settle()
 
+    @_drill
+    async def late_call(self):
+        """A provider that was stopped or cut off does not start the calls that have timed out meanwhile."""
+        caller, worker = await self._start([], [programs.work])
+        if self._random.random() < 0.7:
+            await caller.do(caller.requests.call_worker(0, timeout=30))
+        kind, seconds = (
+            self._random.choice(("stop", "block", "silence", "suspend")),
+            self._random.uniform(3, 12),
+        )
+        fault = asyncio.create_task(self._faults.apply(kind, worker.member, seconds))
+        await asyncio.sleep(0.01)
+        await asyncio.gather(*(caller.do(self._call(caller, 0, timeout=timeout)) for timeout in (0.3, 1, 20)))
+        await fault
+        await self._settle()
+
+    @_drill
+    async def slow_reader(self):
+        """A reader that pauses holds a stream back, and then gets all of it."""
+        if self._scenario.layout.is_slow:
+            return
+        caller, _ = await self._start([], [programs.work])
+        error = await caller.do(caller.requests.stream(14, 0, timeout=30, size=500_000, pause=8))
+        self._expect("the error", error, None)
+
+    @_drill
+    async def large_answer(self):
+        """A small call passes a large item that fills the link."""
+        if self._scenario.layout.is_slow:
+            return
+        caller, worker = await self._start([], [programs.work])
+        with self._faults.limiting(caller.host, 250_000):
+            large = caller.do(caller.requests.stream(1, 0, timeout=60, size=1_500_000))
+            await asyncio.sleep(2)
+            began_at = self._world.now
+            await caller.do(caller.requests.echo(worker.member, timeout=30))
+            self._expect_at_most("the small call", self._world.now - began_at, 1 + self._invariants.slack)
+            self._expect("the error", await large, None)
+
     # Steps
 
     async def _start(self, *chosen, options=({}, {}, {})):
@@ -358,10 +396,17 @@ class Drills:
     async def _settle(self):
         await asyncio.sleep(self._invariants.meeting_time + 0.1)
 
+    def _call(self, caller, seconds, *, timeout):
+        """Return a call or a stream that takes this long. Both must behave alike, unless an item restarts a timeout."""
+        if self._random.random() < 0.5:
+            return caller.requests.call_worker(seconds, timeout=timeout)
+        count = 1 if timeout and timeout < seconds else 10
+        return caller.requests.stream(count, seconds / count, timeout=timeout)
+
     async def _begin_call(self, caller, seconds, *, timeout):
         """Return the task of a call once its handler runs."""
         has_started = self._scenario.next_signal("job")
-        task = caller.do(caller.requests.call_worker(seconds, timeout=timeout))
+        task = caller.do(self._call(caller, seconds, timeout=timeout))
         await asyncio.wait([has_started, task], return_when=asyncio.FIRST_COMPLETED)
         return task
 

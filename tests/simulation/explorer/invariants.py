@@ -23,6 +23,8 @@
 | jobs | every call and every job ends, with one result or documented error; after healing, jobs succeed | services |
 | handlers | without `retry`, a handler runs at most once, and not at all if the error says so | services |
 | handlers | at most `limit` run at once, and they are cancelled exactly if their caller stops waiting | services |
+| streams | items arrive in order and once, a stream never ends silently, and its reader holds it back | services |
+| deadlines | no call starts after its timeout, and `call.remaining` is right | services |
 | draining | a provider that leaves lets its running calls finish | services |
 | permissions | nobody gets what its certificate forbids, and a revoked member is excluded in time | promises |
 | rotation | soon after healing, every member has stored the next secret | security |

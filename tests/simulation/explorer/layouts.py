@@ -29,6 +29,7 @@ class Layout:
         if size == 2 and self.kind != "two links":  # There is no room for a seed.
             self.kind = "link"
         self.is_local = self.kind in ("link", "two links")
+        self.is_slow = False
         self.seeds, self.hosts, self.links = [], [], []
         self._world, self._random = world, random
         if self.is_local:

@@ -6,7 +6,8 @@ import asyncio
 import itertools
 import shutil
 from collections import Counter
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from math import inf
 
 import covey
 
@@ -236,33 +237,53 @@ async def call_publisher(run):
 
 
 async def work(run):
-    limit, running = run.random.choice((1, 4)), set()
+    """Offer a service that takes some time, and one that streams."""
+    limit, running = run.random.choice((1, 4)), Counter()
 
-    async def handle(call):
-        running.add(token := object())
-        if len(running) > limit:
+    @contextmanager
+    def handling(call):
+        running[call.service] += 1
+        if running[call.service] > limit:
             run.scenario.timeline.violation("handlers", f"{run.name} runs more than {limit} calls at once")
+        requests = run.scenario.runs[call.peer.name].requests
         try:
-            with run.scenario.runs[call.peer.name].requests.handling(run, call) as request:
+            with requests.handling(run, call) as request:
                 run.scenario.signal("job", run)
-                await asyncio.sleep(request.seconds)
+                yield requests, request
         finally:
-            running.remove(token)
+            running[call.service] -= 1
+
+    async def answer(call):
+        with handling(call) as (_, request):
+            await asyncio.sleep(request.seconds)
         return call.value
 
-    run.services.add("work")
-    async with run.node.serve("work", handle, limit=limit):
-        await run.node.forever()
+    async def yield_items(call):
+        with handling(call) as (requests, request):
+            for number in range(request.item_count):
+                await asyncio.sleep(request.seconds / request.item_count)
+                requests.note_item(request)
+                yield payload(number, request.item_size)
+
+    run.services.update(("work", "items"))
+    # Each has a task of its own, so that both begin to drain when the run leaves.
+    await run.enter(run.node.serve, "work", answer, limit=limit)
+    await run.enter(run.node.serve, "items", yield_items, limit=limit)
 
 
 async def call_workers(run):
-    """Make calls that last long enough to meet faults, and give up on some."""
+    """Make calls and read streams that last long enough to meet faults, and give up on some."""
     random = run.random
     while not run.scenario.is_healed:
         run.pending["work"] = "call to a worker"
+        seconds, timeout = random.choice((0.5, 3, 8)), random.choice((2, 12))
         with suppress(TimeoutError):
             async with asyncio.timeout(random.choice((None, None, 1))):
-                await run.requests.call_worker(random.choice((0.5, 3, 8)), timeout=random.choice((2, 12)))
+                if random.random() < 0.5:
+                    await run.requests.call_worker(seconds, timeout=timeout)
+                else:
+                    size, wanted = random.choice((8, 8, 50_000)), random.choice((inf, inf, 3))
+                    await run.requests.stream(8, seconds / 8, timeout=timeout, size=size, wanted=wanted)
         del run.pending["work"]
         await run.pause(1)
 

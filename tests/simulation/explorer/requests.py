@@ -1,4 +1,4 @@
-"""Numbered calls and jobs, and the invariants that their handlers and outcomes must satisfy."""
+"""Numbered calls, streams and jobs, and the invariants that their handlers and outcomes must satisfy."""
 
 from __future__ import annotations
 
@@ -11,19 +11,27 @@ from math import inf
 import covey
 from covey.mesh.services.jobs import DEFAULT_ATTEMPTS
 
+from .streams import payload
+
 DRAIN_TIME = 5.0
 """Seconds that running calls get when their service stops."""
+_MAX_UNREAD_SIZE = 5 << 20
+"""Bytes by which a stream's handler may be ahead of its reader: the manual's 4 MiB, and the items in progress."""
+_SLOW_ROUND_TRIP = 1.5
+"""Seconds that a round trip takes through the full queue of a throttled port."""
 
 
 @dataclass(eq=False)
 class Request:
-    """A call or job. Its number is its value, by which a handler finds it.
+    """A call, stream or job. Its number is its value, by which a handler finds it.
 
     Attributes:
         seconds: how long its handler works.
         allowed_starts: how often a handler may start.
         workers: the runs at which a handler has started.
         was_cut_off: whether a handler was cancelled.
+        item_count: how many items it has if it is a stream.
+        is_paused: whether its reader takes a break.
         ended_at: when its caller had an outcome, or stopped waiting.
     """
 
@@ -36,6 +44,13 @@ class Request:
     workers: list = field(default_factory=list)
     was_cut_off: bool = False
     ended_at: float = inf
+    has_timed_out: bool = False
+    properties: dict = field(default_factory=dict)
+    item_count: int = 0
+    item_size: int = 0
+    items_made: int = 0
+    items_read: int = 0
+    is_paused: bool = False
 
 
 class Requests:
@@ -57,7 +72,8 @@ class Requests:
         return self.last
 
     def _describe(self, request):
-        return f"{'job' if request.is_job else 'call'} {request.number} of {self._run.name}"
+        kind = "job" if request.is_job else "stream" if request.item_count else "call"
+        return f"{kind} {request.number} of {self._run.name}"
 
     # At the provider
 
@@ -67,13 +83,47 @@ class Requests:
         request, started_at = self._requests[call.value], self._scenario.now
         request.workers.append(worker)
         self._check_starts(request)
+        self._check_deadline(request, worker, call)
+        if dict(call.properties) != request.properties:
+            self._fail("values", f"{self._describe(request)} has the properties {dict(call.properties)}")
         try:
             yield request
-        except asyncio.CancelledError:
+        except (asyncio.CancelledError, GeneratorExit):
             request.was_cut_off = True
             self._note_cancellation(request, worker, started_at)
             raise
-        self._check_completion(request, worker)
+        finally:
+            self._check_completion(request, worker)
+
+    def note_item(self, request):
+        """Record that a stream's handler yields an item. A slow reader must hold it back."""
+        request.items_made += 1
+        if (unread := (request.items_made - request.items_read) * request.item_size) > _MAX_UNREAD_SIZE:
+            self._fail("streams", f"{self._describe(request)} has {unread} unread bytes")
+
+    def _check_deadline(self, request, worker, call):
+        """No call starts after its timeout. The tolerance is a round trip, which a fault may have prolonged."""
+        if request.is_job:
+            return  # Its timeout counts from the start of its handler.
+        now, invariants = self._scenario.now, self._invariants
+        is_settled = invariants.is_settled(self._run, worker, request.began_at)
+        tolerance = invariants.slack + (0 if is_settled else _SLOW_ROUND_TRIP)
+        if request.has_timed_out and now > request.ended_at + tolerance:
+            late = now - request.ended_at
+            self._fail(
+                "deadlines", f"{worker.name} starts {self._describe(request)} {late:.2f} s after its timeout"
+            )
+        if is_settled and not request.item_count:
+            remaining = inf if call.remaining is None else call.remaining
+            expected = request.began_at + request.timeout - now
+            # A provider errs on the early side, by as long as the reading of its clock was on its way.
+            started_at = max(self._run.started_at, worker.started_at)
+            was_disturbed = self._scenario.faults.calm_since(self._run, worker) > started_at
+            least = 0 if was_disturbed else expected - invariants.connecting_time
+            if not least <= remaining <= expected + tolerance:
+                self._fail(
+                    "deadlines", f"{self._describe(request)} has {remaining:.2f} s left, not {expected:.2f}"
+                )
 
     def _check_starts(self, request):
         starts, allowed = len(request.workers), request.allowed_starts
@@ -120,16 +170,55 @@ class Requests:
         """Have any worker work for some seconds. Return the error, or None for an answer."""
         return await self._call("work", self._scenario.runs.values(), seconds, **options)
 
+    async def stream(self, count, interval, *, timeout, size=0, wanted=inf, pause=0.0):
+        """Read a stream of any worker. Return the error, or None if it has ended or had the `wanted` items.
+
+        The handler sleeps for `interval` before each item, and the reader for `pause` after its first.
+        """
+        request = self._create(
+            timeout, count * interval, item_count=count, item_size=size, is_paused=pause > 0
+        )
+
+        async def read():
+            async with self._run.node.stream("items", request.number, timeout=timeout) as items:
+                try:
+                    await self._read_items(request, items, wanted, pause)
+                finally:
+                    request.ended_at = self._scenario.now  # Leaving the block may take a while.
+
+        return await self._await(request, read(), "items", self._scenario.runs.values())
+
+    async def _read_items(self, request, items, wanted, pause):
+        async for item in items:
+            if item != payload(request.items_read, request.item_size):
+                self._fail("streams", f"{self._describe(request)} has a wrong item {request.items_read}")
+            request.items_read += 1
+            if request.items_read >= wanted:
+                return
+            if request.items_read == 1:
+                await asyncio.sleep(pause)
+        if request.items_read != request.item_count:
+            self._fail("streams", f"{self._describe(request)} ends after {request.items_read} items")
+
     async def _call(self, service, providers, seconds, *, timeout, peer=None):
         request = self._create(timeout, seconds)
+
+        async def call():
+            options = {"timeout": timeout, "peer": peer, "properties": request.properties}
+            self._check_answer(request, await self._run.node.call(service, request.number, **options))
+
+        request.properties["trace"] = str(request.number)
+        return await self._await(request, call(), service, providers)
+
+    async def _await(self, request, outcome, service, providers):
         try:
-            answer = await self._run.node.call(service, request.number, timeout=timeout, peer=peer)
+            await outcome
         except (covey.NoRoute, covey.CallRefused, covey.CallTimeout, covey.ProviderGone) as error:
+            request.has_timed_out = isinstance(error, covey.CallTimeout)
             self._check_error(request, error, service, providers)
             return error
         finally:
-            request.ended_at = self._scenario.now
-        self._check_answer(request, answer)
+            request.ended_at = min(request.ended_at, self._scenario.now)
         return None
 
     def _check_answer(self, request, answer):
@@ -173,7 +262,11 @@ class Requests:
     def note_exit(self, worker):
         """Check that the calls fail whose provider has just exited."""
         for request in self._requests:
-            if request.ended_at == inf and worker in request.workers and not request.is_job:
+            if (
+                request.ended_at == inf
+                and worker in request.workers
+                and not (request.is_job or request.is_paused)
+            ):
                 self._run.soon(self._check_ended, request, worker)
 
     def _check_ended(self, request, worker):
@@ -183,13 +276,13 @@ class Requests:
             )
 
     async def call_all(self):
-        """Call every worker, and return the names of those that have answered."""
-        request = self._create(30, 0.0, allowed_starts=inf)
+        """Call every worker, and return how many different ones have answered."""
+        request = self._create(30.0, 0.0, allowed_starts=inf)
         results = [result async for result in self._run.node.call_all("work", request.number)]
         request.ended_at = self._scenario.now
         if len(set(request.workers)) < len(request.workers):
             self._fail("handlers", f"{self._describe(request)} ran twice at one worker")
-        return sorted(result.worker for result in results if result.value == request.number)
+        return len({result.worker for result in results if result.value == request.number})
 
     async def map(self, count, *, retry=False, timeout=None, may_fail=True):
         """Give jobs to the workers, and check that each has one result."""
