@@ -8,6 +8,7 @@ All invariants apply, and most drills rely on them. What a drill expects beyond 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
 import time
 from collections import Counter
@@ -20,6 +21,8 @@ from .faults import PATIENT_TIMEOUTS, Harm
 from .requests import DRAIN_TIME
 from .streams import SHARED_TOPIC, Stream, number_of
 
+_PATIENCE = 120.0
+"""A timeout in seconds that is not meant to expire."""
 DRILLS = {}
 """The methods of `Drills` that are drills, by name."""
 
@@ -57,14 +60,25 @@ class Drills:
             await self._faults.apply("silence", victim.member, self._random.uniform(1.7, 2))
             await asyncio.sleep(self._random.uniform(6, 7))
         await self._faults.apply("lose", victim.member, 15)
+        await self._settle()
 
     @_drill
     async def roaming(self):
-        """An explicit `expired=` keeps a member through a longer gap."""
-        options = self._random.choice((PATIENT_TIMEOUTS, {"expired": 26}))
-        _, robot = await self._start([], [], options=[options, options])
-        await self._faults.apply("silence", robot.member, self._random.uniform(6, 20))
-        await self._settle()
+        """A member that announces a long silence is kept by all through such gaps, and keeps them."""
+        options, seconds = self._random.choice(((PATIENT_TIMEOUTS, 20), ({"expired": 26}, 20), ({}, 7)))
+        interface = self._members[0].host.interface
+        interface.is_wifi = not options
+        robot, other = await self._start(
+            [programs.go_online], [programs.subscribe("k/**")], options=[options, {}]
+        )
+        for _ in range(2):
+            await self._faults.apply("silence", robot.member, self._random.uniform(4, seconds))
+            await self._settle()
+        observers = [run for run in self._scenario.runs.values() if run.is_alive]
+        self._expect("those that have lost it", [run.name for run in observers if run.losses[robot.name]], [])
+        self._expect("its losses of the other", robot.losses[other.name], 0)
+        await robot.leave()
+        interface.is_wifi = False
 
     @_drill
     async def long_stop(self):
@@ -117,6 +131,44 @@ class Drills:
                 self._expect(
                     f"last words of {run.name} at {stream}", stream.last_words[run], int(run.has_last_words)
                 )
+
+    @_drill
+    async def short_programs(self):
+        """A program that publishes with `wait=True` and ends at once reaches every running subscriber."""
+        if self._scenario.layout.round_trip > 1 and len(self._scenario.drills) > 1:
+            return  # covey does not yet keep this promise on such paths. Play this drill alone to see that.
+        readers = await self._start([programs.subscribe("s/")], [programs.subscribe("")])
+        sensor = self._members[2]
+        sensor.programs = [programs.watch]
+        topic = f"s/{sensor.name}/reading"
+        for _ in range(3):
+            sensor.start()
+            run, count = sensor.run, self._random.choice((1, 1, 20))
+            await self._scenario.next_signal("started")
+            for _ in range(count):
+                await run.do(run.publish(topic, 100, wait=True))
+            await run.leave()
+            await asyncio.sleep(self._invariants.slack)
+            for reader in readers:
+                self._expect(f"readings at {reader.name}", reader.streams[0].received[run, topic], count)
+            await asyncio.sleep(self._random.choice((0, 5)))
+
+    @_drill
+    async def upheaval(self):
+        """After a few faults, the members meet and call each other again. Others rarely have a slow path."""
+        if not self._scenario.layout.is_slow:
+            return
+        runs = await self._start([programs.subscribe("k/**")], [programs.publish_slowly], [])
+        for _ in range(3):
+            kind = self._random.choice(
+                ("silence", "reset", "unplug", "move", "disturb_router", "stop", "cut")
+            )
+            await self._faults.apply(kind, self._random.choice(runs).member, self._random.uniform(1, 30))
+        await self._settle()
+        for caller, provider in itertools.permutations(runs, 2):
+            self._expect(
+                "the error", await caller.do(caller.requests.echo(provider.member, timeout=_PATIENCE)), None
+            )
 
     @_drill
     async def latest(self):
@@ -192,7 +244,7 @@ class Drills:
         await asyncio.sleep(0.1)
         for _ in range(count):
             await publisher.do(publisher.publish(topic, 100, wait=self._random.random() < 0.5))
-        await publisher.do(publisher.node.flush(timeout=60))
+        await publisher.do(publisher.node.flush(timeout=_PATIENCE))
         await asyncio.sleep(0.01)  # The program reads what its subscription has received.
         self._expect("the flushed messages", reader.streams[0].received[publisher, topic], count)
         await fault
@@ -284,10 +336,12 @@ class Drills:
         caller, *workers = await self._start([], [programs.work], [programs.work])
         served = Counter()
         for _ in range(6):
-            await caller.do(caller.requests.call_worker(0, timeout=30))
+            await caller.do(caller.requests.call_worker(0, timeout=_PATIENCE))
             served.update(caller.requests.last.workers)
         self._expect("the calls of each worker", [served[run] for run in workers], [3, 3])
-        await asyncio.gather(*(caller.do(caller.requests.call_worker(0.5, timeout=30)) for _ in range(12)))
+        await asyncio.gather(
+            *(caller.do(caller.requests.call_worker(0.5, timeout=_PATIENCE)) for _ in range(12))
+        )
         self._expect("the answers to `call_all`", await caller.do(caller.requests.call_all()), 2)
 
     @_drill
@@ -327,7 +381,7 @@ class Drills:
         calls = []
         for number in range(10):
             seconds = self._random.uniform(0.5, DRAIN_TIME - 1)
-            calls.append(caller.do(self._call(caller, seconds, timeout=90)))
+            calls.append(caller.do(self._call(caller, seconds, timeout=_PATIENCE)))
             await asyncio.sleep(self._random.uniform(0, 0.5))
             if number == 5:
                 leaving = asyncio.create_task(worker.leave())
@@ -348,7 +402,7 @@ class Drills:
         """A provider that was stopped or cut off does not start the calls that have timed out meanwhile."""
         caller, worker = await self._start([], [programs.work])
         if self._random.random() < 0.7:
-            await caller.do(caller.requests.call_worker(0, timeout=30))
+            await caller.do(caller.requests.call_worker(0, timeout=_PATIENCE))
         kind, seconds = (
             self._random.choice(("stop", "block", "silence", "suspend")),
             self._random.uniform(3, 12),
@@ -365,7 +419,7 @@ class Drills:
         if self._scenario.layout.is_slow:
             return
         caller, _ = await self._start([], [programs.work])
-        error = await caller.do(caller.requests.stream(14, 0, timeout=30, size=500_000, pause=8))
+        error = await caller.do(caller.requests.stream(14, 0, timeout=_PATIENCE, size=500_000, pause=8))
         self._expect("the error", error, None)
 
     @_drill
@@ -375,10 +429,10 @@ class Drills:
             return
         caller, worker = await self._start([], [programs.work])
         with self._faults.limiting(caller.host, 250_000):
-            large = caller.do(caller.requests.stream(1, 0, timeout=60, size=1_500_000))
+            large = caller.do(caller.requests.stream(1, 0, timeout=_PATIENCE, size=1_500_000))
             await asyncio.sleep(2)
             began_at = self._world.now
-            await caller.do(caller.requests.echo(worker.member, timeout=30))
+            await caller.do(caller.requests.echo(worker.member, timeout=_PATIENCE))
             self._expect_at_most("the small call", self._world.now - began_at, 1 + self._invariants.slack)
             self._expect("the error", await large, None)
 
@@ -391,6 +445,8 @@ class Drills:
             member.start(**its_options)
             await asyncio.sleep(self._random.expovariate(5))
         await self._settle()
+        if self._scenario.layout.is_slow:  # Subscribers connect only once they have met.
+            await asyncio.sleep(self._invariants.connecting_time)
         return [member.run for member in self._members[: len(chosen)]]
 
     async def _settle(self):

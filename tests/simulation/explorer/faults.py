@@ -17,7 +17,7 @@ from ..world.tcp import DATA, SYN
 
 _DURATIONS = (0.3, 1, 3, 6, 12, 12, 25, 45, 65)
 _AFTERMATH = 12.0
-"""Seconds after a fault in which it may still cause an exit, unless the observer has longer timeouts."""
+"""Seconds after a fault in which it may still cause an exit, unless the pair has longer timeouts."""
 _RECOVERY = 5.0
 """Seconds after a mild fault in which another one may add to its harm."""
 _BRIEF = 2.0
@@ -26,7 +26,7 @@ PATIENT_TIMEOUTS = {"evasive": 8, "expired": 26}
 _WEIGHTS = {
     "unplug": 4, "silence": 4, "lose": 3, "cut": 2, "cut_one_way": 3, "cut_protocol": 2, "partition": 1, "reset": 2,
     "throttle": 2, "delay": 2, "move": 2, "disturb_router": 2, "drop_multicast": 1,
-    "drop_handshakes": 2, "congest": 3, "flap": 5,
+    "roam": 2, "drop_handshakes": 2, "congest": 3, "flap": 5,
     "stop": 4, "block": 1, "slow_down": 1, "kill": 3, "crash": 2, "restart": 3, "burst": 2,
 }  # fmt: skip
 KINDS = tuple(_WEIGHTS)
@@ -131,7 +131,11 @@ class Faults:
     def _recent(self, first, second):
         """Return the last series of faults that affect two runs, unless its aftermath is over."""
         # A process that was suspended learns only afterwards what happened before.
-        aftermath = max(_AFTERMATH, first.options.get("expired", 0) + 2)
+        aftermath = max(
+            self._scenario.invariants.slowness * _AFTERMATH,
+            first.announced_silence + 2,
+            second.announced_silence + 2,
+        )
         # A goodbye that was lost shows only when the peer expires, which a restarting seed delays.
         horizon, recent = min(self._world.now, second.left_at) - aftermath, []
         for fault in sorted(self._affecting(first, second), key=lambda fault: -fault.ended):
@@ -220,7 +224,7 @@ class Faults:
         usual = interface.bandwidth, interface.queue_size
         with self.disturbing(host, harm=Harm.MILD):
             if bandwidth is not None:
-                interface.bandwidth, interface.queue_size = bandwidth, 65_536
+                interface.bandwidth, interface.queue_size = min(bandwidth, usual[0] or inf), 65_536
             yield
             interface.bandwidth, interface.queue_size = usual
 
@@ -246,6 +250,13 @@ class Faults:
     async def _silence(self, member, seconds):
         host = member.host
         await self._during(self._world.drop(lambda packet, to: host in (packet.sender, to)), seconds, host)
+
+    async def _roam(self, member, seconds):
+        """Lose all packets for a few seconds, again and again, as between access points."""
+        deadline = self._world.now + min(seconds, 25)
+        while self._world.now < deadline:
+            await self._silence(member, self._random.uniform(1, 7))
+            await asyncio.sleep(self._random.uniform(1, 7))
 
     async def _lose(self, member, seconds):
         with self.disturbing(member.host, harm=Harm.MILD):

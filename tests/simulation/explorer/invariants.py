@@ -14,7 +14,7 @@
 | keepers | a keeper serves the kept values of departed publishers | keepers |
 | last words | last words arrive once, and only if a node was lost, has failed, or has left after `always` | topics |
 | whispers | whispers and shouts keep their order, and whispers have gaps only across an exit | liveness |
-| exits | a reachable peer does not exit, none before `expired=`, and one that leaves exits with a goodbye | liveness |
+| exits | no peer exits while it is reachable or before its announced time; one that leaves says goodbye | liveness |
 | deaths | a killed or vanished peer exits in time; last words follow that, or an exception | liveness, topics |
 | meeting | two members list each other within 10 s once a path between them works | liveness |
 | views | soon after healing, every node knows exactly the living members, and their groups and offers | liveness |
@@ -62,11 +62,13 @@ class Invariants:
         self._scenario = scenario
         self._note, self._fail = scenario.timeline.note, scenario.timeline.violation
         round_trip = scenario.layout.round_trip
-        self.meeting_time = 10.0
+        self.slowness = max(1.0, round_trip / 0.4)
+        """The factor by which the times of failure detection grow."""
+        self.meeting_time = 10.0 + 15 * round_trip * scenario.layout.is_slow
         """Seconds with a working path after which two members must be peers."""
         self.slack = 0.25 + 2 * round_trip
         """Seconds by which news may be late on a working connection."""
-        self.connecting_time = 1.0 + 12 * round_trip
+        self.connecting_time = 1.0 + 15 * round_trip
         """Seconds that two peers may need for a connection, perhaps on request through a seed."""
         self.clock_error = round_trip + 2.0 * scenario.layout.has_clock_offsets
         """Seconds by which a node may misjudge a time. If clocks differ, a fault may have slowed their comparison."""
@@ -107,7 +109,7 @@ class Invariants:
         run.losses[name] += event.reason != "goodbye"
         peer = scenario.runs[name]
         run.requests.note_exit(peer)
-        if event.reason in ("revoked", "unpinned"):
+        if event.reason in ("revoked", "unpinned", "refused"):
             self._expulsions.setdefault((run, peer), scenario.now)
         if run.is_alive and peer.killed_at < inf:
             self._check_death(run, peer)
@@ -121,10 +123,11 @@ class Invariants:
             self._fail("exits", f"{name} said goodbye, but {run.name} reports {event.reason}")
 
     def _check_patience(self, run, peer):
-        """A peer expires only after an explicit `expired=`. Its silence may have begun a little before a fault."""
+        """A peer expires only after the silence that it or its observer has set. That may begin before a fault."""
         seconds = self._scenario.now - self._scenario.faults.troubled_since(run, peer)
         is_member = min(run.member.revoked_at, peer.member.revoked_at) == inf
-        if is_member and seconds + 3 < (expired := run.options.get("expired", 0)):
+        expired = max(run.announced_silence, peer.announced_silence)
+        if is_member and seconds + 3 * self.slowness < expired:
             self._fail("exits", f"{run.name} drops {peer.name} after {seconds:.1f} s, not {expired:g}")
 
     def _has_dropped_goodbye(self, run, peer):
@@ -149,9 +152,7 @@ class Invariants:
 
     def _exit_time(self, run, peer):
         """Return the seconds after which the manual lets a dead peer exit."""
-        layout, expired = self._scenario.layout, run.options.get("expired")
-        if expired and (peer.has_vanished or layout.needs_relays):
-            return expired + 2
+        layout = self._scenario.layout
         killed, vanished = (
             (2.5, 5.0) if layout.needs_relays else (2.0, 11.0 if layout.kind == "no udp" else 4.0)
         )
@@ -159,7 +160,12 @@ class Invariants:
             killed = 3.0  # "It is killed, and a new node takes its port."
         # "The times are upper bounds on a LAN; a longer path adds up to two round trips."
         one_way = self._scenario.tcp_delay + layout.max_latency
-        return (vanished if peer.has_vanished else killed) + 4 * one_way
+        usual = (vanished if peer.has_vanished else killed) * self.slowness + 4 * one_way
+        if layout.is_slow:
+            usual += 2 * layout.round_trip
+        expired = max(run.announced_silence, peer.announced_silence)
+        is_kept = expired and (peer.has_vanished or layout.needs_relays)
+        return max(usual, expired + 2) if is_kept else usual
 
     async def watch_views(self):
         """Check that every two runs are peers unless one is revoked, once no fault has affected them for a while."""

@@ -12,6 +12,8 @@ from ..world.patching import Patches
 KINDS = ("link", "link", "link", "two links", "routed", "no udp", "firewalls", "nat", "nat", "nat")
 BRIEF_KINDS = ("two links", "routed", "routed", "no udp", "no udp", "firewalls", "nat", "nat")
 _CLOCK_OFFSETS = (0, 0.3, -3, 3600, -3600)
+_NARROW = 250_000 // 8
+"""The bytes per second of a mobile link."""
 KEY_POLL_INTERVAL = 8.0
 """There is no inotify, and reading all keys twice a second would take a fifth of the CPU time."""
 
@@ -22,6 +24,7 @@ class Layout:
     Attributes:
         seeds: the hosts of the seeds; none if everybody shares a link.
         hosts: the host of each member. Two members may share one.
+        slow_host: the host on a lasting mobile or satellite link, if there is one.
     """
 
     def __init__(self, world, random, size, kinds=KINDS, *, for_drills=False):
@@ -29,7 +32,7 @@ class Layout:
         if size == 2 and self.kind != "two links":  # There is no room for a seed.
             self.kind = "link"
         self.is_local = self.kind in ("link", "two links")
-        self.is_slow = False
+        self.slow_host, self._added_round_trip = None, 0.0
         self.seeds, self.hosts, self.links = [], [], []
         self._world, self._random = world, random
         if self.is_local:
@@ -38,10 +41,18 @@ class Layout:
             self._build_sites(size, min_members=3 if for_drills else 2)
         if random.random() < 0.15 and not for_drills:
             self.hosts[-1] = self.hosts[0]
+        for host in self.hosts:
+            host.interface.is_wifi = random.random() < 0.1 and not for_drills
+        if random.random() < 0.4 and for_drills:
+            self._slow_down(random.choice(self.hosts[:3]))
         self.has_clock_offsets = random.random() < 0.3
         if self.has_clock_offsets:
             for host in self.hosts:
                 host.clock_offset = random.choice(_CLOCK_OFFSETS)
+
+    @property
+    def is_slow(self):
+        return self.slow_host is not None
 
     @property
     def needs_relays(self):
@@ -63,7 +74,22 @@ class Layout:
     @property
     def round_trip(self):
         """The longest round trip in seconds, perhaps through a seed."""
-        return 0.02 + 2 * self.max_latency * (2 if self.needs_relays else 1)
+        return 0.02 + 2 * self.max_latency * (2 if self.needs_relays else 1) + self._added_round_trip
+
+    def __str__(self):
+        if not self.is_slow:
+            return self.kind
+        bandwidth = self.slow_host.interface.bandwidth
+        return (
+            f"{self.kind}, {self._added_round_trip:g} s round trip{', 250 kbit/s' * (bandwidth == _NARROW)}"
+        )
+
+    def _slow_down(self, host):
+        self.slow_host, self._added_round_trip = host, self._random.choice((0.15, 0.3, 0.6, 1.3, 2))
+        self._world.delay(self._added_round_trip / 2, lambda packet, to: host in (packet.sender, to))
+        if self._random.random() < 0.4:
+            for interface in host.interfaces:
+                interface.bandwidth, interface.queue_size = _NARROW, 65_536
 
     def _link(self, **options):
         latency, reordering = self._random.choice((1e-4, 3e-4, 2e-3)), self._random.choice((0, 0, 0.02))

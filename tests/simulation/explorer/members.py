@@ -14,6 +14,7 @@ from .security import MESH
 from .streams import payload
 
 _READING_TIME = 0.5
+_WIFI_SILENCE = 10.0
 
 
 class ProgramFailure(Exception):
@@ -97,6 +98,11 @@ class Run:
     @property
     def is_alive(self):
         return not self.process.is_dead and self.left_at == inf
+
+    @property
+    def announced_silence(self):
+        """The seconds for which it asks to be kept, and keeps others, without a sign of life. 0 is the default."""
+        return self.options.get("expired", _WIFI_SILENCE if self.host.interface.is_wifi else 0.0)
 
     @property
     def has_last_words(self):
@@ -184,6 +190,7 @@ class Run:
         async with self._group:
             for program in self.member.programs:
                 self.add(program)
+            self.scenario.signal("started", self)
             fails = await self._ending
             for task in self._tasks:
                 task.cancel()

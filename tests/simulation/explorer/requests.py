@@ -277,8 +277,8 @@ class Requests:
 
     async def call_all(self):
         """Call every worker, and return how many different ones have answered."""
-        request = self._create(30.0, 0.0, allowed_starts=inf)
-        results = [result async for result in self._run.node.call_all("work", request.number)]
+        request = self._create(120.0, 0.0, allowed_starts=inf)
+        results = [result async for result in self._run.node.call_all("work", request.number, timeout=120)]
         request.ended_at = self._scenario.now
         if len(set(request.workers)) < len(request.workers):
             self._fail("handlers", f"{self._describe(request)} ran twice at one worker")

@@ -77,7 +77,7 @@ class Scenario:
 
     def __str__(self):
         size = "drills" if self.drills else f"{self.size} nodes"
-        return f"{self.layout.kind}, {self.mode}, {size}{', tight limits' * self.has_tight_limits}"
+        return f"{self.layout}, {self.mode}, {size}{', tight limits' * self.has_tight_limits}"
 
     @property
     def now(self):
@@ -188,7 +188,7 @@ class Scenario:
         chosen = [[]] * len(layout.hosts) if self.drills else choose(self.random, len(layout.hosts))
         for name, host, its_programs in zip("abcdefgh", layout.hosts, chosen, strict=False):
             is_restricted = self.security.can_restrict and self.random.random() < 0.4 and not self.drills
-            # With different timeouts, an outage often removes a peer on one side only.
+            # Its pairs outlast outages that separate the others.
             is_patient = self.random.random() < 0.25 and not self.drills
             its_options = options | PATIENT_TIMEOUTS if is_patient else options
             if self.has_fixed_ports:
@@ -202,7 +202,7 @@ class Scenario:
             self.security.enroll(member.name, restricted=member.is_restricted)
             addresses = " ".join(interface.address for interface in member.host.interfaces)
             doing = ", ".join(program.__name__ for program in member.programs[2:]) or "only answers calls"
-            clock = f"clock {member.host.clock_offset:+g} s"
+            clock = f"clock {member.host.clock_offset:+g} s{', Wi-Fi' * member.host.interface.is_wifi}"
             self.timeline.note(f"{member.name} at {addresses}, {clock}: {doing}; {member.options}")
 
     async def _depart(self):
