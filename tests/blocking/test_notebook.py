@@ -65,6 +65,10 @@ CELLS = {
     "a node without a name": NODE.replace("{name}", "") + SERVICE,
     "a node from the environment": NAMED.replace("Node", "Node.from_environment") + SERVICE,
     "a node with a callback": NAMED + SERVICE + 'lab.subscribe("t").on_message(print)',
+    "a service in IPython's output": NAMED + SERVICE + "Out[len(Out)] = service",
+    "a callback without a name": NODE.replace("{name}", "")
+    + SERVICE
+    + 'lab.subscribe("t").on_message(print)',
     "a service": SERVICE,
     "a function without variables": FUNCTION,
 }
@@ -74,7 +78,7 @@ CELLS = {
 @pytest.mark.usefixtures("end_of_program")
 def test_rerunning_a_cell_replaces_its_objects(cell: str) -> None:
     """A handler that the user has redefined no longer answers calls."""
-    notebook = {"covey": covey, "secret": covey.Secret.generate()}
+    notebook = {"covey": covey, "Out": {}, "secret": covey.Secret.generate()}
     if cell is SERVICE:
         exec(NODE.replace("{name}", ""), notebook)
     with covey.Node("client", secret=notebook["secret"], interface="lo") as client:
@@ -103,6 +107,7 @@ def statements(*lines: str) -> list[object]:
     [
         ([ATTACH.format(1), ATTACH.format(2)], [2]),
         (["a = " + ATTACH.format(1), "a = " + ATTACH.format(2)], [2]),
+        (["_1 = Out[1] = " + ATTACH.format(1), ATTACH.format(2)], [2]),
         (["a = " + ATTACH.format(1), "b = " + ATTACH.format(2)], [1, 2]),
         ([f"for _ in range(2): {ATTACH.format(1)}"], [1, 1]),
         (statements(ATTACH.format(1), ATTACH.format(2)) * 2, [1, 2]),
@@ -114,16 +119,24 @@ def statements(*lines: str) -> list[object]:
             [1, 2],
         ),
     ],
-    ids=["no variable", "one variable", "two variables", "one run", "two in a cell", "another function"],
+    ids=[
+        "no variable",
+        "one variable",
+        "IPython's output",
+        "two variables",
+        "one run",
+        "two in a cell",
+        "another function",
+    ],
 )
 @pytest.mark.usefixtures("end_of_program")
 def test_a_callback_replaces_only_its_predecessor_from_an_earlier_run(runs, expected) -> None:
     seen: list[int] = []
     with covey.Node(secret=covey.Secret.generate(), interface="lo") as lab:
-        notebook = {"lab": lab, "seen": seen}
+        notebook = {"lab": lab, "seen": seen, "Out": {}}
         for code in runs:
             exec(code, notebook)
-        blocking_until(lambda: len(program.program().callbacks._running) == len(expected))
+        blocking_until(lambda: len(program.program().reruns._callbacks) == len(expected))
         lab.publish("t", 0)
         blocking_until(lambda: sorted(seen) == expected)
 

@@ -11,7 +11,7 @@ import inspect
 import threading
 from collections import deque
 from collections.abc import AsyncIterable, Callable, Coroutine, Iterable
-from types import GenericAlias, TracebackType
+from types import FrameType, GenericAlias, TracebackType
 from typing import Any, NoReturn, Self
 
 from covey.draining import DEFAULT_DRAIN
@@ -135,6 +135,13 @@ class Blocking:
             return self
         return _wrapped(value, self)
 
+    def _hand_over_node(self, run: FrameType | None) -> None:
+        """Stop referencing the node that made this object. A notebook may keep this one long after it is replaced."""
+        maker = self._keep_alive
+        if isinstance(maker, Blocking) and maker._is_entered and maker._fast is None:
+            self._program.reruns.hold_node(self._inner, maker, run)
+            self._keep_alive = None
+
     # -- contexts
 
     def __enter__(self) -> Self:
@@ -226,8 +233,8 @@ class Blocking:
         inner = self.__dict__.pop("_inner", None)
         if inner is None or not self._program.is_usable:
             return
-        if inner in self._program.callbacks:
-            self._program.call_next(functools.partial(self._program.callbacks.mark_unreferenced, inner))
+        if self._program.reruns.has_callback(inner):
+            self._program.call_next(functools.partial(self._program.reruns.close_if_replaced, inner))
             return
         if self._fast is not None:
             close: Any = self._fast.close_now
@@ -574,7 +581,8 @@ def _on_message(
 
     def start() -> None:
         reader.start_callback(callback, drain)
-        self._program.callbacks.add(self._inner, label, run, self._keep_alive)
+        self._program.reruns.add_callback(self, label, run)
+        self._hand_over_node(run)
 
     self._program.call(start)
     return self
@@ -590,13 +598,16 @@ def _open(self: Blocking, *, timeout: float | None = None) -> Blocking:
         TimeoutError: it takes longer than `timeout` seconds.
     """
     running, label = self._program, self._label
-    running.call(functools.partial(running.callbacks.release_nodes, current_run()))
+    run = current_run()
+    if label is not None:
+        running.call(functools.partial(running.reruns.release_earlier_nodes, label, run))
     try:
         self._enter(timeout)
     except (ResourceError, StateError):
         if label is None or not running.close_previous(label):
             raise
         self._enter(timeout)
+    running.call(functools.partial(self._hand_over_node, run))
     if label is not None:
         running.replace(label, self._inner)
     return self

@@ -25,7 +25,7 @@ from covey.unexpected import contained, note
 from .bursts import MAX_GAP, BurstPredictor
 from .logs import log_thread
 from .loop import Loop
-from .reruns import Callbacks
+from .reruns import Reruns
 from .socket import BlockingSocket
 
 _Arguments = TypeVarTuple("_Arguments")
@@ -44,7 +44,7 @@ class Program(Loop):
     Attributes:
         is_usable: False once the program has begun to exit, and in a forked child.
         bursts: tells whether the program is likely to publish again at once.
-        callbacks: the running `on_message` callbacks.
+        reruns: what earlier runs of notebook cells have left open.
         main_blocks: the `id` of each asynchronous object whose `with` block the main thread is in.
     """
 
@@ -67,7 +67,7 @@ class Program(Loop):
         self._ending = threading.Lock()
         self._is_aborted = False
         self.bursts = BurstPredictor()
-        self.callbacks = Callbacks(lambda subscription: self.spawn(subscription.aclose()))
+        self.reruns = Reruns(lambda subscription: self.spawn(subscription.aclose()))
         self.main_blocks: set[int] = set()
         self.hand_to_helper()  # other event loops may use it before any thread does
         threading.Thread(target=self._watch_main_thread, name="covey exit watcher", daemon=True).start()
@@ -165,6 +165,7 @@ class Program(Loop):
         """Forget a closed object."""
         self._open.pop(id(value), None)
         self.main_blocks.discard(id(value))
+        self.reruns.release_node(value)
         for label in [label for label, newest in self._newest.items() if newest is value]:
             del self._newest[label]
 

@@ -1,4 +1,4 @@
-"""Replaces the `on_message` callbacks of a notebook cell that runs again.
+"""Lets a notebook cell that runs again replace its `on_message` callbacks, and the nodes that those use.
 
 A program may attach any number of callbacks to one pattern, so their names alone do not tell a replacement from an
 addition. A callback replaces only one that an earlier *run* attached: another execution of top-level code.
@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from types import FrameType
 from typing import Any
+from weakref import ref
 
 
 def current_run() -> FrameType | None:
@@ -35,25 +36,35 @@ def _first_line(frame: FrameType) -> int:
     return min((line for _, _, line in frame.f_code.co_lines() if line), default=0)
 
 
+def _has_variable(wrapper: object, run: FrameType) -> bool:
+    return any(value is wrapper for name, value in list(run.f_globals.items()) if not name.startswith("_"))
+
+
+def _is_only_output(wrapper: object, run: FrameType) -> bool:
+    """Return whether an object has no variable, but was a cell's last value, which IPython keeps in `Out`."""
+    outputs = run.f_globals.get("Out")
+    if not isinstance(outputs, dict) or not any(value is wrapper for value in list(outputs.values())):
+        return False
+    return not _has_variable(wrapper, run)
+
+
 @dataclass
 class _Callback:
     """A subscription with a callback.
 
     Attributes:
-        node: its blocking node. This reference keeps another node of the same run from replacing that one.
-        is_referenced: whether the program still has the subscription. Otherwise it could not close it.
+        wrapper: its blocking counterpart. While the program has that, it decides when to close the subscription.
     """
 
     subscription: Any
+    wrapper: ref[Any]
     label: tuple[object, ...]
     run: FrameType | None
-    node: object
-    is_referenced: bool = True
     has_successor: bool = False
 
 
-class Callbacks:
-    """The running callbacks of a program. Its methods must be called from within the loop.
+class Reruns:
+    """What earlier runs have left open. Its methods must be called from within the loop.
 
     Args:
         close: closes an asynchronous subscription in the background.
@@ -61,33 +72,56 @@ class Callbacks:
 
     def __init__(self, close: Callable[[Any], None]) -> None:
         self._close = close
-        self._running: dict[int, _Callback] = {}
+        self._callbacks: dict[int, _Callback] = {}
+        self._nodes: dict[int, tuple[FrameType | None, Any]] = {}
+        """The run and the blocking node of each open service, callback and so on, by its `id`."""
 
-    def __contains__(self, subscription: object) -> bool:
-        return id(subscription) in self._running
+    # -- nodes
 
-    def add(self, subscription: Any, label: tuple[object, ...], run: FrameType | None, node: object) -> None:
+    def hold_node(self, user: object, node: object, run: FrameType | None) -> None:
+        """Keep a node from being replaced while `user` is open, but only during this run."""
+        self._nodes[id(user)] = run, node
+
+    def release_node(self, user: object) -> None:
+        """Undo `hold_node`."""
+        self._nodes.pop(id(user), None)
+
+    def release_earlier_nodes(self, label: tuple[object, ...], run: FrameType | None) -> None:
+        """Let a node that `run` opens replace those of earlier runs with its name or variable."""
+        is_named = label[-1] is not None
+        for key, (earlier, node) in list(self._nodes.items()):
+            if earlier is None or node._label != label or not _is_later_run(run, earlier):
+                continue
+            if is_named or _has_variable(node, earlier):
+                del self._nodes[key]
+
+    # -- callbacks
+
+    def has_callback(self, subscription: object) -> bool:
+        """Return whether a subscription has a running callback."""
+        return id(subscription) in self._callbacks
+
+    def add_callback(self, wrapper: Any, label: tuple[object, ...], run: FrameType | None) -> None:
         """Record a callback that has started, and close the ones that it replaces."""
-        for earlier in list(self._running.values()):
-            if earlier.label == label and _is_later_run(run, earlier.run):
-                earlier.has_successor = True
-                self._close_if_replaced(earlier)
-        key = id(subscription)
-        self._running[key] = _Callback(subscription, label, run, node)
-        subscription._callback_task.add_done_callback(lambda _: self._running.pop(key))
+        for earlier in list(self._callbacks.values()):
+            if earlier.label != label or earlier.run is None or not _is_later_run(run, earlier.run):
+                continue
+            earlier.has_successor = True
+            previous = earlier.wrapper()
+            if previous is None or _is_only_output(previous, earlier.run):
+                self._close(earlier.subscription)
 
-    def mark_unreferenced(self, subscription: object) -> None:
-        """Record that the program has dropped its last reference to a subscription."""
-        if callback := self._running.get(id(subscription)):
-            callback.is_referenced = False
-            self._close_if_replaced(callback)
+        subscription = wrapper._inner
+        self._callbacks[id(subscription)] = _Callback(subscription, ref(wrapper), label, run)
 
-    def release_nodes(self, run: FrameType | None) -> None:
-        """Let the objects that `run` opens replace the nodes of earlier runs, although they have callbacks."""
-        for callback in list(self._running.values()):
-            if _is_later_run(run, callback.run):
-                callback.node = None
+        def forget(_: object) -> None:
+            del self._callbacks[id(subscription)]
+            self.release_node(subscription)
 
-    def _close_if_replaced(self, callback: _Callback) -> None:
-        if callback.has_successor and not callback.is_referenced:
-            self._close(callback.subscription)
+        subscription._callback_task.add_done_callback(forget)
+
+    def close_if_replaced(self, subscription: object) -> None:
+        """Close a subscription that the program no longer references, if its callback has a successor."""
+        callback = self._callbacks.get(id(subscription))
+        if callback is not None and callback.has_successor:
+            self._close(subscription)
