@@ -1,8 +1,8 @@
-"""Measures the CPU time of ordinary traffic between two hosts: covey next to zenoh and NATS (Linux only).
+"""Measures the CPU time of ordinary traffic between hosts: covey next to zenoh and NATS (Linux only).
 
     python -m benchmarks.traffic [CASE ...] [--programs covey,zenoh,covey-blocking] [--rounds 5]
 
-Each figure is the CPU time of sender, receiver and any broker per message or call, in microseconds, with all threads
+Each figure is the CPU time of sender, receivers and any broker per message or call, in microseconds, with all threads
 and the kernel. In brackets is its ratio to the first program in the same round, so above 1 the first program wins.
 Both are medians. All programs encrypt, and all use MessagePack for values; the others send arrays without a shape.
 """
@@ -74,8 +74,9 @@ async def _send_stream(program: Program, stream: Stream, acks: int) -> None:
     for first in range(0, stream.count, stream.burst_length):
         await program.send(stream, range(first, first + stream.burst_length))
         if not stream.rate:
-            await _readable(program, acks)
-            os.read(acks, 1)
+            for _ in range(stream.receivers):
+                await _readable(program, acks)
+                os.read(acks, 1)
         elif program.is_blocking:
             time.sleep(1 / stream.rate)  # noqa: ASYNC251 - such a program has no event loop to wake up
         else:
@@ -96,6 +97,7 @@ async def _receive(pipe: Connection, program: Program, acks: int) -> None:
 def _start(name: str, site: Site, lan: Lan, stack: ExitStack) -> Callable[[str], float]:
     """Start a program's processes, and return a function that measures a case."""
     program, acks, pids, workers = PROGRAMS[name](site), os.pipe(), [], []
+    sender, broker, *receivers = lan.hosts
     if name == "nats":
         options = [
             "--port",
@@ -107,9 +109,9 @@ def _start(name: str, site: Site, lan: Lan, stack: ExitStack) -> Callable[[str],
             "--tlskey",
             site.key,
         ]
-        pids.append(lan.hosts[2].popen(["nats-server", "--tls", *options]).pid)
-        lan.hosts[2].shell(f"until ss -Hltn sport = {NATS_PORT} | grep -q .; do sleep 0.05; done")
-    for host, main, ack in ((lan.hosts[1], _receive, acks[1]), (lan.hosts[0], _send, acks[0])):
+        pids.append(broker.popen(["nats-server", "--tls", *options]).pid)
+        broker.shell(f"until ss -Hltn sport = {NATS_PORT} | grep -q .; do sleep 0.05; done")
+    for host, main, ack in (*((host, _receive, acks[1]) for host in receivers), (sender, _send, acks[0])):
         workers.append(worker := Worker(host, _run, main, program, ack))
         stack.callback(worker.kill)
         pids.append(worker.pid)
@@ -120,12 +122,30 @@ def _start(name: str, site: Site, lan: Lan, stack: ExitStack) -> Callable[[str],
             worker.send(case)
             worker.receive()
         before = sum(map(cpu_time_of, pids))
-        workers[1].send("begin")
+        workers[-1].send("begin")
         for worker in workers:
             worker.receive()
         return (sum(map(cpu_time_of, pids)) - before) / CASES[case].count * 1e6
 
     return measure
+
+
+def _compare(names: list[str], cases: list[str], round_count: int) -> None:
+    """Print a row for each of the cases, which have the same number of receivers."""
+    with (
+        Lan(2 + CASES[cases[0]].receivers) as lan,
+        tempfile.TemporaryDirectory() as folder,
+        ExitStack() as stack,
+    ):
+        addresses = [host.address for host in lan.hosts[1:]]
+        site = Site(Path(folder), addresses[1:], addresses[0], *own_certificate(folder, addresses))
+        programs = [_start(name, site, lan, stack) for name in names]
+        for case in cases:
+            _warm_up, *rounds = ([measure(case) for measure in programs] for _ in range(1 + round_count))
+            times = [statistics.median(column) for column in zip(*rounds, strict=True)]
+            ratios = [statistics.median(row[at] / row[0] for row in rounds) for at in range(len(names))]
+            cells = [f"{used:.1f} ({ratio:.2f})" for used, ratio in zip(times, ratios, strict=True)]
+            print(f"| {case} | {times[0]:.1f} |", *(f"{cell} |" for cell in cells[1:]), flush=True)
 
 
 def main() -> None:
@@ -139,22 +159,17 @@ def main() -> None:
     names = arguments.programs.split(",")
     if unknown := {*arguments.cases} - {*CASES} | {*names} - {*PROGRAMS}:
         parser.error(f"unknown case or program: {', '.join(sorted(unknown))}")
-    with Lan(3) as lan, tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-        addresses = [host.address for host in lan.hosts[1:]]
-        site = Site(Path(folder), *addresses, *own_certificate(folder, addresses))
-        try:
-            programs = [_start(name, site, lan, stack) for name in names]
-        except ImportError as error:
-            parser.error(f"{error}; run `pip install --group interop`, or choose others with --programs")
-        print("| case |", " | ".join(names), "|\n|", "--- | " * len(names) + "--- |")
-        for case in arguments.cases or CASES:
-            rounds = [[measure(case) for measure in programs] for _ in range(1 + max(1, arguments.rounds))][
-                1:
-            ]
-            times = [statistics.median(column) for column in zip(*rounds, strict=True)]
-            ratios = [statistics.median(row[at] / row[0] for row in rounds) for at in range(len(names))]
-            cells = [f"{used:.1f} ({ratio:.2f})" for used, ratio in zip(times, ratios, strict=True)]
-            print(f"| {case} | {times[0]:.1f} |", *(f"{cell} |" for cell in cells[1:]), flush=True)
+    cases = arguments.cases or [*CASES]
+    print("| case |", " | ".join(names), "|\n|", "--- | " * len(names) + "--- |")
+    try:
+        for receivers in sorted({CASES[case].receivers for case in cases}):
+            _compare(
+                names,
+                [case for case in cases if CASES[case].receivers == receivers],
+                max(1, arguments.rounds),
+            )
+    except ImportError as error:
+        parser.error(f"{error}; run `pip install --group interop`, or choose others with --programs")
 
 
 if __name__ == "__main__":

@@ -62,6 +62,8 @@ class Stream(NamedTuple):
     rate: float = 0
     """Bursts per second. With 0, each begins when the previous one has arrived, so that nothing is lost."""
     keep: bool = False
+    receivers: int = 1
+    """Each has a host of its own, and gets all messages."""
 
     @property
     def count(self) -> int:
@@ -79,6 +81,7 @@ class Calls(NamedTuple):
     count: int
     in_flight: int
     is_map: bool = False
+    receivers: int = 1
 
 
 class Answers(NamedTuple):
@@ -93,6 +96,7 @@ CASES: dict[str, Stream | Calls | Answers] = {
     "dict": Stream(DICT, 10, 2000),
     "dataclass": Stream(DATACLASS, 10, 2000),
     "100-topics": Stream(DICT, 10, 2000, topics=100),
+    "100-topics-8": Stream(DICT, 10, 2000, topics=100, receivers=8),
     "100-topics-keep": Stream(DICT, 10, 2000, topics=100, keep=True),
     "100-topics-50Hz": Stream(DICT, 25, 100, topics=100, rate=50),
     "dict-1kHz": Stream(DICT, 300, 1, rate=1000),

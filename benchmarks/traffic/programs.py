@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import importlib
 import json
+import os
 import threading
 import time
 from collections.abc import AsyncIterator, Callable
@@ -28,7 +29,7 @@ class Site(NamedTuple):
     """What the programs need to know about the test network."""
 
     folder: Path
-    receiver: str
+    receivers: list[str]
     broker: str
     certificate: str
     key: str
@@ -95,11 +96,13 @@ class Covey(Program):
 
     async def open_sender(self, stack: AsyncExitStack) -> None:
         self.node: Any = await stack.enter_async_context(covey.Node("sender", **self.options["sender"]))
-        await self.node.wait_subscribed("typed/cell/0")
+        await self.node.wait_subscribed("typed/cell/0", len(self.site.receivers))
         await self.node.wait_for_service("echo")
 
     async def open_receiver(self, stack: AsyncExitStack) -> None:
-        node = await stack.enter_async_context(covey.Node("receiver", **self.options["receiver"]))
+        node = await stack.enter_async_context(
+            covey.Node(f"receiver-{os.getpid()}", **self.options["receiver"])
+        )
         self.untyped: Any = await stack.enter_async_context(node.subscribe("any/"))
         self.typed: Any = await stack.enter_async_context(node.subscribe("typed/", type=Reading))
         await stack.enter_async_context(node.serve("count", _count))
@@ -140,11 +143,11 @@ class CoveyBlocking(Covey):
 
     async def open_sender(self, stack: AsyncExitStack) -> None:
         self.node = stack.enter_context(covey.blocking.Node("sender", **self.options["sender"]))
-        self.node.wait_subscribed("typed/cell/0")
+        self.node.wait_subscribed("typed/cell/0", len(self.site.receivers))
         self.node.wait_for_service("echo")
 
     async def open_receiver(self, stack: AsyncExitStack) -> None:
-        node = stack.enter_context(covey.blocking.Node("receiver", **self.options["receiver"]))
+        node = stack.enter_context(covey.blocking.Node(f"receiver-{os.getpid()}", **self.options["receiver"]))
         self.untyped = stack.enter_context(node.subscribe("any/"))
         self.typed = stack.enter_context(node.subscribe("typed/", type=Reading))
         stack.enter_context(node.serve("count", lambda call: map(DICT.make, range(call.value))))
@@ -192,7 +195,7 @@ class Zenoh(Program):
         super().__init__(site)
         self.zenoh = importlib.import_module("zenoh")
 
-    def _open(self, role: str) -> Any:
+    def _open(self, role: str, addresses: list[str]) -> Any:
         site = self.site
         tls = {
             "root_ca_certificate": site.certificate,
@@ -200,18 +203,21 @@ class Zenoh(Program):
             "listen_private_key": site.key,
         }
         settings = {
-            "scouting": {"multicast": {"enabled": False}},
+            "scouting": {"multicast": {"enabled": False}, "gossip": {"enabled": False}},
             "listen": {"endpoints": []},
-            role: {"endpoints": [f"tls/{site.receiver}:{_ZENOH_PORT}"]},
+            role: {"endpoints": [f"tls/{address}:{_ZENOH_PORT}" for address in addresses]},
             # Real hosts would not share memory.
             "transport": {"shared_memory": {"enabled": False}, "link": {"tls": tls}},
         }
         return self.zenoh.open(self.zenoh.Config.from_json5(json.dumps(settings)))
 
     async def open_sender(self, stack: AsyncExitStack) -> None:
-        self.session = self._open("connect")
+        self.session = self._open("connect", self.site.receivers)
         self.querier = self.session.declare_querier("echo")
-        while not self.querier.matching_status.matching:
+        while (
+            len(self.session.info.peers_zid()) < len(self.site.receivers)
+            or not self.querier.matching_status.matching
+        ):
             time.sleep(0.05)  # noqa: ASYNC251 - it runs without an event loop
 
     async def open_receiver(self, stack: AsyncExitStack) -> None:
@@ -225,7 +231,7 @@ class Zenoh(Program):
                 for number in range(DICT.decode(query.payload.to_bytes())):
                     query.reply("count", DICT.encode(DICT.make(number)))
 
-        self.session = self._open("listen")
+        self.session = self._open("listen", ["0.0.0.0"])
         self.counter = self.session.declare_queryable("count", count)
         self.samples = self.session.declare_subscriber("*/cell/*")
         threading.Thread(target=answer, args=(self.session.declare_queryable("echo"),), daemon=True).start()
