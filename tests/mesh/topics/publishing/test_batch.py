@@ -25,8 +25,16 @@ def kinds_of(messages):
 
 
 def test_long_runs_are_blocks_and_other_small_messages_are_bundles():
-    messages = [(A, 0, 1), (B, 0, 1), *[(A, 0, 3)] * 20, *[(A, 0, 4)] * 5, (B, 0, 5000), (A, 0, 1)]
-    assert kinds_of(messages) == [("BUNDLE", 2), ("BLOCK", 20), ("BUNDLE", 5), ("MESSAGE", 1), ("MESSAGE", 1)]
+    messages = [
+        (A, 0, 1),
+        (B, 0, 1),
+        *[(A, 0, 3)] * 20,
+        *[(A, 0, 4)] * 5,
+        (B, 0, 5000),
+        (A, 0, 6000),
+        (A, 0, 1),
+    ]
+    assert kinds_of(messages) == [("BUNDLE", 2), ("BLOCK", 20), ("BUNDLE", 5), ("MESSAGE", 2), ("MESSAGE", 1)]
     assert kinds_of([(A, WAITED, 8)] * 4) == [("BLOCK", 4)]
     assert kinds_of([(A, KEEP, 8)] * 20) == [("BUNDLE", 20)]
 
