@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
     from .connections.manager import Connections
     from .media.manager import Sources
+    from .peers.record import PeerRecord
 
 _log = logging.getLogger("covey.mesh.diagnosis")  # Commands that print the reasons themselves disable it.
 
@@ -314,12 +315,19 @@ class Completeness:
         if not self._is_confirmed and now < self._started_at + ESTABLISHED_AFTER:
             return None
         peers = connections.table.peers
-        nodes = [*peers, *(uuid for uuid in connections.announcer.being_verified() if uuid not in peers)]
+        nodes = [uuid for uuid, record in peers.items() if not _is_needless(record, now)]
+        nodes += [uuid for uuid in connections.announcer.being_verified() if uuid not in peers]
         is_local = uses_several_links and place.relay is None and is_local_address(place.host)
         if is_local or connections.announcer.links() <= {"", place.interface}:
             return nodes
         # Our neighbours on other links, such as this machine's containers, may be out of its reach.
         return [uuid for uuid in nodes if connections.announcer.link_of(uuid) in ("", place.interface)]
+
+
+def _is_needless(record: PeerRecord, now: float) -> bool:
+    """Whether a new node need not wait for a peer, because it has stalled and would add nothing to any result."""
+    has_stalled = record.is_evasive and now > record.health.heard_at + _MAX_WAIT
+    return has_stalled and record.is_idle
 
 
 def _count(number: int, noun: str) -> str:

@@ -144,6 +144,8 @@ class Sources:
     @property
     def is_pending(self) -> bool:
         """Whether the first answer of a server may be on its way."""
+        if self.unanswered_seeds():
+            return True
         return any(getattr(source, "is_pending", False) for source in self._running)
 
     @property

@@ -14,7 +14,7 @@ from msgspec import Struct, field
 from covey.discovery.announce.wire import Suspicion
 from covey.rate_limits import TokenBucket
 
-from ..headers import HEADER_MESH
+from ..headers import HEADER_HOST, HEADER_MESH
 from .path import Datagrams, Path
 from .suspicion import Silence
 
@@ -208,6 +208,12 @@ class PeerRecord:
     def speaks_covey(self) -> bool:
         """Whether it is a covey node, which supports GOODBYE and answers queries."""
         return HEADER_MESH in self.headers
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it has announced that it neither publishes nor subscribes, and offers nothing."""
+        has_offers = self.services or self.groups or self.details or HEADER_HOST in self.headers
+        return self.is_silent and self.has_no_subscriptions and not has_offers
 
     @property
     def is_off_link(self) -> bool:

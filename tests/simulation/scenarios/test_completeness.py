@@ -209,3 +209,22 @@ async def test_find_on_a_slow_path_is_complete_or_warns(world, caplog, layout, r
     await asyncio.sleep(10)
     new = await mesh.add()
     assert await new.run(new.node.find("web", unhealthy=True)) or "may be missing" in caplog.text
+
+
+@pytest.mark.parametrize("has_value", [False, True])
+@simulated
+async def test_get_waits_for_a_suspended_member_only_if_that_may_have_a_value(world, has_value):
+    lan, secret = world.link(), covey.Secret.generate()
+    running, suspended = [await world.host(name, lan).start_node(secret=secret) for name in "ab"]
+    await running.run(running.node.publish("state/a", 1, keep=True))
+    if has_value:
+        await suspended.run(suspended.node.publish("state/b", 2, keep=True))
+    await asyncio.sleep(5)
+    suspended.stop()
+    await asyncio.sleep(5)
+    world.loop.call_later(2, suspended.resume)
+    newcomer = await world.host("c", lan).start_node(secret=secret)
+    started_at = world.now
+    values = await newcomer.run(newcomer.node.get("state/"))
+    assert len(values) == 1 + has_value
+    assert (world.now - started_at > 1) == has_value
