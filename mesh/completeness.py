@@ -48,6 +48,8 @@ _UNHEARD_AFTER = 1.2
 _MAX_WAIT = timeouts.CENSUS.seconds
 _MAX_ARRIVAL_STEPS = 2
 """Timeouts after the last server's list at which discovery is complete, even if further nodes keep being announced."""
+_PROMPT_ROUND_TRIP = 0.1
+"""Seconds within which a neighbour must answer, to be found on a link where no member sends a census."""
 _QUIET_REDUCTION = 0.3
 """`settle` minus these seconds is how long after a new peer further ones are expected."""
 _MDNS_AFTER = 0.35
@@ -321,7 +323,14 @@ class Completeness:
         if is_local or connections.announcer.links() <= {"", place.interface}:
             return nodes
         # Our neighbours on other links, such as this machine's containers, may be out of its reach.
-        return [uuid for uuid in nodes if connections.announcer.link_of(uuid) in ("", place.interface)]
+        expected = []
+        for uuid in nodes:
+            is_on_its_link = connections.announcer.link_of(uuid) in ("", place.interface)
+            # It may share that other link, but would give up on it before a slow neighbour has answered.
+            is_too_slow = uses_several_links and connections.table.round_trip(uuid) > _PROMPT_ROUND_TRIP
+            if is_on_its_link or is_too_slow:
+                expected.append(uuid)
+        return expected
 
 
 def _is_needless(record: PeerRecord, now: float) -> bool:

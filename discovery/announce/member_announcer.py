@@ -96,6 +96,8 @@ class MemberAnnouncer(Announcer):
         if key is not None and self._members.is_member(key):
             super()._send_advertisement(uuid, place, flags, echo, now)
         else:
+            if flags & WANTS_REPLY:
+                self._time_query(uuid, now)
             flags |= self._flags | BRIEF
             self._post(uuid, place, self._body(KIND_ADVERTISEMENT, flags, echo, self._brief, now))
 

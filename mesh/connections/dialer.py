@@ -266,7 +266,9 @@ class _PeerTransport(TcpTransport):
             await asyncio.sleep(delay)
         sock = None
         try:
+            started_at = self._driver.clock()
             sock = await self._direct.dial(endpoint, options)
+            self._dialing.accepted(self._uuid, self._driver.clock() - started_at)
             query = self._dialing.owner_query(self._uuid, self._direct_at)
             if query and await has_other_owner(*query):
                 raise ConnectionRefusedError("another node has its port")
@@ -293,8 +295,8 @@ class _PeerTransport(TcpTransport):
                     return sock, (False, hub)
             except OSError as error:
                 failure = error
-                if direct_failed.is_set() or not head_start:
-                    self._dialing.give_up_waiting(self._uuid, error)
+                if not head_start and not direct_failed.is_set():
+                    self._dialing.dial_back_failed(self._uuid)
             # A newcomer may register at a hub a moment later, long before the direct attempt times out.
             if failure is not None and (direct_failed.is_set() or self._uuid in self._driver.table):
                 raise failure

@@ -123,14 +123,24 @@ class Dialing:
             if uuid in self._retries.find and not (record.speaks_covey or record.hello_size):
                 self._table.drop(record)  # The schedule has its next attempt, so it needs no reconnecting.
                 self._host.flush()
-        self.give_up_waiting(uuid, error)
-
-    def give_up_waiting(self, uuid: UUID, error: OSError) -> None:
-        """Let callers go on without a node whose dial has failed, unless its path has turned out to need more time."""
-        record = self._table.records.get(uuid)
+        # A timeout proves nothing if the path has turned out to be slow meanwhile.
         is_slow = record is not None and record.path.recent > SLOW_RTT
         if not (is_slow and isinstance(error, TimeoutError)):
             self._host.stop_expecting(uuid)
+
+    def dial_back_failed(self, uuid: UUID) -> None:
+        """Let callers go on without a node whose port has failed before, unless its check may have been too short."""
+        record = self._table.records.get(uuid)
+        if record is not None and record.place is not None:
+            is_known_fast = bool(record.path.round_trips) and record.path.recent <= SLOW_RTT
+            if not is_known_fast:
+                return  # It has answered a datagram, and its path is slow or is still being measured.
+        self._host.stop_expecting(uuid)
+
+    def accepted(self, uuid: UUID, seconds: float) -> None:
+        """Handle a direct connection that has taken this long."""
+        if (record := self._table.records.get(uuid)) is not None:
+            record.path.accepted_after(seconds)
 
     def unreached(self) -> list[PeerRecord]:
         """Return the nodes that were announced some time ago, and cannot be reached or do not connect back."""

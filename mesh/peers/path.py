@@ -110,6 +110,8 @@ class Path:
     """When it was last a peer, and when a backend or member last suggested that it is alive."""
 
     round_trips: tuple[float, ...] = ()
+    connect_time = 0.0
+    """The seconds that its last direct connection took, which is the only measurement where no datagram passes."""
     timed_at = -inf
     """When a round trip was last measured, or asked for."""
 
@@ -122,7 +124,7 @@ class Path:
     @property
     def recent(self) -> float:
         """Its current round trip, for timeouts: the faster of the last two, as a lost query prolongs one."""
-        return min(self.round_trips[:2], default=0.0)
+        return min(self.round_trips[:2], default=self.connect_time)
 
     @property
     def is_direct(self) -> bool:
@@ -216,6 +218,10 @@ class Path:
         """Record that it has exited without a goodbye."""
         self.on_link = on_link
         self.lost_at = now
+
+    def accepted_after(self, seconds: float) -> None:
+        """Record how long its port has taken to accept a connection."""
+        self.connect_time = min(seconds, _MAX_RTT)
 
     def timed(self, seconds: float | None, now: float) -> None:
         """Record a round trip, or with None that one is being measured."""

@@ -135,8 +135,6 @@ class Drills:
     @_drill
     async def short_programs(self):
         """A program that publishes with `wait=True` and ends at once reaches every running subscriber."""
-        if self._scenario.layout.round_trip > 1 and len(self._scenario.drills) > 1:
-            return  # covey does not yet keep this promise on such paths. Play this drill alone to see that.
         readers = await self._start([programs.subscribe("s/")], [programs.subscribe("")])
         sensor = self._members[2]
         sensor.programs = [programs.watch]

@@ -265,6 +265,7 @@ async def test_vanished_members_do_not_delay_healing_without_a_seed(world):
         await mesh.heals()
 
 
+@pytest.mark.usefixtures("own_timeouts_only")
 @simulated
 async def test_a_member_is_reached_although_its_hello_names_an_old_address(world):
     mesh = await Mesh(world, "link", relay=False).start(1)
@@ -357,6 +358,7 @@ async def test_members_that_met_without_udp_use_it_once_it_passes(world, layout,
 
 
 @pytest.mark.parametrize(("pause", "is_told"), [(0, True), (5, True), (50, True), (5, False)])
+@pytest.mark.usefixtures("own_timeouts_only")
 @simulated
 async def test_the_first_call_to_a_peer_that_had_dropped_the_caller_works(world, pause, is_told):
     mesh = await Mesh(world, "link").start(1)

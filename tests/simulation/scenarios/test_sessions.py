@@ -34,6 +34,7 @@ async def test_a_member_could_not_connect_back_for_a_while(world, tmp_path, seco
     assert not mesh.exits
 
 
+@pytest.mark.usefixtures("own_timeouts_only")
 @simulated
 async def test_a_member_that_dropped_a_peer_before_it_could_answer_learns_the_services_again(world):
     mesh = Mesh(world, "link", relay=False)

@@ -1,0 +1,7 @@
+import pytest
+
+
+@pytest.fixture
+def own_timeouts_only(monkeypatch):
+    """Make all nodes ignore the silence that others announce, as older ones do. One can then drop a patient peer."""
+    monkeypatch.setattr("covey.mesh.peers.table.silence_in", lambda _headers: (0.0, 0.0))
