@@ -307,6 +307,7 @@ class Invariants:
             for stream in run.streams:
                 self._check_delivery(run, stream)
                 stream.check_skipped()
+                stream.check_missed()
                 if stream.matches(SHARED_TOPIC):
                     self.check_current(stream, [other for other in runs if other is not run])
                 self._missed_before[stream] = stream.subscription.missed
@@ -464,6 +465,7 @@ class Invariants:
     def _check_last_bursts(self, run):
         """No later message reveals a gap in these."""
         for stream in run.streams:
+            stream.check_missed()
             lacking = 0
             for other in self._scenario.runs.values():
                 topic = f"s/{other.member.name}/last"

@@ -37,32 +37,19 @@ class Stream:
         self.current = self.newest = None
         """The last message on the shared topic, and the newest one by `sent`."""
         self.longest_delay = 0.0
-        self._skipped, self._timestamps = 0, {}
+        self._skipped, self._live_count, self._timestamps = 0, 0, {}
         self._run, self._scenario = run, run.scenario
         self._label = f"{run.name} {subscription.pattern!r}{' latest' * subscription.latest}"
         self._reported, self._total_reported = Counter(), 0
         self._counting, self._repeated_at = set(), {}
         self._met_at, self._opened_at = {}, run.scenario.now
         self._scenario.timeline.note(f"{self._label} subscribes")
-        self._lose, subscription.lose = subscription.lose, self._note_loss
 
     def __str__(self):
         return self._label
 
     def matches(self, topic):
         return self.subscription.matcher.matches(topic.encode())
-
-    def _note_loss(self, count, topic="", publisher=None):
-        """Skip one gap per topic: "If the publisher has exited, the next of its messages on any topic reports them."""
-        # `node.peers()` would not show the exit of a publisher that has entered again at once.
-        if (
-            count
-            and publisher
-            and not topic
-            and publisher not in self._run.node._running.topics._reader._peers
-        ):
-            self._counting -= {key for key in self._counting if key[0].uuid == publisher}
-        self._lose(count, topic, publisher)
 
     def check(self, message):
         scenario, topic = self._scenario, message.topic
@@ -97,6 +84,7 @@ class Stream:
         if topic == SHARED_TOPIC and self._is_repeated_current(message):
             return
         self.received[key] += 1
+        self._live_count += not (message.kept or message.stored)
         self._reported[key] += message.missed
         self._total_reported += message.missed
         if self._total_reported > self.subscription.missed + self.subscription.dropped:
@@ -152,6 +140,18 @@ class Stream:
         if self._skipped > (counted := subscription.skipped + subscription.missed + subscription.dropped):
             self._scenario.timeline.violation(
                 "count", f"{self} has left out {self._skipped}, but counts {counted}"
+            )
+
+    def check_missed(self):
+        """Check that no loss is counted twice, or for a subscription that the message was not meant for."""
+        others = [run for run in self._scenario.runs.values() if run is not self._run]
+        published = sum(
+            len(log) for run in others for topic, log in run.published.items() if self.matches(topic)
+        )
+        statuses = sum(2 for run in others if self.matches(f"k/{run.member.name}/online"))
+        if (missed := self.subscription.missed) > (lacking := published + statuses - self._live_count):
+            self._scenario.timeline.violation(
+                "count", f"{self} counts {missed} losses, but lacks only {lacking}"
             )
 
     def _may_repeat(self, publisher, topic, number):
