@@ -238,11 +238,12 @@ class BeaconService:
 
         If the process is out of memory or descriptors, this is retried later.
         """
-        from covey.system.interface_watch import InterfaceWatch
-
-        from ..sleep import SleepDetector
-
         try:
+            # Imports need a descriptor too.
+            from covey.system.interface_watch import InterfaceWatch
+
+            from ..sleep import SleepDetector
+
             if self._watch is None:
                 self._sleep = SleepDetector()
                 watch = InterfaceWatch(self._watch_host)
