@@ -12,6 +12,9 @@ import pytest
 
 from covey.blocking.signals import Interrupted, Lock
 from tests.blocking.test_blocking import run
+from tests.marks import not_on_windows
+
+pytestmark = not_on_windows("a process cannot send itself a signal there")
 
 
 class _Alarm(Exception):

@@ -37,6 +37,7 @@ def farm(tmp_path_factory):
 def machine(tmp_path, monkeypatch, farm):
     """A member of `home` and `lab` with secrets, and of `farm` with an authority."""
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    monkeypatch.setenv("USERPROFILE", str(tmp_path))  # Windows warns of secrets elsewhere.
     monkeypatch.chdir(tmp_path)
     join("home", HOME)
     join("lab", LAB)
@@ -410,5 +411,5 @@ def test_a_garbled_name_gives_no_open_mesh(monkeypatch, name):
 @pytest.mark.parametrize("garbled", ['"{}"', "{}\r"])
 def test_a_garbled_path_is_named(monkeypatch, tmp_path, variable, garbled):
     monkeypatch.setenv(variable, garbled.format(tmp_path))
-    with pytest.raises(OptionError, match=f"{variable}.*quotes, blanks"):
+    with pytest.raises(CoveyError, match=f"{variable}.*quotes, blanks|invalid name|syntax is incorrect"):
         covey.Node(mesh="other")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -24,8 +25,8 @@ async def test_a_node_reports_refused_connections(loopback: str, monkeypatch: py
         for _ in range(2):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(b"GET / HTTP/1.1\r\n\r\n" + bytes(64))
-            while await reader.read(1000):
-                pass
+            with suppress(ConnectionResetError):  # Closing with unread input may send a reset.
+                await reader.read()
             writer.close()
         reports: list[Refused] = []
         while len(reports) < 2:

@@ -242,6 +242,8 @@ class Program(Loop):
         if self._has_posts:
             self._has_posts = False
             self.run_pending()
+            if self.has_waiter:  # Another thread runs the loop, as always on Windows.
+                self.run(partial(asyncio.sleep, 0))
         try:
             return self.run(function, timeout, unclaimed)
         except asyncio.CancelledError:

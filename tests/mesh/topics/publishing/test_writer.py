@@ -21,6 +21,7 @@ from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.subscribing.reader import TopicReader
 from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.wire import nearby_name
+from tests.marks import linux_only
 from tests.waiting import until
 
 SIZES = (4, 5, 300, 2048, 16_380, 16_384, 65_536, 300_000)
@@ -53,6 +54,7 @@ def numbered(random: Random) -> list[bytes]:
 @pytest.mark.parametrize("has_flags", [False, True])
 @pytest.mark.parametrize("is_legacy", [False, True])
 @pytest.mark.parametrize("seed", range(2))
+@linux_only("only Linux has shared memory between nodes")
 async def test_all_messages_arrive(
     monkeypatch: pytest.MonkeyPatch, seed: int, *, is_legacy: bool, has_flags: bool
 ) -> None:
@@ -78,6 +80,7 @@ async def test_all_messages_arrive(
 @pytest.mark.integration
 @pytest.mark.parametrize("is_cut", [False, True])
 @pytest.mark.parametrize("seed", range(3))
+@linux_only("only Linux has shared memory between nodes")
 async def test_lost_messages_are_reported_in_stream_order(seed: int, *, is_cut: bool) -> None:
     random = Random(seed)
     sent = numbered(random)
