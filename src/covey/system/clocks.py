@@ -1,0 +1,26 @@
+"""Clocks that are precise on all systems.
+
+On Windows before Python 3.13, `time.time` and `time.monotonic` advance in steps of 16 ms; `time.perf_counter` does not.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import Final
+
+MONOTONIC_STEP: Final = time.get_clock_info("monotonic").resolution
+"""Seconds by which `time.monotonic` may lag."""
+_UNIX_EPOCH: Final = 116_444_736_000_000_000
+"""The start of 1970 in Windows' units of 100 ns."""
+
+
+def precise_time_ns() -> int:
+    """Return the Unix time in nanoseconds, which is never earlier than a preceding `time.time`."""
+    if sys.platform != "win32":
+        return time.time_ns()
+    import ctypes
+
+    now = ctypes.c_uint64()
+    ctypes.windll.kernel32.GetSystemTimePreciseAsFileTime(ctypes.byref(now))
+    return 100 * (now.value - _UNIX_EPOCH)
