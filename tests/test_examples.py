@@ -91,7 +91,7 @@ async def test_the_work_queue_sends_to_both_workers_and_gets_every_result(tmp_pa
 
 @pytest.mark.lan
 async def test_the_documented_sealed_group_programs_run(lan: LanFactory, tmp_path: Path) -> None:
-    speak, hear = programs_of("multicast.md")[-2:]
+    speak, hear = programs_of("sockets/multicast.md")[-2:]
     secret = tmp_path / "lab.secret"
     covey.Secret.generate().save(secret)
     speaker, *hearers = lan(hosts=3).hosts
@@ -148,7 +148,7 @@ def programs_of(page: str) -> list[str]:
 
 @pytest.mark.lan
 async def test_the_documented_multicast_programs_run(lan: LanFactory) -> None:
-    subscribe, publish, radio, statistics, *_ = programs_of("multicast.md")
+    subscribe, publish, radio, statistics, *_ = programs_of("sockets/multicast.md")
     hosts = lan(hosts=2).hosts
     subscribers = [await host.start([sys.executable, "-u", "-c", subscribe]) for host in hosts]
     await hosts[0].start([sys.executable, "-c", publish.replace("range(20, 30)", "range(20, 99)")])

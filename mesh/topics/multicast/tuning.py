@@ -88,7 +88,7 @@ KEY_TICKS = 4800
 KEY_DATAGRAMS = 1 << 22
 """The longest lifetime of a key: two minutes, or 6 GB."""
 
-# -- queues: the first promise (`feed.py`, `merger.py`)
+# -- queues: the first promise (`feed.py`, `merger.py`, `subscribing/feed.py`)
 
 MAX_FRAMES = 10_000
 MAX_BYTES = 256 << 20
@@ -97,6 +97,8 @@ KERNEL_BYTES = 16 << 20
 MAX_RELIABLE_FRAMES = 256
 MAX_RELIABLE_BYTES = 4 << 20
 """Queue length and size at which `wait=True` blocks."""
+BLOCKED_DELAY = 0.01
+"""How long a member leaves datagrams in its socket while the application has no room for more messages."""
 MAX_MERGING_BYTES = 32 << 20
 """A member stops opening records while this much waits for its connection, and leaves if as much waits for the feed."""
 

@@ -121,11 +121,7 @@ class FeedConflator(BaseConflator):
 
 
 class Conflator(BaseConflator):
-    """The send window and the held messages for one subscriber.
-
-    Attributes:
-        round_trip: the seconds that the latest acknowledgement took, whoever requested it.
-    """
+    """The send window and the held messages for one subscriber."""
 
     def __init__(self, connection: Connection) -> None:
         super().__init__(connection)
@@ -135,7 +131,7 @@ class Conflator(BaseConflator):
         """Of the bytes sent so far, those followed by a SYNC, and those acknowledged."""
         self._syncs: deque[tuple[int, int]] = deque()
         """The unanswered tokens, each with the bytes sent before it."""
-        self._min_round_trip, self.round_trip = inf, 0.0
+        self._min_round_trip = inf
 
     def offer(self, topic: bytes, frame: Message, skipped: int) -> None:
         """See `BaseConflator.offer`."""
@@ -150,7 +146,6 @@ class Conflator(BaseConflator):
     def handle_ack(self, token: int) -> None:
         """Adapt the window to an acknowledgement, and send held messages while there is room."""
         before, round_trip = self._acknowledged, monotonic_ns() - token
-        self.round_trip = round_trip / 1e9
         while self._syncs and self._syncs[0][0] <= token:
             _, self._acknowledged = self._syncs.popleft()
         if self._acknowledged == before:

@@ -16,21 +16,14 @@ from covey.transports.multicast.stripes import StripedReceiver
 
 from ..feed_frames import kind_of
 from ..host import TopicHost
-from ..multicast import network
+from ..multicast import network, tuning
 from ..multicast.receiver import FeedReceiver
 from ..multicast.wire import DATAGRAM, MAX_WINDOW, MOVE, Status
 from ..wire import WITH_LONG_NUMBER, Kind
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
-_WIDE_CAPACITY = 768
-"""The datagrams for which a member makes room once a message has exceeded its window. Each round of reports costs the
-publisher a wake-up per member, and a megabyte then needs one round instead of four."""
 _MAX_FOREIGN, _LAST_READS = 512, 5
 """How many datagrams from other addresses are remembered, and the read steps that empty a full window."""
-_COALESCE_DELAY, _MIN_COALESCING_WINDOW = 0.003, 512
-"""Without receive offload, each datagram of a large message would wake the process. So a member whose socket buffer
-holds that many datagrams lets them accumulate for a few milliseconds."""
-_BLOCKED_DELAY = 0.01
 _URGENT = frozenset((Kind.KEY, Kind.REPAIR, Kind.POLL, Kind.MUTE))
 
 
@@ -164,13 +157,13 @@ class FeedReader:
 
     def _set_window(self, receiver: FeedReceiver, sockets: StripedReceiver) -> None:
         if self._needs_room:
-            sockets.widen(_WIDE_CAPACITY)
+            sockets.widen(tuning.WIDE_WINDOW)
         # The rest is for heartbeats and probes. Linux's default buffer then holds four full records.
         receiver.window = min(sockets.capacity * 31 // 32, MAX_WINDOW)
 
     def _on_readable(self, _sock: socket.socket) -> None:
         if self._is_blocked():
-            self._pause(_BLOCKED_DELAY)
+            self._pause(tuning.BLOCKED_DELAY)
             return
         self._reads_due = 1
         self._deliver()
@@ -179,9 +172,9 @@ class FeedReader:
             self._is_trickling
             and receiver
             and receiver.is_in_record
-            and receiver.window >= _MIN_COALESCING_WINDOW
+            and receiver.window >= tuning.MIN_COALESCING_WINDOW
         ):
-            self._pause(_COALESCE_DELAY)
+            self._pause(tuning.COALESCE_DELAY)
 
     def _read_socket(self) -> bool:
         """Pass waiting datagrams to the receiver. Return whether the socket was drained without receive offload."""
