@@ -36,7 +36,7 @@ def peer(name: str = "thermo-1", number: int = 1, groups: Iterable[str] = ()) ->
 class FakeSubscription:
     """Yields the given items, then blocks."""
 
-    dropped = missed = 0
+    dropped = missed = expired = 0
 
     def __init__(self, messages: Iterable[TopicMessage]) -> None:
         self._messages = messages
