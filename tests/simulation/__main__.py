@@ -26,6 +26,7 @@ from .explorer.faults import KINDS
 from .explorer.old_bugs import OLD_BUGS
 from .explorer.scenario import Scenario, drills_of
 from .explorer.timeline import Timeline
+from .explorer.trials import TRANSITIONS
 from .world.patching import import_covey
 from .world.world import World
 
@@ -70,7 +71,12 @@ def play(seed, options, folder):
     scenario = Scenario(
         world, timeline, Path(folder), options.nodes, options.faults, is_brief=options.brief, drills=drills
     )
-    part = scenario.play_drills if drills else scenario.play_trial if options.trial else scenario.play
+    if drills:
+        part = scenario.play_drills
+    elif options.trial:
+        part = partial(scenario.play_trial, None if options.trial == "any" else options.trial)
+    else:
+        part = scenario.play
     try:
         world.run(lambda _: part(), cleans_up=False)
     except (Exception, KeyboardInterrupt) as error:
@@ -182,8 +188,12 @@ def parse_arguments():
         help=f"inject these bugs: {', '.join(OLD_BUGS)}",
     )
     add("--brief", help="test only that small meshes heal after a few faults, which is much faster")
-    add(
-        "--trial", help="play only the last part of each scenario, in which a fault interrupts one transition"
+    parser.add_argument(
+        "--trial",
+        nargs="?",
+        const="any",
+        choices=("any", *TRANSITIONS),
+        help="play only the last part of each scenario, in which a fault interrupts one transition",
     )
     add("--first", help="stop at the first seed that breaks a promise")
     add("--all", help="also list the seeds that pass")

@@ -94,7 +94,7 @@ def indirect_acks_are_ignored():
     _disable("covey.mesh.peers.failure_detector:FailureDetector.handle_indirect_ack")
 
 
-@_bug("listeners", "--nodes 2 --trial")
+@_bug("listeners", "--nodes 2 --trial change-of-interest")
 def resumed_peer_keeps_an_old_subscription_flag():
     _reword(
         "covey.mesh.zre.core:ZreCore._resume_session", "self.outbound.send_subscription_flag(record)", "pass"
@@ -125,7 +125,7 @@ def missed_advertisement_is_not_repeated():
 # Topics
 
 
-@_bug("order", "--nodes 2 --trial")
+@_bug("order", "--nodes 2 --trial replay")
 def replay_starts_too_early():
     """Either the position or the numbers would prevent duplicates, so both fail."""
 
@@ -140,25 +140,25 @@ def replay_starts_too_early():
     _wrap("covey.mesh.topics.subscribing.cursor:Cursor.advance", all_new)
 
 
-@_bug("count", "--nodes 2 --trial")
+@_bug("count", "--nodes 2 --trial first-catch-up")
 def losses_count_twice():
     path = "covey.mesh.topics.subscription:Subscription.lose"
     _wrap(path, lambda lose, subscription, count, *rest: lose(subscription, 2 * count, *rest))
 
 
-@_bug("count", "--nodes 2 --trial")
+@_bug("count", "--nodes 2 --trial resumption")
 def message_overtakes_its_loss_report():
     path = "covey.mesh.topics.publishing.writer:TopicWriter._write_to_full"
     _reword(path, "if lost := subscriber.lost.pop(topic, 0):", "if lost := 0:")
 
 
-@_bug("count", "--nodes 2 --trial")
+@_bug("count", "--nodes 2 --trial first-catch-up")
 def losses_in_a_first_catch_up_are_not_counted():
     path = "covey.mesh.topics.subscribing.requests:Requests._prepare_counting"
     _reword(path, "if cursor.is_counting:", "if cursor.is_counting and not cursor.takes_earlier:")
 
 
-@_bug("delivery", "--nodes 2 --trial")
+@_bug("delivery", "--nodes 2 --trial first-catch-up")
 def kept_values_do_not_undo_last_words():
     path = "covey.mesh.topics.subscribing.requests:Requests.subscribe"
     _reword(path, "= cursor.needs_kept or", "= (cursor.needs_kept and request.resumes) or")

@@ -128,10 +128,10 @@ class Scenario:
             if self.has_trial and not self.timeline.violations:
                 await self._hold_trial()
 
-    async def play_trial(self):
+    async def play_trial(self, transition=None):
         """Skip everything before the trial."""
         await self._start_seeds()
-        await self._hold_trial()
+        await self._hold_trial(transition)
 
     async def play_drills(self):
         with limits(self.world, tight=self.has_tight_limits):
@@ -158,7 +158,7 @@ class Scenario:
         self.timeline.note("CHECK")
         await self.invariants.check_recovery()
 
-    async def _hold_trial(self):
+    async def _hold_trial(self, transition=None):
         """End the surviving member, and take new runs of the first two through a trial."""
         members = [member for member in self.members if not member.is_seed]
         for member in members:
@@ -169,7 +169,7 @@ class Scenario:
         self.dozing_until = 0.0
         with limits(self.world, tight=True):
             watching = asyncio.create_task(self.invariants.watch_views())
-            await Trial(self, *members[:2]).play()
+            await Trial(self, *members[:2]).play(transition)
             self.timeline.note("HEALED")
             await self._check_healing(watching)
 

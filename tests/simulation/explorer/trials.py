@@ -17,6 +17,8 @@ from . import programs
 from .faults import Harm
 
 _OUTAGES = ("silence", "unplug", "suspend")
+TRANSITIONS = ("first-catch-up", "resumption", "change-of-interest", "replay")
+"""Those that any layout allows, and that can therefore be chosen by name."""
 
 
 class Trial:
@@ -25,8 +27,8 @@ class Trial:
         self._publisher, self._newcomer = publisher, newcomer
         self._random = random.Random(f"trial {scenario.seed}")
 
-    async def play(self):
-        """Start both members, and return when the fault has ended."""
+    async def play(self, name=None):
+        """Start both members, and return when the fault has ended. Without a name, the seed chooses the transition."""
         transitions = [self._first_catch_up, self._first_catch_up, self._resumption, self._change_of_interest]
         transitions.append(self._replay)
         if not self._scenario.layout.is_local:  # On a link, beacons repair these at once.
@@ -36,6 +38,8 @@ class Trial:
         if self._has_two_paths:  # Few layouts allow this transition, so most of their trials take it.
             transitions += [self._return_to_direct_path] * 12
         transition = self._random.choice(transitions)
+        if name is not None:
+            transition = getattr(self, f"_{name.replace('-', '_')}")
         self._scenario.timeline.note(f"TRIAL of{transition.__name__.replace('_', ' ')}")
         self._publisher.programs = [programs.watch, programs.echo, programs.publish_slowly]
         self._newcomer.programs = [programs.watch, programs.echo]
