@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from math import inf
 from typing import Any, ClassVar, TypeAlias, TypeVar
 
+import msgspec
+
 from covey.errors import InvalidValue
 from covey.system.clock import boot_time
 from covey.values import Value
@@ -17,7 +19,7 @@ from ..topics.values import decode_value, read_value
 T = TypeVar("T")
 
 
-class CallState:
+class CallState(msgspec.Struct, gc=False):
     """What a handler knows of its call besides the request. Times are those of `boot_time`.
 
     The moment at which the caller's timeout passes is known only to within a round trip.
@@ -28,13 +30,10 @@ class CallState:
         properties: encoded.
     """
 
-    __slots__ = ("deadline", "expires_at", "is_cancelled", "properties")
-
-    def __init__(self, deadline: float = inf, expires_at: float = inf, properties: bytes = b"") -> None:
-        self.deadline = deadline
-        self.expires_at = expires_at
-        self.properties = properties
-        self.is_cancelled = False
+    deadline: float = inf
+    expires_at: float = inf
+    properties: bytes = b""
+    is_cancelled: bool = False
 
 
 class Call(Value, dict=True):

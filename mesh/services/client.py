@@ -57,6 +57,7 @@ _OFFERS_TIMEOUT = 3.0
 _OFFERS_STEP = 0.5
 """That time is counted in steps, because the clock would also count a stall in which the provider may have left."""
 _MAX_CLOCKS = 1024
+NOT_ITSELF = "a node does not call itself; call the handler directly, or use a second node"
 _LEFT = "the node left the mesh during the call"
 
 Discover: TypeAlias = Callable[[Callable[[], object], float | None], Awaitable[None]]
@@ -184,8 +185,10 @@ class Caller:
         sender: Sender,
         peer_of: Callable[[UUID], Peer | None],
         may_offer: Callable[[Peer, str], bool],
+        is_own: Callable[[str], bool],
     ) -> None:
         self.providers = Providers()
+        self._is_own = is_own
         self.sender = sender
         self.made = self.failed = self.late = 0
         self.is_closed = False
@@ -234,7 +237,19 @@ class Caller:
                     if not self.can_send(provider, service):
                         await self._wait_for(provider, service, deadline, is_chosen=peer is not None)
                     call = _AwaitedCall(service, provider, properties, on_items)
-                    return await self._call_provider(call, data, encoding, deadline)
+                    try:
+                        await self._begin(call, data, encoding, deadline)
+                    except asyncio.CancelledError:
+                        self.cancel(call)
+                        raise
+                    finally:
+                        self._deadlines.discard(call)
+                        self._waiting.pop(call.number, None)
+                    if isinstance(call.outcome, Answer):
+                        return call.outcome
+                    if isinstance(call.outcome, TimeoutError):
+                        self.cancel(call)
+                    raise call.outcome
                 except _Expired:
                     continue  # The provider has sent a new reading of its clock, and there may still be time.
                 except NotStarted as refused:
@@ -243,13 +258,21 @@ class Caller:
                     break
                 if refusal is None and discover is not None:
                     await self._find_another(service, tried, deadline, discover)
-            raise refusal or NoService(service, peer.name if peer is not None else "")
+            raise refusal or (self.no_service(service) if peer is None else NoService(service, peer.name))
         except TimeoutError:
             self.failed += 1
             raise CallTimeout(f"no answer within {timeout:g} s", service, peer.name if peer else "") from None
         except BaseException:
             self.failed += 1
             raise
+
+    def no_service(self, service: str) -> NoService:
+        """Return the error for a service that no peer offers."""
+        if self._is_own(service):
+            return NoService(
+                service, reason=f"only this node offers the service {service!r}, and {NOT_ITSELF}"
+            )
+        return NoService(service)
 
     async def _find_another(
         self, service: str, tried: Collection[UUID], deadline: float, discover: Discover
@@ -284,7 +307,8 @@ class Caller:
             if provider is not None and self._may_offer(provider, service):
                 yield provider
 
-    async def _call_provider(self, call: _AwaitedCall, data: bytes, encoding: int, deadline: float) -> Answer:
+    def _begin(self, call: _AwaitedCall, data: bytes, encoding: int, deadline: float) -> asyncio.Future[None]:
+        """Send a call, and return the future that is done when it has an outcome."""
         timeout = deadline - self._loop.time()
         if timeout <= 0:
             raise TimeoutError
@@ -292,20 +316,8 @@ class Caller:
             timeout = 0.0  # This means no limit.
         call.waiter = self._loop.create_future() if self._waiting else ResumingFuture()
         self._deadlines.add(call, deadline)
-        try:
-            self.send(call, data, encoding, timeout)
-            await call.waiter
-        except asyncio.CancelledError:
-            self.cancel(call)
-            raise
-        finally:
-            self._deadlines.discard(call)
-            self.end(call)
-        if isinstance(outcome := call.outcome, Answer):
-            return outcome
-        if isinstance(outcome, TimeoutError):
-            self.cancel(call)
-        raise outcome
+        self.send(call, data, encoding, timeout)
+        return call.waiter
 
     def start_timeout(self, call: OpenCall, seconds: float) -> None:
         """Fail a stream unless `stop_timeout` is called in time. A timeout that is running is not extended."""
@@ -330,7 +342,7 @@ class Caller:
             if service in peer.services and self._awaits_offers(uuid):
                 self.sender.connect(uuid)
                 return False
-        return self.sender.has_room(uuid) and not self.is_closed
+        return uuid.int not in self.sender.congested and not self.is_closed
 
     def _awaits_offers(self, uuid: UUID) -> bool:
         now = self._loop.time()
@@ -377,25 +389,27 @@ class Caller:
             time_limit: seconds from the start of the handler. Unless it is 0, the call is tracked.
         """
         uuid = call.peer.uuid
-        self._last_number = call.number = self._last_number + 1
-        self._waiting[call.number] = call  # Sending may end the peer, which must fail this call too.
+        waiting = self._waiting
+        self._last_number = call.number = number = self._last_number + 1
+        waiting[number] = call  # Sending may end the peer, which must fail this call too.
         deadline = inf
         if timeout:
             clock = self._clocks.get(uuid.int)
             deadline = -inf if clock is None else clock.deadline(timeout, boot_time())
+        is_tracked = time_limit > 0
         request = Request(
-            call.number,
+            number,
             call.service,
-            0.0 if time_limit else timeout,
+            0.0 if is_tracked else timeout,
             data,
             encoding,
-            time_limit > 0,
+            is_tracked,
             deadline,
             call.on_items is not None,
             time_limit,
             call.properties,
         )
-        self.sender.send(uuid, request, len(data) + len(call.properties), is_last=len(self._waiting) == 1)
+        self.sender.send(uuid, request, len(data), is_last=len(waiting) == 1)
 
     def is_calling(self, uuid: UUID) -> bool:
         """Whether a call to a peer is pending."""

@@ -67,10 +67,12 @@ class ServiceDispatcher:
         self._sender = sender = Sender(connections, tasks)
         self._permits = permits
         self.may_offer = may_offer
-        self.caller = Caller(sender, connections.table.peer, self.may_offer)
+        self.caller = Caller(
+            sender, connections.table.peer, self.may_offer, lambda name: name in self.provider.names
+        )
         self.provider = Provider(
             sender,
-            lambda peer, service: permits(peer, Request, service),
+            permits,
             authorize,
             self._changed,
             self._send_offers,

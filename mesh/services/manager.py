@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterable, Callable, Iterable, Mapping
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
@@ -20,7 +19,7 @@ from ..streams import EventBus
 from ..topics.properties import encode_properties
 from ..topics.values import EncodingName, check_type, read_value
 from ..trust_mode import Trust
-from .client import ItemHandler
+from .client import NOT_ITSELF, ItemHandler
 from .dispatcher import ServiceDispatcher
 from .messages import Answer
 from .server import Handler, Serving
@@ -33,7 +32,6 @@ if TYPE_CHECKING:
     from .stream_reader import AnswerStream
 
 J = TypeVar("J")
-_NOT_ITSELF = "a node does not call itself; call the handler directly, or use a second node"
 
 
 class Services:
@@ -80,10 +78,16 @@ class Services:
     ) -> Any:
         """Implement `Node.call`."""
         checked_timeout(timeout)
-        check_type(kind)
+        if kind is not Any:
+            check_type(kind)
         code, request = encode_content(data, encoding)
         encoded_properties = encode_properties(properties) if properties else b""
-        answer = await self._call(service, request, peer, timeout, code, encoded_properties, None)
+        provider = None
+        if peer is not None or service not in self._caller.providers.snapshots:
+            provider = await self._find(service, peer, timeout)
+        answer = await self._caller.call(
+            service, request, provider, timeout, code, encoded_properties, self._wait_for
+        )
         return read_value(answer.encoding, answer.data, kind)
 
     def stream(
@@ -102,40 +106,24 @@ class Services:
         checked_timeout(timeout)
         check_type(kind)
         code, request = encode_content(data, encoding)
-        make_call = partial(self._call, service, request, peer, timeout, code, encode_properties(properties))
+        encoded_properties = encode_properties(properties)
+
+        async def make_call(on_items: ItemHandler) -> Answer:
+            provider = await self._find(service, peer, timeout)
+            return await self._caller.call(
+                service, request, provider, timeout, code, encoded_properties, self._wait_for, on_items
+            )
+
         return AnswerStream(self._caller, make_call, timeout, kind)
 
-    async def _call(
-        self,
-        service: str,
-        request: bytes,
-        peer: Peer | UUID | str | None,
-        timeout: float | None,
-        encoding: int,
-        properties: bytes,
-        on_items: ItemHandler | None,
-    ) -> Answer:
-        provider = None
-        providers = self._caller.providers
+    async def _find(self, service: str, peer: Peer | UUID | str | None, timeout: float | None) -> Peer | None:
+        """Wait for discovery if no provider is known. Return the provider that the caller has chosen, if any."""
         if peer is not None:
-            provider = self._checked(await self.find_provider(peer, service, timeout), service)
-        elif service not in providers:
+            return self._checked(await self.find_provider(peer, service, timeout), service)
+        providers = self._caller.providers
+        if service not in providers:
             await self._wait_for(lambda: service in providers, timeout)
-        try:
-            return await self._caller.call(
-                service, request, provider, timeout, encoding, properties, self._wait_for, on_items
-            )
-        except NoService:
-            if peer is None:
-                raise self._no_service(service) from None
-            raise
-
-    def _no_service(self, service: str) -> NoService:
-        if service in self._dispatcher.provider.names:
-            return NoService(
-                service, reason=f"only this node offers the service {service!r}, and {_NOT_ITSELF}"
-            )
-        return NoService(service)
+        return None
 
     async def find_provider(
         self,
@@ -176,7 +164,7 @@ class Services:
             return found[0]
         config = self._connections.config
         if not found and peer in (config.name, config.uuid, str(config.uuid), config.uuid.hex):
-            raise NoRoute(peer, f"that is this node, and {_NOT_ITSELF}")
+            raise NoRoute(peer, f"that is this node, and {NOT_ITSELF}")
         reasons = (
             [why_not_found(self._connections.membership.peers(), peer, found)]
             if isinstance(peer, str)
@@ -267,7 +255,7 @@ class Services:
             peers, providers = self._connections.membership.peers(), set(self._dispatcher.providers(service))
             offering = [peer for peer in peers if peer in providers]
             if not (chosen := recipients(peers, offering, groups, self._authority)):
-                raise self._no_service(service)
+                raise self._caller.no_service(service)
             return chosen
 
         async def call(peer: Peer) -> Any:

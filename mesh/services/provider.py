@@ -60,19 +60,20 @@ _CLOCK_INTERVAL = 5.0
 _CLOCK_TOLERANCE = 0.01
 """A deadline that is later than its timeout by more seconds than this shows that a clock has stopped or jumped."""
 _COSTLY_TIME = 0.0002
-"""The answer of a handler that has run for this many seconds is sent before the next one runs, which may crash."""
+"""While handlers take this many seconds, each answer is sent before the next handler runs, which may crash."""
 
 
 class _Client:
     """A peer that has called: its open calls by number, and the highest number so far."""
 
-    __slots__ = ("calls", "clock_sent_at", "last_number", "uuid")
+    __slots__ = ("calls", "clock_sent_at", "last_number", "uuid", "was_costly")
 
     def __init__(self, uuid: UUID) -> None:
         self.uuid = uuid
         self.calls: dict[int, _Incoming] = {}
         self.last_number = 0
         self.clock_sent_at = -inf
+        self.was_costly = True
 
 
 class _Incoming(Execution):
@@ -119,7 +120,7 @@ class Provider:
     """All services of one node.
 
     Args:
-        may_call: returns whether a peer may call a service, and reports a refusal.
+        permits: returns whether a peer may send a kind of message about a service, and reports a refusal.
         authorize: raises PermissionDenied unless this node may offer a service.
         changed: called when the offered services change.
         capacity_changed: called when a service's capacity changes.
@@ -134,7 +135,7 @@ class Provider:
     def __init__(
         self,
         sender: Sender,
-        may_call: Callable[[Peer, str], bool],
+        permits: Callable[[Peer, type, str], bool],
         authorize: Callable[[str], object],
         changed: Callable[[], None],
         capacity_changed: Callable[[], None],
@@ -144,7 +145,7 @@ class Provider:
         self.answered = self.failed = self.refused = 0
         self.has_offered = False
         self.details = ""
-        self._may_call = may_call
+        self._permits = permits
         self._authorize = authorize
         self._changed = changed
         self._loop = asyncio.get_running_loop()
@@ -314,7 +315,7 @@ class Provider:
     def recheck_permissions(self, peer: Peer) -> None:
         """Stop the calls that a peer may no longer make."""
         for call in self._calls_from(peer.uuid):
-            if not self._may_call(peer, call.serving.name):
+            if not self._permits(peer, Request, call.serving.name):
                 self._abort(call, NOT_PERMITTED, "its provider no longer permits the call")
 
     async def close(self) -> None:
@@ -338,7 +339,8 @@ class Provider:
         if number > client.last_number:  # A large request may arrive after later ones.
             client.last_number = number
         serving = self._services.get(request.service)
-        if not self._may_call(peer, request.service):
+        backlog = self.sender.backlog(uuid) if self.sender.congested else 0
+        if not self._permits(peer, Request, request.service):
             self._refuse(
                 serving, uuid, Failure(number, NOT_PERMITTED, "its provider does not permit the call")
             )
@@ -346,7 +348,7 @@ class Provider:
             if serving is not None:
                 self.withdraw(serving)
             self._refuse(None, uuid, Failure(number, UNKNOWN, "no such service"))
-        elif serving._room <= self.sender.backlog(uuid) or number in client.calls:
+        elif serving._room() <= backlog or number in client.calls:
             self._refuse(serving, uuid, Failure(number, BUSY, "too many calls are waiting for it"))
         elif request.is_tracked and request.deadline is not None and request.deadline <= boot_time():
             self._send_clock(client)
@@ -415,8 +417,10 @@ class Provider:
             serving.durations.append(now - call.arrived_at)
             answer = Answer(request.number, data, encoding, capacity)
             self.sender.send(client.uuid, answer, len(data), is_last=not client.calls)
-            if now - call.resumed_at > _COSTLY_TIME:
+            is_costly = now - call.resumed_at > _COSTLY_TIME
+            if is_costly and client.was_costly:  # Any handler is slow once after the process has been idle.
                 self.sender.flush()
+            client.was_costly = is_costly
         elif call.is_reported:
             return
         elif outcome is not None and outcome.code != FAILED:

@@ -159,7 +159,7 @@ class Runner:
         """Run a call when it has its turn, and stop it after `timeout` seconds unless that is 0."""
         if not (self.waiting or self._is_yielding or len(self.running) >= self.limit):
             self._start(execution)
-        elif _is_late(execution):
+        elif boot_time() >= execution.state.deadline:
             execution.finish(_EXPIRED)
         else:
             self.waiting[execution] = None
@@ -251,7 +251,7 @@ class Runner:
         self._start_waiting()
 
     def _invoke(self, execution: Execution) -> None:
-        if _is_late(execution):
+        if boot_time() >= execution.state.deadline:
             self._end(execution, _EXPIRED)
             return
         execution.started_at = began = time.monotonic()
@@ -291,7 +291,8 @@ class Runner:
 
     async def _await(self, execution: Execution, answer: Any) -> None:
         """Await what a handler has returned, and send its items if it is an iterator."""
-        if self._is_lazy and _is_late(execution):  # Other handlers may have blocked the loop since `_invoke`.
+        # Other handlers may have blocked the loop since `_invoke`.
+        if self._is_lazy and boot_time() >= execution.state.deadline:
             _close_coroutine(answer)
             self._end(execution, _EXPIRED)
             return
@@ -374,15 +375,15 @@ class Runner:
     def _conclude(self, execution: Execution, answer: object, error: BaseException | None) -> None:
         """End a call with what its handler returned or raised."""
         outcome: Outcome = None
-        if isinstance(error, (SystemExit, KeyboardInterrupt)):
-            self._loop.call_soon(_raise, error)  # This ends the program, and not only a connection.
-        elif execution.state.is_cancelled:
-            execution.is_stopped = True
-        elif error is None:
+        if error is None and not execution.state.is_cancelled:
             try:
                 outcome = encode_answer(execution.call.service, answer)
             except Exception as refusal:
                 outcome = _failure(execution.call, refusal)
+        elif isinstance(error, (SystemExit, KeyboardInterrupt)):
+            self._loop.call_soon(_raise, error)  # This ends the program, and not only a connection.
+        elif error is None or execution.state.is_cancelled:
+            execution.is_stopped = True
         elif isinstance(error, NoThread) and self._is_lazy:
             outcome = self._lack_of_threads(execution.call, error)
         else:
@@ -409,10 +410,6 @@ class Runner:
             self._report_drained(execution)
         if self.waiting:
             self._start_waiting()
-
-
-def _is_late(execution: Execution) -> bool:
-    return boot_time() >= execution.state.deadline
 
 
 def _needs_task(answer: object) -> bool:

@@ -49,6 +49,7 @@ class _Outbox:
         backlog: encoded whispers that wait for room, each with its number of messages.
         waiter: waits for room in the peer's send queue; None while there is some.
         splitter: holds the large messages; None if the peer does not accept pieces.
+        is_splitting: whether messages wait in the splitter.
         has_sent_large: whether a large message was sent whole, so that its progress is unknown.
     """
 
@@ -59,6 +60,7 @@ class _Outbox:
         "bundle",
         "created_at",
         "has_sent_large",
+        "is_splitting",
         "size",
         "splitter",
         "uuid",
@@ -74,6 +76,7 @@ class _Outbox:
         self.backlog: deque[tuple[list[bytes], int]] = deque()
         self.waiter: asyncio.Task[None] | None = None
         self.splitter: Splitter | None = None
+        self.is_splitting = False
         self.has_sent_large = False
 
 
@@ -81,11 +84,13 @@ class Sender:
     """Sends the service messages of one node. Those for a node that is not a peer are dropped.
 
     Attributes:
-        on_room: called when a peer's send queue has room again.
+        congested: the peers, by `UUID.int`, for which so much is queued that further calls must wait.
+        on_room: called when a peer is no longer congested.
         will_flush: set by whoever calls `flush` before the event loop continues, which saves an iteration.
     """
 
     def __init__(self, connections: Connections, tasks: asyncio.TaskGroup) -> None:
+        self.congested: set[int] = set()
         self.on_room: Callable[[], None] = lambda: None
         self.will_flush = False
         self._connections = connections
@@ -124,15 +129,6 @@ class Sender:
         if outbox.splitter is None:
             outbox.splitter = Splitter()
 
-    def has_room(self, uuid: UUID) -> bool:
-        """Whether a peer's send queue has room for further calls."""
-        outbox = self._outboxes.get(uuid.int)
-        if outbox is None:
-            return True
-        return outbox.waiter is None and (
-            outbox.splitter is None or outbox.splitter.queued < _MAX_SPLITTER_SIZE
-        )
-
     def backlog(self, uuid: UUID) -> int:
         """Return the number of messages that wait for room in a peer's send queue."""
         outbox = self._outboxes.get(uuid.int)
@@ -150,28 +146,25 @@ class Sender:
             is_last: whether no further message is expected in this iteration, so that it is sent at once.
         """
         outbox = self._outboxes.get(uuid.int) or self._outbox(uuid)
-        is_small = size <= _BUNDLE_SIZE and type(message) in BUNDLED_TYPES
-        if not is_small or not outbox.accepts_bundles or (outbox.splitter and outbox.splitter.lanes):
-            if self._split(outbox, message, size):
-                return
-            if not (is_small and outbox.accepts_bundles):
+        is_bundled = size <= _BUNDLE_SIZE and outbox.accepts_bundles and type(message) in BUNDLED_TYPES
+        if not is_bundled:
+            if not self._split(outbox, message, size):
                 outbox.has_sent_large |= size > _BUNDLE_SIZE
                 self._send_bundle(outbox)
                 self._post(outbox, encode(message), 1)
-                return
-        outbox.bundle.append(message)
-        outbox.size += size
-        if (
-            (is_last and not self.will_flush)
-            or len(outbox.bundle) >= MAX_BUNDLED
-            or outbox.size > _BUNDLE_SIZE
-        ):
-            self._send_bundle(outbox)
             return
-        self._unsent[outbox] = None
-        if not (self._is_scheduled or self.will_flush):
-            self._is_scheduled = True
-            self._loop.call_soon(self.flush)
+        if outbox.is_splitting and self._split(outbox, message, size):
+            return
+        outbox.bundle.append(message)
+        outbox.size = size = outbox.size + size
+        count = len(outbox.bundle)
+        if (is_last and not self.will_flush) or count >= MAX_BUNDLED or size > _BUNDLE_SIZE:
+            self._send_bundle(outbox)
+        elif count == 1:
+            self._unsent[outbox] = None
+            if not (self._is_scheduled or self.will_flush):
+                self._is_scheduled = True
+                self._loop.call_soon(self.flush)
 
     def flush(self) -> None:
         """Send the bundles that are not full yet."""
@@ -201,15 +194,14 @@ class Sender:
         self._send_bundle(outbox)
         while (piece := splitter.next_piece(self._loop.time())) is not None:
             self._post(outbox, encode(piece), 1)
+        outbox.is_splitting = bool(splitter.lanes)
+        self._update_congestion(outbox)
 
     def handle_ack(self, uuid: UUID, serial: int) -> None:
         """Send further pieces, because earlier ones have arrived."""
         if (splitter := self._splitter_of(uuid)) is not None:
-            had_room = self.has_room(uuid)
             splitter.window.acknowledge(serial, self._loop.time())
             self._send_pieces(self._outboxes[uuid.int], splitter)
-            if not had_room and self.has_room(uuid):
-                self.on_room()
 
     def restart(self, uuid: UUID) -> None:
         """Stop waiting for acknowledgements from a peer that has connected again, and may have missed pieces."""
@@ -222,10 +214,9 @@ class Sender:
         splitter = self._splitter_of(uuid)
         if splitter is None or lane not in splitter.lanes:
             return False
-        if not self.has_room(uuid):
-            self._loop.call_soon(self.on_room)
         if (piece := splitter.discard(lane)) is not None:
             self.send(uuid, piece)
+        self._send_pieces(self._outbox(uuid), splitter)
         return True
 
     def is_splitting(self, uuid: UUID, lane: Lane) -> bool:
@@ -286,6 +277,7 @@ class Sender:
             outbox.bundle.clear()
             outbox.backlog.clear()
             outbox.splitter = None
+            self.congested.discard(uuid.int)
             if outbox.waiter is not None:
                 outbox.waiter.cancel()
 
@@ -333,6 +325,7 @@ class Sender:
             and self._outboxes.get(uuid.int) is outbox
         ):
             outbox.waiter = self._tasks.create_task(self._resume(outbox), name="service messages")
+            self._update_congestion(outbox)
 
     async def _resume(self, outbox: _Outbox) -> None:
         try:
@@ -341,5 +334,15 @@ class Sender:
             outbox.waiter = None
         while outbox.backlog and outbox.waiter is None:
             self._write_oldest(outbox)
-        if outbox.waiter is None:
+        self._update_congestion(outbox)
+
+    def _update_congestion(self, outbox: _Outbox) -> None:
+        key = outbox.uuid.int
+        if self._outboxes.get(key) is not outbox:  # The peer has exited.
+            return
+        splitter_is_full = outbox.splitter is not None and outbox.splitter.queued >= _MAX_SPLITTER_SIZE
+        if outbox.waiter is not None or splitter_is_full:
+            self.congested.add(key)
+        elif key in self.congested:
+            self.congested.remove(key)
             self.on_room()

@@ -21,8 +21,11 @@ def encode_content(value: object, encoding: EncodingName | None) -> tuple[int, b
         OptionError: the encoding is unknown.
         MessageTooLarge: the peer would not accept it.
     """
-    number, data = encoded = encode_value(value, encoding)
-    return encoded if type(data) is bytes and len(data) <= MAX_FRAME_SIZE else (number, content(data))
+    encoded = encode_value(value, encoding)
+    data = encoded[1]
+    if type(data) is bytes and len(data) <= MAX_FRAME_SIZE:
+        return encoded
+    return encoded[0], content(data)
 
 
 def encode_answer(service: str, value: object) -> tuple[int, bytes]:
