@@ -43,8 +43,8 @@ ESTABLISHED_AFTER = 2.0
 """Seconds after which a node knows its neighbours even without a census. This outlasts a lost announcement."""
 _ESTABLISHED_WITH_SERVER = 1.0
 """Replaces `ESTABLISHED_AFTER` once a server has sent its list."""
-_UNHEARD_AFTER = 1.2
-"""Seconds after which a neighbour's own announcement has arrived, however long its answer to ours takes."""
+_UNHEARD_AFTER = 2.1
+"""Seconds after which a neighbour has answered the first announcement, even on a slow link."""
 _MAX_WAIT = timeouts.CENSUS.seconds
 _MAX_ARRIVAL_STEPS = 2
 """Timeouts after the last server's list at which discovery is complete, even if further nodes keep being announced."""
@@ -140,6 +140,11 @@ class Completeness:
         if missing and not self._has_warned:
             self._has_warned = True
             _log.warning("some nodes may be missing: %s", "; ".join(missing))
+
+    def warn_of_solitude(self) -> None:
+        """Log that a leaving node has never met a peer, unless a warning has already said why."""
+        if not self._has_warned:
+            _log.warning("no other node was found, so the messages with wait=True have reached nobody")
 
     async def wait(self, timeout: float | None = None) -> None:
         """Wait until discovery is complete, or nothing more is expected soon, or `timeout` seconds have passed."""

@@ -111,6 +111,10 @@ class Shutdown:
             self._warn_of_unconnected(connections)
         if is_reliable:
             discovery.warn_of_missing(includes_overdue=True)
+            # Neighbours behind a full queue cannot be told from an empty network.
+            is_unheard = not self._last_peer_at and not topics.counters().published_to
+            if is_unheard and connections.config.settle and not self._is_cancelled:
+                discovery.warn_of_solitude()
 
         try:
             if not self._is_cancelled:

@@ -158,3 +158,11 @@ async def test_a_new_caller_reaches_a_worker_that_is_kept_busy(world, seconds):
     newcomer = await world.host("newcomer", lan).start_node(secret=secret)
     await newcomer.run(newcomer.node.wait_for_service("job", timeout=30))
     await newcomer.run(newcomer.node.call("job", 1, timeout=90))
+
+
+@simulated
+async def test_a_short_program_that_finds_nobody_warns(world, caplog):
+    sensor = await world.host("sensor", world.link()).start_node(secret=covey.Secret.generate())
+    await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
+    await sensor.exit()
+    assert "have reached nobody" in caplog.text
