@@ -90,6 +90,7 @@ class Completeness:
         self._is_confirmed = self._is_closed = self._has_warned = False
         self._has_given_up = False
         """Whether `wait_for_known` has ended although a neighbour had not answered."""
+        self._unverified_since = inf
         self._silent_servers = 0
         self._changed = asyncio.Event()
         self._census = census = connections.announcer.census
@@ -178,8 +179,15 @@ class Completeness:
     def _expects_answer(self, now: float) -> bool:
         peers = self._connections.table.peers
         has_unverified = self._connections.announcer.has_unverified()
+        if not has_unverified:
+            self._unverified_since = inf
+        elif now < self._neighbours_end():
+            self._unverified_since = min(self._unverified_since, now)
+        # A node that has just been heard is making progress. With certificates, it needs another round trip.
+        if self._unverified_since <= now < self._unverified_since + _MAX_WAIT:
+            return True
         if peers:
-            return now < self._neighbours_end() and (has_unverified or self._census.count_missing(peers) > 0)
+            return now < self._neighbours_end() and self._census.count_missing(peers) > 0
         # Without any peer, nothing shows yet how slow the link is.
         if has_unverified or self._sources.is_pending:
             return now < self._started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
