@@ -164,13 +164,13 @@ class Member:
         self._round_start = self.heard
         self._lost = 0
 
-    def tick(self, ack_mark: int, *, lag: int, holds_others: bool, is_link_busy: bool) -> bool:
+    def tick(self, ack_mark: int, *, lag: int, held_others: int, is_link_busy: bool) -> bool:
         """Advance the timeouts, and return whether to send it POLL.
 
         Args:
             ack_mark: all members were asked to acknowledge the datagrams before this number.
             lag: the ticks since another member first reported more than it has.
-            holds_others: whether the feed waits for it although others could take more.
+            held_others: the ticks since the last call, if the feed waits for it although others have room; else 0.
             is_link_busy: whether datagrams are waiting for the link.
         """
         is_admitted = self.first_frame is not None
@@ -185,7 +185,11 @@ class Member:
                 self.fail(Failure.UNREACHED)
             return False
 
-        self.holding = self.holding + 1 if holds_others else max(0, self.holding - 1)
+        if held_others:
+            # On a busy machine, ticks are rare. The time between them counts unless the hold-up has only just begun.
+            self.holding += held_others if self.holding else 1
+        else:
+            self.holding = max(0, self.holding - 1)
         patience = tuning.CONGESTED_PATIENCE if is_link_busy or self.awaits_backlog else 1
         if self._stalled_ticks > patience * tuning.MAX_STALLED_TICKS:
             self.fail(Failure.STUCK)

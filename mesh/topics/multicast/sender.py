@@ -387,7 +387,7 @@ class FeedSender:
         return 1 if self.queue or self.lagging() else tuning.TAIL_TICKS
 
     def tick(self, elapsed: int = 1, *, can_send: bool = True, is_link_busy: bool = False) -> list[Member]:
-        """Advance all timeouts, and return the members that have failed. Members' timers advance by only one tick.
+        """Advance all timeouts, and return the members that have failed.
 
         Args:
             elapsed: the ticks since the last call.
@@ -405,9 +405,8 @@ class FeedSender:
             if not self.queue:
                 member.holding = 0
             lag = self._lag_of(member)
-            if member.tick(
-                self._ack_mark, lag=lag, holds_others=member in holding, is_link_busy=is_link_busy
-            ):
+            held = elapsed if member in holding else 0
+            if member.tick(self._ack_mark, lag=lag, held_others=held, is_link_busy=is_link_busy):
                 self._send_urgent(member, bytes((Kind.POLL,)))
             self._wants_probe |= member.needs_probe
             self._wants_heartbeat |= member.is_overdue and self._ticks % 2 == 0

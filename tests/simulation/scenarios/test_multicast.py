@@ -97,6 +97,13 @@ def test_a_member_leaves_a_light_stream_within_two_seconds(odd):
     assert 1 < max(at for at in tested.outcomes[0].in_feed if at < 9) < 3
 
 
+def test_only_the_slow_member_leaves_although_the_publisher_is_short_of_cpu_time(log):
+    streams = [Stream(size=500_000, interval=0.25, count=8), Stream("u", 10, 0.09, count=25, computes=True)]
+    run(Scenario(tuple(streams), (Subscriber(port=5), *[Subscriber(is_root=True)] * 3)), multicast=True)
+    assert "it is slower than the other subscribers" in log.text
+    assert "multicast has fallen behind" not in log.text
+
+
 def test_a_majority_on_slow_ports_does_not_set_the_pace():
     slow = [Subscriber(port=port) for port in (5, 10, 10)]
     check([Stream(size=300_000, interval=0.2, count=8)], [FAST, FAST, *slow], uplink=1000)

@@ -245,7 +245,7 @@ def test_the_fast_path_for_reports_has_the_effect_of_the_general_one(window):
     for _ in range(1000):
         sent += choose((0, 1, 44, 176))
         member.was_full = choose((False, True))
-        member.tick(sent, lag=0, holds_others=False, is_link_busy=False)
+        member.tick(sent, lag=0, held_others=0, is_link_busy=False)
         gaps = choose([[], [], [], [(sent - 1, 1)]])
         report = Report(1, Status.OK, sent - choose((0, 0, 1)), sent, window, gaps)
         fast = copy(member)
