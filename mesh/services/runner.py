@@ -163,11 +163,8 @@ class Runner:
             execution.finish(_EXPIRED)
         else:
             self.waiting[execution] = None
-        if (
-            timeout
-            and (execution in self.running or execution in self.waiting)
-            and not execution.is_streaming
-        ):
+        is_open = execution in self.running or execution in self.waiting
+        if timeout and is_open and not execution.is_streaming:
             execution.has_deadline = True
             self._deadlines.add(execution, self._loop.time() + timeout)
 

@@ -158,7 +158,8 @@ class Sender:
         outbox.bundle.append(message)
         outbox.size = size = outbox.size + size
         count = len(outbox.bundle)
-        if (is_last and not self.will_flush) or count >= MAX_BUNDLED or size > _BUNDLE_SIZE:
+        is_full = count >= MAX_BUNDLED or size > _BUNDLE_SIZE
+        if is_full or (is_last and not self.will_flush):
             self._send_bundle(outbox)
         elif count == 1:
             self._unsent[outbox] = None

@@ -72,7 +72,8 @@ class StreamWriter:
                 if busy_for > _BLOCKING_TIME:
                     unbatched = _UNBATCHED_AFTER_BLOCKING
                 is_full = self._size > _BATCH_SIZE or len(self._batch) >= MAX_ITEMS
-                if is_full or unbatched or busy_for > _TIME_SLICE or self.credit <= 0:
+                is_due = unbatched or busy_for > _TIME_SLICE
+                if is_full or is_due or self.credit <= 0:
                     unbatched = max(0, unbatched - 1)
                     await self._pause()
         finally:

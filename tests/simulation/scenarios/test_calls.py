@@ -172,6 +172,17 @@ async def test_a_small_call_passes_a_stream_that_queues_up_in_a_relay(world):
     assert {peer.name: peer.relay for peer in caller.node.peers()}["provider"]
 
 
+@simulated
+async def test_calls_wait_while_too_many_large_requests_are_queued(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.services.sender._MAX_SPLITTER_SIZE", 200_000)
+    _, caller = await start_pair(world, {"put": lambda call: len(call.data)}, bandwidth=20 * MEGABIT)
+    calls = [caller.run(caller.node.call("put", bytes(150_000))) for _ in range(6)]
+    await asyncio.sleep(0.001)
+    assert len(caller.node._runtime._dispatcher.caller._waiting) == 2
+    calls.pop(0).cancel()
+    assert await asyncio.gather(*calls) == [150_000] * 5
+
+
 @pytest.mark.parametrize("service", ["get", "put"])
 @simulated
 async def test_a_cancelled_transfer_frees_the_link(world, service):
