@@ -131,10 +131,12 @@ class Dialing:
     def dial_back_failed(self, uuid: UUID) -> None:
         """Let callers go on without a node whose port has failed before, unless its check may have been too short."""
         record = self._table.records.get(uuid)
-        if record is not None and record.place is not None:
+        if record is not None:
+            # Without hubs, the failure says nothing about whether the node is running.
+            may_be_running = record.place is not None or not self._host.has_relays()
             is_known_fast = bool(record.path.round_trips) and record.path.recent <= SLOW_RTT
-            if not is_known_fast:
-                return  # It has answered a datagram, and its path is slow or is still being measured.
+            if may_be_running and not is_known_fast:
+                return
         self._host.stop_expecting(uuid)
 
     def accepted(self, uuid: UUID, seconds: float) -> None:
