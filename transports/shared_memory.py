@@ -136,7 +136,7 @@ class MemoryWriter:
         self._is_closed = True
 
     def place(self, messages: list[Message]) -> list[Message]:
-        """Return the messages with large frames replaced by references, stopping early if the memory is full.
+        """Return the messages with large frames replaced by references, stopping early if the next must wait.
 
         An empty first frame means that the other frames are pieces of a single frame of at least
         `MIN_SHARED_SIZE` bytes.
@@ -152,6 +152,12 @@ class MemoryWriter:
             if replacement is None:
                 break
             placed.append(replacement)
+            if (
+                replacement is message
+                and isinstance(message, list)
+                and len(message[-1]) > _MAX_RING_FRAME_SIZE
+            ):
+                break  # The arena may be available by the time that the socket has taken this frame.
         return placed
 
     def _place(self, message: list[bytes]) -> Message | None:

@@ -173,3 +173,9 @@ async def test_a_reader_that_does_not_know_the_arena_gets_larger_frames_through_
     in_ring, unchanged = writer.place([small, large])
     assert (len(in_ring[1]), unchanged) == (16, large)
     writer.close()
+
+
+async def test_only_one_large_frame_at_a_time_goes_through_the_socket_while_the_arena_is_offered(pool):
+    writer = MemoryWriter(pool)
+    assert len(writer.place([[b"head", bytes(3 << 20)]] * 3)) == 1
+    writer.close()

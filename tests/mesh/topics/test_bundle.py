@@ -169,3 +169,12 @@ async def test_a_long_burst_stops_counting_a_subscriber_whose_queue_is_full(stea
             counts = await publish_all(publisher, messages())
         await reader.close()
     assert (counts[0], counts[-1]) == (1, 0)
+
+
+async def test_own_subscriptions_see_only_their_topics_and_do_not_end_batching(steady_clock):
+    async with TopicPublisher(linger=0) as publisher:
+        offered = []
+        publisher.table.local_sink = lambda topic, *_: offered.append(topic) or topic == "own"
+        await publish_all(publisher, [("own", b""), ("other", b"")] * 100)
+        assert (offered.count("own"), offered.count("other")) == (100, 1)
+        assert len(publisher.table.recent._entries) == 2

@@ -198,3 +198,13 @@ class Mode(enum.StrEnum):
 def test_subclasses_of_str_are_sent_as_text(text):
     assert encode_value(text) == (Encoding.TEXT, b"fast")
     assert decode_value(Encoding.TEXT, b"fast", Mode) is Mode.FAST
+
+
+@pytest.mark.parametrize("dtype", ["<u2", "<f4", ">f8", "<c16"])
+def test_a_frame_of_megabytes_is_aligned_without_a_copy(dtype):
+    array = numpy.arange(1_000_000).astype(dtype).reshape(1000, 1000)
+    encoding, data = encode_value(array)
+    found = decode_value(encoding, data)
+    assert (found.dtype.str, found.flags.aligned) == (dtype, True)
+    assert numpy.array_equal(found, array)
+    assert numpy.shares_memory(found, numpy.frombuffer(data, "u1"))
