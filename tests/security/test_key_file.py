@@ -16,8 +16,10 @@ from covey.security.secret import Secret
 from covey.security.trust.pinned import Pinned
 from tests.conftest import missing
 from tests.lan.isolation import is_in_user_namespace
+from tests.marks import not_on_windows
 
 
+@not_on_windows("Windows has no permission bits")
 def test_a_secret_that_others_can_replace_is_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -35,6 +37,7 @@ def test_a_secret_that_others_can_replace_is_reported(
     assert len(caplog.records) == 2
 
 
+@not_on_windows("Windows has no permission bits")
 def test_a_pin_directory_writable_by_others_is_refused(tmp_path: Path) -> None:
     keys = CurveKeys.generate()
     for name in ("one", "two"):
@@ -108,6 +111,7 @@ def test_files_of_other_users_are_refused(tmp_path: Path, monkeypatch: pytest.Mo
     Secret.load(tmp_path / "s")
 
 
+@not_on_windows("Windows has no permission bits")
 def test_a_pin_directory_with_a_parent_writable_by_others_is_refused(tmp_path: Path) -> None:
     (tmp_path / "shared" / "pins").mkdir(parents=True)
     (tmp_path / "shared").chmod(0o777)
@@ -146,6 +150,7 @@ def test_advice_for_a_mounted_secret_is_applicable(
     assert "chmod" not in str(refused.value)
 
 
+@not_on_windows("Windows has no permission bits")
 def test_a_secret_is_not_written_to_a_file_system_without_permissions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -165,6 +170,7 @@ def test_a_secret_is_not_written_to_a_file_system_without_permissions(
         Secret.load(tmp_path / "copied")
 
 
+@not_on_windows("Windows has no permission bits")
 def test_a_root_owned_secret_readable_by_our_group_is_read(tmp_path: Path) -> None:
     secret = Secret.generate()
     secret.save(tmp_path / "s")
@@ -184,6 +190,7 @@ def test_no_permission_advice_is_given_for_a_file_without_a_secret() -> None:
         assert "not a" in str(refused.value)
 
 
+@not_on_windows("pipes have no path in /dev there")
 def test_secrets_come_from_pipes_too(tmp_path: Path) -> None:
     secret = Secret.generate()
     secret.save(tmp_path / "s")
@@ -214,6 +221,7 @@ def test_certificates_in_latin_1_and_with_tabs_are_read(tmp_path: Path) -> None:
     assert describe(tmp_path / "key").metadata["name"] == "K\xfcche"
 
 
+@not_on_windows("Windows has no permission bits")
 def test_folders_above_the_home_are_not_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """OpenSSH does not check them either; on Termux, for instance, they belong to another user."""
     home = tmp_path / "shared" / "home"

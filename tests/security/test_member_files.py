@@ -22,6 +22,7 @@ from covey.security.member_files import (
 from covey.security.secret import Secret
 from covey.system import accounts
 from tests.accounts import ADA, BOB, GROUP, SERVICE, access, machine, root  # noqa: F401
+from tests.marks import not_under_wine
 
 # ruff: noqa: F811
 
@@ -104,6 +105,7 @@ def test_a_folder_that_its_user_cannot_enter_is_an_error(machine, hidden):
 @pytest.mark.parametrize("is_system", [False, True])
 @pytest.mark.parametrize("levels", [0, 1, 2])
 @pytest.mark.parametrize("damage", ["file", "dangling link", "loop"])
+@not_under_wine("Wine creates no symbolic links")
 def test_damage_at_any_level_is_an_error(tmp_path, monkeypatch, is_system, levels, damage):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "user"))
     monkeypatch.setenv("COVEY_SYSTEM_DIR", str(tmp_path / "etc" / "covey"))

@@ -6,6 +6,7 @@ import pytest
 
 from covey.errors import KeyFileError, OptionError
 from covey.security.passphrase import first_line, read_passphrase
+from tests.marks import not_on_windows
 
 
 @pytest.mark.parametrize("text", ["correct horse", "correct horse\n", "correct horse\r\nbattery\n"])
@@ -22,6 +23,7 @@ def test_an_empty_first_line_is_refused(text: bytes) -> None:
         first_line(text)
 
 
+@not_on_windows("Windows has no permission bits")
 def test_a_passphrase_that_others_can_read_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "passphrase"
     file.write_text("correct horse")

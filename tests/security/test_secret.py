@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from covey.errors import KeyFileError, OptionError
 from covey.security.secret import Secret, Successor
 from covey.security.sodium import AeadKey
+from tests.marks import not_on_windows, not_under_wine
 
 FIXED = Secret(bytes(range(32)))
 DERIVED = "9829074a4b83c2c4cbce85bc52b9ec671a35aaaa880aa83ed0b6b7d587bb7239"
@@ -59,6 +60,7 @@ def test_does_not_overwrite_by_default(tmp_path: Path) -> None:
     assert [entry.name for entry in tmp_path.iterdir()] == ["lab.secret"]
 
 
+@not_under_wine("Wine creates no symbolic links")
 def test_does_not_write_through_a_link(tmp_path: Path) -> None:
     (tmp_path / "lab.secret").symlink_to(tmp_path / "elsewhere")
     with pytest.raises(KeyFileError):
@@ -67,6 +69,7 @@ def test_does_not_write_through_a_link(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o666, 0o620])
+@not_on_windows("Windows has no permission bits")
 def test_a_file_accessible_to_others_is_refused_with_the_remedy(tmp_path: Path, mode: int) -> None:
     path = written(tmp_path / "lab.secret", LINE, mode)
     with pytest.raises(KeyFileError, match=f"chmod 600 {path}") as caught:
@@ -81,6 +84,7 @@ def test_a_missing_file_is_named(tmp_path: Path) -> None:
         FIXED.save(tmp_path / "missing" / "lab.secret")
 
 
+@not_on_windows("Windows has no `mkfifo`")
 def test_a_path_that_is_not_a_file_is_refused_immediately(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "fifo", 0o600)
     for path in (tmp_path / "fifo", tmp_path):

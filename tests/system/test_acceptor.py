@@ -10,6 +10,7 @@ import pytest
 
 from covey.system import acceptor
 from covey.system.acceptor import Acceptor
+from tests.waiting import until
 
 CALLERS = 200
 
@@ -32,7 +33,7 @@ async def test_accepting_pauses_after_many_refusals(belongs: bool, expected: int
             return belongs
 
         door = Acceptor(listening, accepted, failures.append, refusal_pause=3600.0)
-        for _ in range(2 * CALLERS // acceptor._ACCEPTS_PER_WAKE):
-            await asyncio.sleep(0)
+        stack.callback(door.stop)
+        await until(lambda: len(came) >= expected)
+        await asyncio.sleep(0.05)
         assert (len(came), failures) == (expected, [])
-        door.stop()

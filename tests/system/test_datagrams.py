@@ -22,6 +22,7 @@ from covey.system.datagrams import (
     set_receive_buffer,
 )
 from tests.conftest import missing
+from tests.marks import linux_only
 
 
 @pytest.fixture
@@ -48,6 +49,7 @@ def test_one_call_carries_many_datagrams_both_ways(pair: tuple[socket.socket, so
     assert receive(sink)[:2] == (b"x", 0)
 
 
+@linux_only("only Linux stamps datagrams")
 def test_the_kernel_reports_how_long_a_datagram_has_been_queued(
     pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -63,6 +65,7 @@ def test_the_kernel_reports_how_long_a_datagram_has_been_queued(
         assert last_datagram_age(sink) == pytest.approx(age, abs=1e-3)
 
 
+@linux_only("only Linux has an error queue")
 def test_icmp_errors_name_the_rejecting_address(pair: tuple[socket.socket, socket.socket]) -> None:
     source, sink = pair
     where = sink.getsockname()

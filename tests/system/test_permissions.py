@@ -8,8 +8,10 @@ from pathlib import Path
 import pytest
 
 from covey.system.permissions import warn_if_unprotected
+from tests.marks import not_on_windows
 
 
+@not_on_windows("it compares with a system that is not Windows")
 def test_a_secret_outside_the_user_folder_warns_where_permissions_cannot_be_checked(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

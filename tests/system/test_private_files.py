@@ -11,6 +11,7 @@ from covey.security.secret import Secret, Successor
 from covey.system.files import locked
 from covey.system.private_files import write_file
 from tests.accounts import ADA, BOB, GROUP, SERVICE, access, machine, root  # noqa: F401
+from tests.marks import not_on_windows
 
 # ruff: noqa: F811
 
@@ -51,6 +52,7 @@ def test_a_replaced_file_keeps_owner_mode_and_links(machine, writer, folder, bef
     assert {*file.parent.iterdir()} == {file, name}
 
 
+@not_on_windows("Windows cannot replace an open file")
 def test_a_reader_of_the_old_file_is_not_disturbed(tmp_path):
     (file := tmp_path / "file").write_bytes(b"old")
     with open(file, "rb") as reader:

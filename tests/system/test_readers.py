@@ -13,6 +13,7 @@ from collections.abc import Iterator
 import pytest
 
 from covey.system.readers import SocketWatcher, socket_watcher, wait_ready
+from tests.marks import not_on_windows
 
 
 class LoopWithoutReaders(asyncio.SelectorEventLoop):
@@ -40,6 +41,7 @@ def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
         yield first, second
 
 
+@not_on_windows("the default loop has no `add_reader` there")
 async def test_a_capable_loop_is_its_own_watcher() -> None:
     loop = asyncio.get_running_loop()
     assert socket_watcher(loop) is loop

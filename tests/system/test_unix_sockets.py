@@ -11,8 +11,10 @@ import pytest
 
 from covey.system import unix_sockets
 from covey.system.unix_sockets import peer_process, private_endpoint, private_name
+from tests.marks import not_on_windows
 
 
+@not_on_windows("Windows has no Unix sockets")
 def test_the_process_at_the_other_end_is_known() -> None:
     one, other = socket.socketpair()
     with one, other:

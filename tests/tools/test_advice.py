@@ -9,6 +9,7 @@ import pytest
 from covey.errors import InterfaceError, KeyFileError, ResourceError
 from covey.security.secret import Secret
 from covey.tools.advice import one_line, printable
+from tests.marks import not_on_windows
 
 
 @pytest.mark.parametrize(
@@ -46,6 +47,7 @@ def test_a_missing_folder_is_reported(tmp_path: Path) -> None:
     assert "no such folder" in one_line(caught.value)
 
 
+@not_on_windows("Windows has no permission bits")
 def test_a_secret_that_others_can_read_suggests_chmod(tmp_path: Path) -> None:
     path = tmp_path / "lab.secret"
     Secret.generate().save(path)

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from covey.tools.signals import run_daemon, run_interruptible
+from tests.marks import not_on_windows
 
 
 def test_a_coroutine_that_ends_gives_its_status() -> None:
@@ -19,6 +20,7 @@ def test_a_coroutine_that_ends_gives_its_status() -> None:
 
 
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
+@not_on_windows("`os.kill` ends the process there")
 def test_a_signal_lets_context_managers_exit(number: signal.Signals, status: int) -> None:
     said = []
 
@@ -35,6 +37,7 @@ def test_a_signal_lets_context_managers_exit(number: signal.Signals, status: int
     assert said == ["goodbye"]
 
 
+@not_on_windows("`os.kill` ends the process there")
 def test_a_command_that_runs_until_a_signal_has_its_own_status() -> None:
     async def main() -> int:
         os.kill(os.getpid(), signal.SIGTERM)
@@ -44,6 +47,7 @@ def test_a_command_that_runs_until_a_signal_has_its_own_status() -> None:
     assert run_daemon(main) == 0
 
 
+@not_on_windows("`os.kill` ends the process there")
 def test_a_hanging_cleanup_is_cancelled() -> None:
     async def main() -> int:
         try:
@@ -64,6 +68,7 @@ def test_a_cancellation_without_a_signal_propagates() -> None:
         run_daemon(main)
 
 
+@not_on_windows("`os.kill` ends the process there")
 def test_a_signal_before_anything_runs_is_not_lost() -> None:
     def main() -> Coroutine[Any, Any, int]:
         os.kill(os.getpid(), signal.SIGTERM)  # the loop exists, but its task does not yet

@@ -14,7 +14,10 @@ import pytest
 from covey.errors import EndpointError, ResourceError
 from covey.messaging import Pull, Push
 from covey.transports import ipc
+from tests.marks import not_on_windows
 from tests.messaging.helpers import connected, soon
+
+pytestmark = not_on_windows("Windows has no ipc://")
 
 
 async def test_a_socket_file_carries_messages_and_is_removed_on_close(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ import pytest
 from covey.errors import KeyFileError, OptionError
 from covey.security.curve.keys import CurveKeys, decode_key, load_public_key
 from tests.conftest import require_package
+from tests.marks import not_on_windows
 
 # The key pair of libzmq's zmq_curve manual page.
 PUBLIC = "Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID"
@@ -50,6 +51,7 @@ def test_does_not_show_the_secret() -> None:
         hash(KEYS)
 
 
+@not_on_windows("Windows has no permission bits")
 def test_keys_round_trip_through_their_files(tmp_path: Path) -> None:
     path = tmp_path / "node.cert"
     before = os.umask(0)
@@ -101,6 +103,7 @@ def test_pyzmq_reads_ours(tmp_path: Path) -> None:
     assert auth.load_certificate(tmp_path / "node.key_secret") == (PUBLIC.encode(), SECRET.encode())
 
 
+@not_on_windows("Windows has no permission bits")
 def test_a_secret_that_others_can_read_is_refused(tmp_path: Path) -> None:
     KEYS.save(tmp_path / "node.cert")
     (tmp_path / "node.cert_secret").chmod(0o644)

@@ -15,6 +15,7 @@ from covey.errors import KeyFileError, OptionError
 from covey.security.curve.keys import CurveKeys
 from covey.security.curve.protection import Protection, describe, save_keys
 from covey.security.passphrase import Cost, WrongPassphrase, lock, unlock
+from tests.marks import not_on_windows
 from tests.tools.cli import covey_environment
 
 CHEAP = Cost(1, 8)
@@ -32,6 +33,7 @@ def get_password(service, name):
 """
 
 
+@not_on_windows("Windows has no permission bits")
 def test_a_protected_secret_requires_its_passphrase(tmp_path: Path) -> None:
     keys = CurveKeys.generate()
     save_keys(keys, tmp_path / "k", META, passphrase=b"pass", cost=CHEAP)

@@ -11,6 +11,7 @@ from covey.mesh.events import Entered, Exited
 from covey.system.interface import Flag, Interface
 from covey.tools.commands.agent import choose_report, notify_systemd, report_json, report_lines
 from covey.tools.reports import Machine
+from tests.marks import not_on_windows
 from tests.tools.fakes import FakeNode, peer
 
 MACHINE = Machine({"available": False}, "no TIPC here")
@@ -63,6 +64,7 @@ def test_the_report_suits_the_output(
     assert choose_report(as_json=as_json).__name__ == name
 
 
+@not_on_windows("Windows has no Unix sockets")
 def test_systemd_is_notified_if_it_can_be_reached(tmp_path: Path, caplog) -> None:
     notify_systemd(str(tmp_path / "notify"), "READY=1")
     assert "cannot notify the service manager" in caplog.text

@@ -22,6 +22,7 @@ from covey.security.trust.issuer import Issuer
 from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
 from covey.tools.certificates import save_revocation_list
 from covey.tools.main import run
+from tests.marks import not_on_windows
 
 Covey = Callable[..., "Outcome"]
 
@@ -69,6 +70,7 @@ def join(covey: Covey, name: str, *options: str) -> Outcome:
     return covey("join", "approve", f"{name}/request", "--yes", "--json", *options)
 
 
+@not_on_windows("Windows has no permission bits")
 def test_two_commands_make_a_member(covey: Covey, lab: Path) -> None:
     asked = covey("join", "request", "--mesh", "lab", "--name", "kitchen", "--json").fields
     assert asked["request"].endswith("config/covey/lab/request")
@@ -252,6 +254,7 @@ def test_the_authority_rotates_its_key_without_new_memberships(covey: Covey, lab
     )
 
 
+@not_on_windows("Windows has no permission bits")
 def test_a_membership_that_others_can_change_is_refused(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     os.chmod("m/membership", 0o666)

@@ -8,6 +8,7 @@ import pytest
 
 from covey.security.secret import Secret, Successor
 from covey.tools.main import run
+from tests.marks import not_on_windows
 
 
 def test_a_new_secret_is_readable_only_by_its_owner(tmp_path: Path) -> None:
@@ -27,6 +28,7 @@ def test_an_existing_file_is_left_unchanged(tmp_path: Path, capsys: pytest.Captu
     assert "choose another name" in error
 
 
+@not_on_windows("Windows has no permission bits")
 def test_a_secret_is_replaced_after_an_overlap(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "lab.secret"
     Secret(bytes(32)).save(path)

@@ -14,6 +14,7 @@ from covey.security.member_files import make_folder, stored_modes, system_store,
 from covey.tools.commands import invite, join, leave, status  # noqa: F401 - other users cannot import them
 from covey.tools.main import run
 from tests.accounts import ADA, BOB, GROUP, SERVICE, access, machine, root  # noqa: F401
+from tests.marks import not_under_wine
 from tests.mesh.key_helpers import CertificateAuthority
 
 # ruff: noqa: F811
@@ -57,6 +58,7 @@ def test_status_shows_each_membership_and_leave_removes_it(command, tmp_path):
     assert os.listdir(user_store().path) == os.listdir(system_store().path) == []
 
 
+@not_under_wine("Wine creates no symbolic links")
 def test_leave_deletes_backups_but_not_other_files_or_the_targets_of_links(command, tmp_path):
     folder = Path(make_folder("covey"))
     covey.Secret.generate().save(tmp_path / "target")
