@@ -4,6 +4,7 @@ import builtins
 import gc
 import re
 import sys
+from pathlib import Path
 
 from sphinx.ext.napoleon import GoogleDocstring
 
@@ -37,6 +38,19 @@ _UNDOCUMENTED_TYPES = """
     Authenticator Medium Security EventStream ChangeStream Pin MemberDocuments Patterns KeyDelivery PortsOption
 """
 nitpick_ignore_regex = [("py:.*", rf"(.*\.)?{name}") for name in _UNDOCUMENTED_TYPES.split()]
+
+
+def add_contents(app, name, source):
+    """Give the root page a table of contents for each section of the index."""
+    if name != root_doc:
+        return
+    index = Path(app.srcdir, "README.md").read_text(encoding="utf-8").partition("## Glossary")[0]
+    source[0] += "\n.. toctree::\n\n   README\n"
+    for section in index.split("\n## ")[1:]:
+        caption = section.partition("\n")[0]
+        pages = re.findall(r"\]\(([\w/-]+)\.\w+\)", section)
+        entries = "".join(f"   {page.replace('wire/README', 'wire/*')}\n" for page in pages)
+        source[0] += f"\n.. toctree::\n   :caption: {caption}\n   :glob:\n\n{entries}"
 
 
 def convert_docstring(_app, what, _name, obj, _options, lines):
@@ -76,6 +90,7 @@ def resolve_type(app, env, node, content):
 
 def setup(app):
     """Connect the handlers to Sphinx's events."""
+    app.connect("source-read", add_contents)
     app.connect("autodoc-process-docstring", convert_docstring)
     app.connect("autodoc-process-signature", hide_placeholder_defaults)
     app.connect("missing-reference", resolve_type)
