@@ -27,6 +27,10 @@ import asyncio, os, signal, sys, time
 import covey, covey.blocking
 options, drain = dict(mesh=sys.argv[1], interface=sys.argv[2]), float(sys.argv[3])
 
+def wait_for_signal():
+    while True:  # Python does not notice a signal that arrives just before a sleep until that has ended.
+        time.sleep(0.02)
+
 def work(_):
     open("started", "w").close()
     while not os.path.exists("released"):
@@ -65,13 +69,13 @@ covey.run(main())
 BLOCKING_WITH = """
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
 with covey.blocking.Node(**options) as node, {}:
-    time.sleep(300)
+    wait_for_signal()
 """
 BLOCKING_OPEN = """
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
 node = covey.blocking.Node(**options).open()
 opened = {}.open()
-time.sleep(300)
+wait_for_signal()
 """
 
 
@@ -151,7 +155,9 @@ async def callback(program, function, scene):
     await scene.start_program(program.format(f"node.subscribe('work').on_message({function}, drain=drain)"))
 
     async def result():
-        return (await anext(results)).data if (scene.folder / "released").exists() else None
+        if not (scene.folder / "released").exists():
+            return None
+        return (await asyncio.wait_for(anext(results), TIMEOUT)).data
 
     return result
 
@@ -279,7 +285,7 @@ async def test_running_work_finishes_after_sigterm_or_is_reported(kind, is_in_ti
             assert await result() == bytes(SIZE)
         else:
             assert await result() is None
-        log = (await scene.process.stderr.read()).decode()
+        log = (await asyncio.wait_for(scene.process.stderr.read(), TIMEOUT)).decode()
         assert await scene.process.wait() in (0, 143)
         assert log.count("cancels 1 of its calls after") == (0 if is_in_time else 1), log
         assert "Traceback" not in log

@@ -104,6 +104,8 @@ class Topics:
             **socket_options,
         )
         self._reader = TopicReader(tasks, host, access, tombstones)
+        self._closing: dict[asyncio.Future[None], Subscription[Any]] = {}
+        """Closed subscriptions whose callback is still running. Another task may have closed them."""
         self._local = LocalDelivery(self.publisher.table, self._reader.wills, host)
 
     # -- publishing
@@ -193,6 +195,7 @@ class Topics:
     async def drain_callbacks(self) -> None:
         """Close the subscriptions that have callbacks, and wait for those that are running."""
         with_callback = [one for one in self._reader.subscriptions if one._callback_task is not None]
+        with_callback += self._closing.values()
         if with_callback:
             await asyncio.gather(*(subscription._finish_callback() for subscription in with_callback))
 
@@ -306,6 +309,9 @@ class Topics:
     def _close(self, subscription: Subscription[Any]) -> None:
         self._local.remove(subscription)
         self._reader.remove(subscription)
+        if (task := subscription._callback_task) is not None:
+            self._closing[task] = subscription
+            task.add_done_callback(self._closing.pop)
 
     async def get(
         self, pattern: str, since: float | None, timeout: float | None, **options: Any

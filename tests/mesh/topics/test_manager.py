@@ -101,6 +101,22 @@ async def test_a_callback_gets_all_messages_although_it_raises(enter, caplog, is
     assert not [task for task in asyncio.all_tasks() if task.get_name().startswith("callback")]
 
 
+async def test_leaving_waits_for_the_callback_of_a_subscription_that_another_task_is_closing(enter):
+    node, steps = await enter("a", settle=0), []
+
+    async def slow(_message):
+        steps.append("started")
+        await asyncio.sleep(0.2)
+        await node.publish("done", 1)
+        steps.append("published")
+
+    heard = node.subscribe("t", own=True).on_message(slow, drain=60)
+    await node.publish("t", 1)
+    await until(lambda: steps)
+    await asyncio.gather(heard.aclose(), node.__aexit__(None, None, None))
+    assert steps == ["started", "published"]
+
+
 async def test_a_callback_may_close_its_own_subscription(enter):
     node, seen = await enter("a", settle=0), []
     heard = node.subscribe("t", own=True)
