@@ -48,6 +48,8 @@ _UNHEARD_AFTER = 2.1
 _MAX_WAIT = timeouts.CENSUS.seconds
 _MAX_ARRIVAL_STEPS = 2
 """Timeouts after the last server's list at which discovery is complete, even if further nodes keep being announced."""
+_SUSPENDED_AFTER = 5.0
+"""Seconds of silence after which a stalled member is taken for suspended rather than busy."""
 _PROMPT_ROUND_TRIP = 0.1
 """Seconds within which a neighbour must answer, to be found on a link where no member sends a census."""
 _QUIET_REDUCTION = 0.3
@@ -348,7 +350,7 @@ class Completeness:
 
 def _is_needless(record: PeerRecord, now: float) -> bool:
     """Whether a new node need not wait for a peer, because it has stalled and would add nothing to any result."""
-    has_stalled = record.is_evasive and now > record.health.heard_at + _MAX_WAIT
+    has_stalled = record.is_evasive and now > record.health.heard_at + _SUSPENDED_AFTER
     return has_stalled and record.is_idle
 
 
