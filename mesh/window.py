@@ -10,10 +10,15 @@ from collections import deque
 from math import inf
 from typing import NamedTuple
 
-_TARGET_DELAY = 0.05
+_TARGET_DELAY = 0.02
 """Seconds that the pieces in flight may add to the round-trip time."""
 _TARGET_SHARE = 0.5
 """On a long path they may add this fraction of it instead. With less, the window would grow far slower than TCP's."""
+_JITTER_FACTOR = 4
+_MAX_JITTER_DELAY = 0.06
+"""On a path with jitter, such as Wi-Fi, they may add this multiple of it, up to this many seconds. With less, the
+window would take jitter for a queue, and leave the link idle."""
+_JITTER_SAMPLES = 32
 _MIN_WINDOW = 32 << 10
 _FIRST_WINDOW = 64 << 10
 _MAX_WINDOW = 16 << 20
@@ -26,6 +31,7 @@ class _Sent(NamedTuple):
     size: int
     time: float
     delivered: int
+    may_grow: bool
 
 
 class Window:
@@ -33,20 +39,24 @@ class Window:
 
     Attributes:
         delivered: all acknowledged bytes.
+        rtt: the latest round-trip time in seconds; 0 before the first.
     """
 
     def __init__(self) -> None:
         self.size = _FIRST_WINDOW
         self.in_flight = 0
         self.delivered = 0
+        self.rtt = 0.0
         self._sent: deque[_Sent] = deque()
         self._base_rtt = inf
+        self._jitter = 0.0
+        """The mean difference between consecutive round trips."""
 
-    def add(self, serial: int, size: int, now: float) -> None:
-        """Record a piece that is being sent."""
+    def add(self, serial: int, size: int, now: float, *, may_grow: bool = True) -> None:
+        """Record a piece that is being sent. Without `may_grow`, its acknowledgement cannot enlarge the window."""
         if not self._sent:  # Nothing of ours is queued, and the path may have changed.
             self._base_rtt = inf
-        self._sent.append(_Sent(serial, size, now, self.delivered))
+        self._sent.append(_Sent(serial, size, now, self.delivered, may_grow))
         self.in_flight += size
 
     def acknowledge(self, serial: int, now: float) -> None:
@@ -58,12 +68,17 @@ class Window:
             self._adapt(piece, max(now - piece.time, 1e-6))
 
     def _adapt(self, piece: _Sent, rtt: float) -> None:
+        if self.rtt:
+            self._jitter += (min(abs(rtt - self.rtt), _MAX_JITTER_DELAY) - self._jitter) / _JITTER_SAMPLES
+        self.rtt = rtt
         self._base_rtt = min(self._base_rtt, rtt)
-        target_rtt = self._base_rtt + max(_TARGET_DELAY, _TARGET_SHARE * self._base_rtt)
+        jitter_delay = min(_JITTER_FACTOR * self._jitter, _MAX_JITTER_DELAY)
+        target_rtt = self._base_rtt + max(_TARGET_DELAY, jitter_delay, _TARGET_SHARE * self._base_rtt)
         ideal_size = int((self.delivered - piece.delivered) * target_rtt / rtt)
         if rtt <= target_rtt:
             # It doubles per round trip at most, because a short burst can cross a shaped link at any speed.
-            self.size = max(self.size, min(ideal_size, self.size + piece.size, _MAX_WINDOW))
+            growth = piece.size if piece.may_grow else 0
+            self.size = max(self.size, min(ideal_size, self.size + growth, _MAX_WINDOW))
         elif ideal_size >= _MIN_WINDOW:
             # It halves per round trip at most, because acknowledgements may wait behind data in the other direction.
             self.size = max(min(self.size, ideal_size), self.size - piece.size // 2)

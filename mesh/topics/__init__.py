@@ -25,6 +25,13 @@ Live delivery
     subscriptions that match. If the subscriber's queue at the publisher is full, the message is dropped and reported
     (MISSED).
 
+Turns
+    A node with several subscriptions gets a *lane* for each at the publisher (`publishing/lanes.py`). When the
+    connection is busy, lanes take turns, large frames go in pieces (PIECE, RECALL), and frames that overtake others
+    name their subscriptions (FOR). Order, positions and numbers are therefore those of a subscription, not of the
+    connection. A lane also drops what has expired for `max_age` (EXPIRED). In a multicast feed, light subscriptions
+    keep their lanes (`publishing/feed_bypass.py`).
+
 Numbers
     Live frames carry no numbers: each message counts one, and MISSED counts those that were left out at its place. In a
     catch-up, frames state their numbers (NUMBERED), and NUMBERS lists those up to which nothing will follow.

@@ -29,6 +29,7 @@ class SubscribeRequest(msgspec.Struct, omit_defaults=True):
         number: identifies the subscription.
         exact: the pattern is one topic instead of a prefix.
         latest: it wants only the newest message of each topic.
+        max_age: it does not want older messages; 0 for no limit.
         flags: see `wire.py`.
         since: the timestamp at which it starts or resumes.
         age: the milliseconds since then, in case the clocks differ too much for `since`.
@@ -45,6 +46,7 @@ class SubscribeRequest(msgspec.Struct, omit_defaults=True):
     pattern: str = ""
     exact: bool = False
     latest: bool = False
+    max_age: Count = 0
     flags: Count = 0
     since: Count = 0
     age: Count = 0

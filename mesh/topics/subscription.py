@@ -48,6 +48,8 @@ process is blocked."""
 _BYTES_IN_FLIGHT = 24 << 20
 """Bytes that may still arrive from each publisher after it was asked to pause: its usual queue, and the kernels'
 buffers."""
+MAX_DELAY = 5.0
+"""Seconds by which a subscription may fall behind before that causes a warning."""
 _TIME_SLICE = 0.01
 """Seconds for which queued messages are returned before other tasks get to run."""
 _WAKE_RETRY_DELAY = 0.1
@@ -141,6 +143,9 @@ class Subscription(Generic[T]):
         self._largest = 0
         """The size of the largest `wait=True` message so far."""
         self._batches_read = 0
+        self._queued_since = 0.0
+        """The monotonic time since which the queue has not been empty."""
+        self._has_warned_of_delay = False
         self._waiting = self._bytes = 0
         """Number of queued messages, and the size of their data."""
         self.drain_callbacks: list[Callable[[], None]] = []
@@ -210,6 +215,8 @@ class Subscription(Generic[T]):
             self._wake_later(error)
 
     def _queue(self, messages: Messages, size: int, *, waits: bool) -> None:
+        if not self._waiting:
+            self._queued_since = time.monotonic()
         waiting = self._waiting + len(messages)
         self._batches.append((messages, size, waits))
         self._waiting = waiting
@@ -291,6 +298,9 @@ class Subscription(Generic[T]):
         if count:
             self.missed += count
             self._lost_before_new.add(count, topic, publisher)
+
+    def recover(self, count: int, topic: str, publisher: UUID) -> None:
+        """Do nothing. Earlier releases have this method, which took back losses."""
 
     @property
     def has_ended(self) -> bool:
@@ -477,7 +487,9 @@ class Subscription(Generic[T]):
             self._reserved_bytes -= size
             self._reserved_overhead -= overhead_of(taken)
         else:
-            taken, size, _ = self._batches.popleft()
+            taken, size, waits = self._batches.popleft()
+            if time.monotonic() > self._queued_since + MAX_DELAY and not (waits or self._has_warned_of_delay):
+                self._check_age(next(iter(taken[:1])))
         self._batches_read += 1
         self._waiting -= len(taken)
         self._bytes -= size
@@ -487,6 +499,22 @@ class Subscription(Generic[T]):
         """Leave `type=` to `covey.blocking`, which applies the returned function outside its lock."""
         self._converts = False
         return None if self._kind is Any else self._read_all
+
+    def _check_age(self, message: TopicMessage[T]) -> None:
+        age = time.time() - message.sent
+        if age > MAX_DELAY and not message.kept:
+            self.warn_of_delay(message.topic, age, "the program reads too slowly")
+
+    def warn_of_delay(self, topic: str, seconds: float, reason: str) -> None:
+        """Warn once that messages are old, unless `max_age` says how old they may be."""
+        if self._has_warned_of_delay or self.max_age is not None:
+            return
+        self._has_warned_of_delay = True
+        _log.warning(
+            "subscription %r is %.0f s behind on topic %r, because %s; subscribe with latest=True or max_age=, "
+            "or give urgent topics a separate subscription",
+            self.pattern, seconds, topic, reason,
+        )  # fmt: skip
 
     def _read_all(self, messages: list[TopicMessage[T]]) -> list[TopicMessage[T]]:
         """Return the messages whose values have the expected type, with those values."""

@@ -36,6 +36,14 @@ Frames marked + require `NUMBERS_PROPERTY`. Kinds 48 to 63 belong to multicast (
     SYNC*     28  token(8)                                      requests an ACK
     HELD*     34  topic                                         a newer message of the topic is being held back
     SKIPPED*  35  subscription(4) count(8) topic                messages skipped for `latest`; 0 means all that match
+    FOR+      65  waits(1) all(1) count(2) subscriptions frame  a frame for these subscriptions only (`pieces.py`)
+    PIECE+    66  serial(8), data as a second frame             the next part of a frame
+    RECALL+   67  serial(8) stays(1) [head]                     stands for the frame that those pieces form
+    RELEASE+  68  serial(8)                                     those pieces are no longer needed
+    PROBE+    69  time(8)                                       requests a RECEIPT
+    EXPIRED+  71  subscription(4) count(8) topic                messages left out for `max_age`; 0 as for SKIPPED
+    DETACHED+ 72  subscription(4) detached(1)                   whether it ignores frames that do not name it
+    BYPASS+   73  frame                                         does not wait for a multicast feed
     END*      36                                                everything was sent or reported
 
     from the subscriber
@@ -45,6 +53,8 @@ Frames marked + require `NUMBERS_PROPERTY`. Kinds 48 to 63 belong to multicast (
     ASK_CLOCK   19  clock(8)
     HAS_MEMORY  21  1                                           accepts the shared memory
     ACK*        29  token(8)                                    everything before that SYNC has been delivered
+    RECEIPT+    70  time(8)                                     everything before that PROBE has arrived
+    LATE+       74  subscription(4) delay(8)                    its messages take this many nanoseconds to arrive
     PAUSE*      30  subscription(4)                             publishers with `wait=True` block on its topics
     RESUME*     31  subscription(4)
 
@@ -79,7 +89,7 @@ ACKS_PROPERTY: Final = "X-Covey-Topic-Acks"
 BUNDLES_PROPERTY: Final = "X-Covey-Topic-Bundles"
 """Handshake property of subscribers that read BUNDLE frames."""
 NUMBERS_PROPERTY: Final = "X-Covey-Topic-Numbers"
-"""Handshake property of nodes that number messages, and subscribe with OPEN."""
+"""Handshake property of nodes that number messages, subscribe with OPEN, and let subscriptions take turns."""
 MULTICAST_PROPERTY: Final = "X-Covey-Multicast"
 """Handshake property of subscribers that accept the offer of a multicast feed. "2" adds MOVE. Any higher
 value would make some earlier publishers send keys that this node cannot use."""
@@ -158,6 +168,16 @@ class Kind(enum.IntEnum):
     MUTE = 58
     MOVE = 59
     OPEN = 64
+    FOR = 65
+    PIECE = 66
+    RECALL = 67
+    RELEASE = 68
+    PROBE = 69
+    RECEIPT = 70
+    EXPIRED = 71
+    DETACHED = 72
+    BYPASS = 73
+    LATE = 74
 
 
 HEAD = Struct("!BH")
@@ -170,6 +190,7 @@ REPORT = Struct("!BIQ")
 """Kind, subscription and time."""
 SKIPPED_HEAD = Struct("!BIQ")
 """Kind, subscription and count."""
+DETACHED = Struct("!BI?")
 WITH_NUMBER = Struct("!BI")
 WITH_LONG_NUMBER = Struct("!BQ")
 """A kind followed by a 4-byte or an 8-byte number."""

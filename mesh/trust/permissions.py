@@ -80,6 +80,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.NUMBERED: Action.PUBLISH,
     Kind.NUMBERS: Action.PUBLISH,
     Kind.EVICTED: Action.PUBLISH,
+    Kind.EXPIRED: Action.PUBLISH,
     Kind.COUNTERS: Action.PUBLISH,
     Kind.TOMBSTONE: None,  # every member may pass it on; the node that signed it must be permitted to publish
     Kind.NODE: None,
@@ -94,6 +95,10 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.SYNC: None,
     Kind.HELD: None,
     Kind.END: None,
+    # Turns: the frames that these wrap or stand for are checked like all others.
+    **dict.fromkeys(
+        (Kind.FOR, Kind.PIECE, Kind.RECALL, Kind.RELEASE, Kind.PROBE, Kind.DETACHED, Kind.BYPASS)
+    ),
     # Multicast: the frames that a feed carries are checked like those of the connection.
     **dict.fromkeys((Kind.OFFER, Kind.KEY, Kind.REPAIR, Kind.POLL, Kind.MUTE, Kind.REST, Kind.STOP)),
     **dict.fromkeys((Kind.AFTER, Kind.GO, Kind.FENCE, Kind.MOVE)),
@@ -111,6 +116,8 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.EXACT: None,
     Kind.ASK_TOTALS: None,
     Kind.ACK: None,
+    Kind.RECEIPT: None,
+    Kind.LATE: None,
     Kind.PAUSE: None,
     Kind.RESUME: None,
 }

@@ -146,6 +146,7 @@ class MulticastFeed:
         self.conflator.release_all()  # It has these messages, or newer ones.
         slot.backlog_end = delivered_by(slot.pipe) + backlog_of(slot.pipe)
         self.sender.admit(slot.member)
+        slot.subscriber.enter_feed()
         self._on_change(slot)
         self._send_soon()
 
@@ -167,6 +168,8 @@ class MulticastFeed:
         slot.subscriber.feed_slot = None
         if slot.is_admitted and rest is not None and subscriber.latest:
             subscriber.conflator.take_over(self.conflator.held, sum(entry.size for entry in rest))
+        if slot.is_connected:
+            subscriber.leave_feed()
         if not (admitted := self.admitted):
             self.conflator.clear()
         if self.state is not State.CLOSED and not any(other.is_drained for other in admitted):

@@ -102,11 +102,7 @@ class FeedSlot:
             pipe.full |= subscriber.backlog.is_behind
             return
         # From here on, these messages count as the connection's and not as the feed's.
-        subscriber.queued += messages
-        if subscriber.backlog.is_behind:
-            subscriber.backlog.add(frame, messages)
-        else:
-            subscriber.queue_control(frame)
+        subscriber.queue_control(frame, messages)
 
     def _count_urgent(self, frame: Message) -> None:
         """End the membership if repairs pile up, because the limits of the connection's queue do not cover them."""

@@ -70,12 +70,18 @@ class Backlog:
         """Number of live messages that are waiting."""
         return self._messages
 
+    def take_entries(self) -> list[Message | Iterator[Message]]:
+        """Remove and return all frames and catch-ups."""
+        entries = [entry for entry, _ in self._frames]
+        self._frames.clear()
+        self._messages = 0
+        self.is_behind = False
+        return entries
+
     def take_all(self) -> list[Message]:
         """Remove and return all frames."""
-        entries, self._frames, self._messages, self.is_behind = self._frames, deque(), 0, False
-        return [
-            frame for entry, _ in entries for frame in (entry if isinstance(entry, Iterator) else (entry,))
-        ]
+        entries = self.take_entries()
+        return [frame for entry in entries for frame in (entry if isinstance(entry, Iterator) else (entry,))]
 
     def feed(self) -> None:
         """Pass the next frames to the connection once it has sent nearly all earlier ones."""

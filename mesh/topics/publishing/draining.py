@@ -51,10 +51,16 @@ class Barrier:
             pipe for pipe in self._plain.pipes if self._plain.is_behind(pipe) or _has_unsent(pipe)
         ]
 
-    def multicast_progress(self) -> int:
-        """Return a number that changes while subscribers receive by multicast."""
+    def other_progress(self) -> int:
+        """Return a number that changes while subscribers receive by multicast, or from lanes that are behind."""
         multicast = self._table.writer.multicast
-        return 0 if multicast is None else multicast.progress()
+        lanes = (
+            subscriber.lanes
+            for subscriber in self._tokens
+            if subscriber.acknowledged < self._tokens[subscriber]
+        )
+        delivered = sum(one.window.delivered for one in lanes if one is not None and one.is_behind)
+        return delivered + (0 if multicast is None else multicast.progress())
 
     def warn_of_cut_off(self) -> None:
         """Log subscribers that were disconnected before they acknowledged. They can still reconnect for the rest."""
@@ -131,13 +137,15 @@ async def finish(socket: Socket, table: TopicTable, deadline: float, last_words:
         return [(pipe, one) for pipe, one in table.subscribers.items() if not one.has_final_report]
 
     def behind() -> dict[Pipe, TopicSubscriber]:
-        return {pipe: one for pipe, one in unfinished() if pipe.unsent or one.backlog.is_behind}
+        return {pipe: one for pipe, one in unfinished() if pipe.unsent or one.is_behind}
 
     clock = asyncio.get_running_loop().time
     table.flush()
     for pipe, subscriber in unfinished():
         subscriber.release_held()
         subscriber.report_losses()
+        if subscriber.lanes is not None:
+            subscriber.lanes.ignore_window()
         pipe.flush()
     await _leave_feeds(table, deadline)
     while behind() and clock() < deadline:  # noqa: ASYNC110 - several events can empty a queue

@@ -8,7 +8,8 @@ from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
 
 from ..feed_frames import rest_as_missed
-from ..numbers import Reason, numbered, reason_of
+from ..numbers import Reason, numbered, numbers_frames, reason_of
+from ..pieces import content_of
 from ..wire import WITH_LONG_NUMBER, WITH_NUMBER, Kind, published_in, wrap
 from . import legacy
 from .subscriber import TopicSubscriber
@@ -19,7 +20,7 @@ LastWords = Mapping[Topic, KeptValue]
 """The last words that the node has published."""
 _DISCARDED = frozenset(
     (Kind.MESSAGE, Kind.BLOCK, Kind.BUNDLE, Kind.KEPT, Kind.RECENT, Kind.NUMBERED, Kind.STORED, Kind.HISTORY)
-) | {Kind.COMPLETE, Kind.COUNTERS, Kind.NODE, Kind.WILL, Kind.SYNC}
+) | {Kind.COMPLETE, Kind.COUNTERS, Kind.NODE, Kind.WILL, Kind.SYNC, Kind.PIECE, Kind.RECALL, Kind.PROBE}
 """The frames that a closing publisher discards. The others are small, and control the connection."""
 
 
@@ -29,17 +30,20 @@ def replace_queue(table: TopicTable, pipe: Pipe, subscriber: TopicSubscriber, la
     Each subscription compares those numbers with its own, so it does not matter which messages were in the queue.
     """
     frames = [*pipe.outbox, *subscriber.backlog.take_all()]
+    if subscriber.lanes is not None:
+        frames += subscriber.lanes.discard()
     pipe.reset()
     discarded = []
     lost_from_feed = 0
     for frame in frames:
-        head = _head_of(frame)
+        content = content_of(frame)
+        head = _head_of(content)
         if head[0] == Kind.REST:  # The member needs as many frames as the feed has announced.
             replacement, count = rest_as_missed(frame)
             pipe.write(replacement)
             lost_from_feed += count
         elif head[0] in _DISCARDED or (head[0] == Kind.NUMBERS and reason_of(head) == Reason.MISSED):
-            discarded.append(frame)
+            discarded.append(content)
         else:
             pipe.write(frame)
 
@@ -50,10 +54,10 @@ def replace_queue(table: TopicTable, pipe: Pipe, subscriber: TopicSubscriber, la
         topics = table.topics_for(subscriber, pattern)
         matching = [last_words[topic] for topic in topics if topic in last_words]
         for value in sorted(matching, key=lambda value: value.at):
-            subscriber.send_control(
-                numbered(value.number, wrap(Kind.RECENT, number.to_bytes(4), value.frame))
-            )
-        subscriber.send_numbers(number, Reason.MISSED, topics)
+            pipe.write(numbered(value.number, wrap(Kind.RECENT, number.to_bytes(4), value.frame)))
+        numbers = {topic.encoded: topic.messages for topic in topics if topic.messages}
+        for report in numbers_frames(number, Reason.MISSED, numbers):
+            pipe.write(report)
     return lost_from_feed + _count_messages(discarded, last_words)
 
 
@@ -63,7 +67,7 @@ def _count_messages(frames: list[Message], last_words: LastWords) -> int:
     live = sum(published_in(frame)[1] for frame in frames if id(frame) not in words)
     replayed = {}
     for head in map(_head_of, frames):
-        if head[0] == Kind.NUMBERED:
+        if head[0] == Kind.NUMBERED and head[WITH_LONG_NUMBER.size] != Kind.EXPIRED:
             name, count = published_in(head[WITH_LONG_NUMBER.size + WITH_NUMBER.size :])
             replayed[name, WITH_LONG_NUMBER.unpack_from(head)[1]] = count
     for topic, value in last_words.items():

@@ -6,6 +6,8 @@ from covey.messaging.pipe import Pipe
 from covey.transports.link import message_size
 from covey.transports.stream import StreamLink
 
+from .lanes import Lanes
+
 
 def delivered_by(pipe: Pipe) -> int:
     """Return the bytes of a connection that the subscriber's machine has acknowledged."""
@@ -13,7 +15,8 @@ def delivered_by(pipe: Pipe) -> int:
 
 
 def backlog_of(pipe: Pipe | None) -> int:
-    """Return about how many bytes were written to a connection but not acknowledged."""
+    """Return about how many bytes were written to a connection or its lanes, but not acknowledged."""
     if pipe is None or not isinstance(link := pipe.link, StreamLink):
         return 0
-    return link.unacknowledged + sum(map(message_size, (*link.messages_in_flight, *pipe.outbox)))
+    in_lanes = pipe.state.size if isinstance(pipe.state, Lanes) else 0
+    return in_lanes + link.unacknowledged + sum(map(message_size, (*link.messages_in_flight, *pipe.outbox)))

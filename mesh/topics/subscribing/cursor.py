@@ -46,11 +46,12 @@ class Cursor:
 
     Attributes:
         position: it has the publisher's messages up to this timestamp; 0 for none. While the subscription is live,
-            this field is not updated: use `TopicSession.position`.
+            only frames that name it update this field: use `TopicSession.position`.
         catch_up_from: its position when the current catch-up was requested.
         needs_kept: whether its next catch-up repeats the kept values, which last words may have replaced.
         needs_refetch: whether to ask for stored values again once it is complete.
         is_complete: whether it also has the values that the publisher's keepers store.
+        is_detached: whether it ignores the frames that do not name it (`publishing/feed_bypass.py`).
         numbers: by the hash of each topic, the number of the last message that it has accounted for.
         is_counting: whether `numbers` is valid.
         takes_earlier: whether it still gets messages from before its first numbers, such as old kept values. Only
@@ -63,6 +64,7 @@ class Cursor:
         "catch_up_from",
         "is_complete",
         "is_counting",
+        "is_detached",
         "last_words",
         "listed",
         "needs_kept",
@@ -80,6 +82,7 @@ class Cursor:
         self.needs_kept = False
         self.needs_refetch = False
         self.is_complete = False
+        self.is_detached = False
         self.numbers: dict[int, int] = {}
         self.is_counting = False
         self.takes_earlier = False

@@ -90,6 +90,8 @@ class FeedReader:
                 self._join(frame)
             elif self._receiver is None:
                 ready.append(frame)
+            elif kind == Kind.BYPASS:
+                ready += [*self._take(self._receiver), frame]
             elif kind == Kind.MOVE and isinstance(frame, bytes):
                 self._move(self._receiver, MOVE.unpack_from(frame)[1])
             elif self._previous is not None and kind not in _URGENT:

@@ -89,7 +89,6 @@ async def test_every_subscription_gets_its_messages_once_and_in_order(path, seed
                 )
                 if path != "replay":
                     await reader.wait_complete(heard[-1])
-        await asyncio.sleep(0.05 * (path == "broken connections"))  # The first checkpoints arrive.
         publisher.table.recent.expand()
         for topic, data, encoding, keep, properties, waits in sent:
             flags, content = join(encoding, data, encode_properties(properties))

@@ -631,16 +631,21 @@ async def test_a_subscriber_that_reconnects_to_a_leaving_publisher_gets_everythi
     assert len(received) + len(warnings) == 2
 
 
-@pytest.mark.parametrize("start", [0, *(_CLOCK_INTERVAL + shift for shift in (-1.48, -0.1, 0.02))])
+@pytest.mark.parametrize(
+    ("start", "has_lanes"),
+    [(0, False), (1, True), *((_CLOCK_INTERVAL + shift, False) for shift in (-1.48, -0.1, 0.02))],
+)
 @simulated
 async def test_a_subscriber_that_wakes_up_does_not_reset_the_connection_of_a_publisher_that_left(
-    world, start
+    world, start, has_lanes
 ):
-    """A request for the clock would do so, and the kernel would discard what it has not sent."""
+    """A receipt or a request for the clock would do so, and the kernel would discard what it has not sent."""
     lan, hellos, received = world.link(latency=0.001), watch_hellos(world), []
     subscriber = await world.host("subscriber", lan).start_node()
     subscription = subscriber.call(subscriber.node.subscribe, "t")
     await subscriber.enter(subscriber.call(subscription.on_message, received.append))
+    if has_lanes:
+        await listen(subscriber, "other")
     publisher = await world.host("publisher", lan).start_node()
 
     async def publish():

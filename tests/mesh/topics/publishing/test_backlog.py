@@ -34,7 +34,7 @@ def subscription(reader: TopicReader, pattern: str) -> Subscription[Any]:
 
 async def test_live_messages_wait_behind_kept_values(publisher: TopicPublisher, reader: TopicReader) -> None:
     reader.peer_entered(Peer(UUID(int=1), "a", ""), await publisher.bind("tcp://127.0.0.1:*"))
-    async with subscription(reader, "") as everything, subscription(reader, "live") as live:
+    async with subscription(reader, "") as everything:
         await publisher.wait_for_subscribers("live", 1)
         (pipe,) = publisher.table.subscribers
         assert pipe.full
@@ -48,7 +48,6 @@ async def test_live_messages_wait_behind_kept_values(publisher: TopicPublisher, 
         assert {message.kept for message in found[:KEPT]} == {True}
         expected = [*(b"%d" % number for number in range(1000)), b"newer", b"end"]
         assert [message.data for message in found[KEPT:]] == expected
-        assert [(await anext(live)).data for _ in range(1001)] == [*expected[:1000], b"end"]
         assert everything.missed == publisher.statistics().dropped == 0
 
 

@@ -1,0 +1,111 @@
+"""Keeps the light subscriptions of a multicast member out of its feed, whose single queue a busy topic may fill.
+
+Such a subscription is *detached*: it ignores the feed, and all other frames that do not name it. It keeps its lane, and
+its frames bypass the merging of feed and connection. Once these copies cost too much, it is attached instead, for as
+long as the node stays in the feed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from typing import Protocol
+
+from covey.transports.link import Message
+
+from ..wire import DETACHED, Kind
+from .lane import scope_of
+from .lanes import Lanes
+
+_BUDGET, _PERIOD = 128 << 10, 1.0
+"""The bytes that a member's detached subscriptions may take together within this many seconds."""
+_COST_OF_WRITE = 300
+
+
+class Member(Protocol):
+    """The part of a `TopicSubscriber` that its bypass uses."""
+
+    def send_in_order(self, frame: Message) -> None:
+        """Write a frame behind everything on the connection and in the feed."""
+        ...
+
+    def release_held(self) -> None:
+        """Send the conflated messages that are being held back."""
+        ...
+
+    def report_losses(self) -> None:
+        """Report everything that was dropped."""
+        ...
+
+
+class FeedBypass:
+    """Decides which subscriptions of one member are detached. Those are the ones that have a lane.
+
+    All are detached at first.
+    """
+
+    def __init__(self, member: Member, lanes: Lanes) -> None:
+        self._member = member
+        self._lanes = lanes
+        self._clock = asyncio.get_running_loop().time
+        self._spent = Counter[int]()
+        self._period_ends_at = 0.0
+        lanes.send_all()
+        lanes.bypass_feed(member.send_in_order)
+        for number in lanes.numbers:
+            member.send_in_order(DETACHED.pack(Kind.DETACHED, number, True))
+
+    def add(self, number: int, max_age: int) -> None:
+        """Add a new subscription, detached."""
+        self._lanes.open(number, max_age)
+        self._lanes.add_frame(DETACHED.pack(Kind.DETACHED, number, True))
+
+    def charge(self, topic: bytes, size: int) -> None:
+        """Account for a message that is about to be written, and attach the subscriptions that take most."""
+        lanes = self._lanes.of_topic(topic)
+        if not lanes:
+            return
+        if (now := self._clock()) >= self._period_ends_at:
+            self._period_ends_at = now + _PERIOD
+            self._spent.clear()
+        for lane in lanes:
+            self._spent[lane.number] += size + _COST_OF_WRITE
+        while self._spent.total() > _BUDGET:
+            heaviest = max(self._spent, key=self._spent.__getitem__)
+            del self._spent[heaviest]
+            if heaviest in self._lanes.numbers:
+                self._attach(heaviest)
+
+    def attach_all(self) -> None:
+        """Attach all subscriptions, because what follows must stay in order with the feed."""
+        for number in [*self._lanes.numbers]:
+            self._attach(number)
+
+    def _attach(self, number: int) -> None:
+        # Its lane has had the messages that the feed holds back or has dropped, so it must not hear of them again.
+        self._member.release_held()
+        self._member.report_losses()
+        self._lanes.send_all()
+        self._lanes.close(number)
+        self._member.send_in_order(DETACHED.pack(Kind.DETACHED, number, False))
+
+    def send_control(self, frame: Message) -> None:
+        """Write a frame that is not a message to the detached subscriptions, to the others, or to both."""
+        scope = scope_of(frame)
+        kind = (frame if isinstance(frame, bytes) else frame[0])[0]
+        if kind == Kind.LEAVING:
+            self.attach_all()
+            self._member.send_in_order(frame)
+        elif kind == Kind.EVICTED:
+            self._lanes.add_frame(frame)
+            self._member.send_in_order(frame)
+        elif kind == Kind.SYNC or scope.is_urgent or scope.subscription in self._lanes.numbers:
+            self._lanes.add_frame(frame)
+        else:
+            self._member.send_in_order(frame)
+
+    def end(self) -> None:
+        """Attach the remaining subscriptions, each in its turn, because the node has left the feed."""
+        self._lanes.bypass_feed(None)
+        for number in self._lanes.numbers:
+            self._lanes.add_frame(DETACHED.pack(Kind.DETACHED, number, False))

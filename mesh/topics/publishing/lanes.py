@@ -1,0 +1,557 @@
+"""Lets the subscriptions of one node take turns on its connection, so that a busy one does not delay the others.
+
+::
+
+    frames ──► a lane for each subscription ── turns, as the window allows ──► the connection
+
+While the connection keeps up, frames pass straight through. Otherwise each waits in the lane of every subscription that
+it is for, and the lane that has sent the fewest bytes goes next. Large frames go in pieces. The window (`window.py`)
+keeps the queue here, where the order can still change, and out of kernels, routers and relays.
+
+A frame crosses the connection once, even if subscriptions overlap. If some of its lanes have earlier frames, the
+subscriber holds it until their turn recalls it. So each subscription keeps its order, and none waits for another.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Iterator
+from heapq import heappop, heappush
+from itertools import count
+from typing import Protocol
+
+from covey.errors import ProtocolError
+from covey.messaging.pipe import Pipe
+from covey.transports.link import Message, message_size
+
+from ...window import Window
+from ..pieces import MAX_HELD_BYTES, MAX_PIECE_BYTES, MAX_UNFINISHED_BYTES, OVERHEAD, address, recall
+from ..properties import KEEP, WAITED
+from ..wire import SKIPPED_HEAD, WITH_LONG_NUMBER, Kind, wrap
+from .lane import Entry, Lane, scope_of
+from .topic import Topic
+
+_MAX_BYTES = 256 << 20
+"""If the lanes hold more than this together, only those with less than an equal share of it take further messages."""
+_PIECES_PER_WINDOW = 8
+_MAX_CACHED_TOPICS = 10_000
+_MAX_CATCH_UPS = 10
+"""A subscriber that repeats a subscription more often without reading is disconnected."""
+
+
+class Connection(Protocol):
+    """The part of a `TopicSubscriber` that its lanes use."""
+
+    def subscriptions_to(self, topic: bytes) -> Iterable[int]:
+        """Return the numbers of the subscriptions that match a topic."""
+        ...
+
+    def queue_control(self, frame: Message, messages: int = 0) -> None:
+        """Queue a frame with this many live messages behind everything that the connection has."""
+        ...
+
+    def has_room(self) -> bool:
+        """Return whether the connection's own queue takes more frames."""
+        ...
+
+
+class Lanes:
+    """The lanes of one connection.
+
+    Args:
+        connection: takes the frames whose turn has come.
+        pipe: the connection's pipe.
+        max_frames: the length at which a lane is full.
+        now: returns the current timestamp.
+        on_room: called when a lane has become empty, or is no longer full.
+
+    Attributes:
+        messages: the live messages that are waiting.
+        size: the bytes that are waiting.
+    """
+
+    def __init__(
+        self,
+        connection: Connection,
+        pipe: Pipe,
+        max_frames: int,
+        now: Callable[[], int],
+        on_room: Callable[[], None],
+    ) -> None:
+        self._connection = connection
+        self._pipe = pipe
+        self._max_frames = max_frames
+        self._now = now
+        self._on_room = on_room
+        self._clock = asyncio.get_running_loop().time
+        self._is_local = pipe.endpoint.startswith("ipc:")
+        self._lanes: dict[int, Lane] = {}
+        self._by_topic: dict[bytes, tuple[Lane, ...]] = {}
+        self._generation = 0
+        """Changes with the set of subscriptions."""
+        self._replaceable: dict[Topic, Entry] = {}
+        """The unsent message of each topic that only `latest` subscriptions get."""
+        self._busy: set[Lane] = set()
+        self._turns: list[tuple[int, int, Lane]] = []
+        """A heap of the busy lanes by the bytes that they have sent."""
+        self._served = 0
+        """The bytes of the lane whose turn came last. A lane that was idle continues from here."""
+        self._serials = count(1)
+        self.messages = 0
+        self.size = 0
+        self._held = 0
+        self._unfinished = 0
+        """The bytes of complete and of incomplete frames that the subscriber holds."""
+        self.window = Window()
+        self._unprobed = 0
+        """The bytes written since the last PROBE."""
+        self._is_sending = False
+        self._ignores_window = False
+        self._send_behind_feed: Callable[[Message], None] | None = None
+        """Set while the subscriber is in a feed (`feed_bypass.py`)."""
+
+    # -- subscriptions
+
+    def open(self, number: int, max_age: int) -> None:
+        """Give a subscription a lane, unless it has one. `max_age` is in nanoseconds; 0 for no limit."""
+        if number not in self._lanes:
+            self._lanes[number] = Lane(number, max_age)
+        self._note_change()
+
+    def close(self, number: int) -> None:
+        """Remove a subscription's lane."""
+        lane = self._lanes.pop(number, None)
+        if lane is None:
+            return
+        self._note_change()
+        lane.lost.clear()
+        while lane.entries:
+            self._pass_over(lane)
+        self.send()
+
+    @property
+    def numbers(self) -> Collection[int]:
+        """The subscriptions that have a lane."""
+        return self._lanes.keys()
+
+    def bypass_feed(self, send_behind_feed: Callable[[Message], None] | None) -> None:
+        """Let frames bypass a feed, or with None stop doing so. Barriers go to the given function instead."""
+        self._send_behind_feed = send_behind_feed
+        self._note_change()
+
+    def _note_change(self) -> None:
+        self._generation += 1
+        self._by_topic.clear()
+        self._replaceable.clear()
+
+    def of_topic(self, topic: bytes) -> tuple[Lane, ...]:
+        """Return the lanes of the subscriptions that match a topic."""
+        lanes = self._by_topic.get(topic)
+        if lanes is None:
+            if len(self._by_topic) >= _MAX_CACHED_TOPICS:
+                self._by_topic.clear()
+            lanes = tuple(filter(None, map(self._lanes.get, self._connection.subscriptions_to(topic))))
+            self._by_topic[topic] = lanes
+        return lanes
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether anything is waiting."""
+        return bool(self._busy)
+
+    def is_waiting(self, number: int) -> bool:
+        """Return whether a subscription's lane has frames."""
+        return self._lanes.get(number) in self._busy
+
+    # -- taking frames
+
+    def pass_through(self, frame: Message, messages: int, *, at_once: bool) -> bool:
+        """Write a frame to the connection if nothing waits and it needs no pieces, and return whether it did."""
+        size = len(frame) if type(frame) is bytes else message_size(frame)
+        if self._busy or self._send_behind_feed or size > self._piece_size or not self._has_room():
+            return False
+        self._pipe.flushes_immediately = at_once
+        self._write(frame, size, messages)
+        return True
+
+    def add_message(self, topic: Topic, frame: Message, messages: int, flags: int) -> bool:
+        """Queue a MESSAGE or BLOCK, and return whether all its lanes had room. The others report it as missed."""
+        entry = Entry(frame, messages, topic, topic.last_time_in(frame), waits=flags >= WAITED)
+        lanes = self.of_topic(topic.encoded)
+        accepting = []
+        for lane in lanes:
+            if self._accepts(lane, topic, entry, flags):
+                accepting.append(lane)
+            else:
+                lane.lost[topic] = lane.lost.get(topic, 0) + messages
+        for lane in accepting:
+            if topic in lane.lost:  # The report must precede the message that follows the gap.
+                self._add_report(lane, topic, lane.lost.pop(topic))
+        self._add(entry, accepting, is_for_all=len(accepting) == len(lanes))
+        self.send()
+        return len(accepting) == len(lanes)
+
+    def _accepts(self, lane: Lane, topic: Topic, entry: Entry, flags: int) -> bool:
+        if lane.max_age and lane.entries:
+            self._expire(lane)
+        lane.is_full = lane.is_full or self._exceeds(lane, 1)
+        if not lane.is_full or flags >= WAITED:
+            return True
+        return bool(flags & KEEP) and topic not in lane.lost and lane.reserve.take(entry.messages, entry.size)
+
+    def _exceeds(self, lane: Lane, share: float) -> bool:
+        """Return whether a lane has reached this share of its limits."""
+        max_frames = self._max_frames + (self._max_frames if lane.catch_ups else 0)
+        max_bytes = share * _MAX_BYTES
+        has_its_share = self.size >= max_bytes and lane.size * len(self._lanes) >= max_bytes
+        return has_its_share or len(lane.entries) >= share * max_frames
+
+    def takes_bundle(self, lanes: Iterable[Lane], messages: int) -> bool:
+        """Return whether these lanes can treat several messages as one frame."""
+        # The limit counts frames, so a long lane of bundles would exceed the documented number of messages.
+        return not any(
+            lane.is_full or lane.max_age or messages * (1 + len(lane.entries)) > self._max_frames
+            for lane in lanes
+        )
+
+    def add_bundle(self, lanes: Collection[Lane], frame: bytes, messages: int, *, waits: bool) -> None:
+        """Queue a BUNDLE of topics that all have these lanes."""
+        self._add(Entry(frame, messages, waits=waits), lanes, is_for_all=True)
+        self.send()
+
+    def add_newest(self, topic: Topic, frame: Message, skipped: int, flags: int) -> None:
+        """Queue a MESSAGE for `latest` subscriptions, in place of an unsent one. It follows `skipped` others."""
+        entry = self._replaceable.get(topic)
+        if entry is None:
+            entry = Entry(frame, 1, topic, topic.last_time_in(frame), waits=flags >= WAITED)
+            entry.skipped = skipped
+            self._add(entry, self.of_topic(topic.encoded), is_for_all=True)
+            self._replaceable[topic] = entry
+            self.send()
+            return
+        if not entry.is_announced:
+            entry.is_announced = True
+            self._write_control(bytes((Kind.HELD,)) + topic.encoded)
+        growth = message_size(frame) - entry.size
+        self.size += growth
+        for lane in entry.lanes:
+            lane.size += growth
+        entry.frame = frame
+        entry.size += growth
+        entry.at = topic.last_time_in(frame)
+        entry.skipped += 1 + skipped
+
+    def add_catch_up(self, number: int, frames: Iterator[Message]) -> None:
+        """Queue frames that are generated when their turn comes."""
+        lane = self._lanes[number]
+        lane.catch_ups += 1
+        if lane.catch_ups > _MAX_CATCH_UPS:
+            raise ProtocolError("a subscriber sends requests without reading the replies")
+        entry = Entry(b"", is_addressed=True)
+        entry.frames = frames
+        self._add(entry, (lane,), is_for_all=True)
+        self.send()
+
+    def add_frame(self, frame: Message, messages: int = 0, *, waits: bool = False) -> None:
+        """Queue any other frame, regardless of limits. Its kind says what it must not overtake."""
+        if self.pass_through(frame, messages, at_once=False):
+            return
+        scope = scope_of(frame)
+        lanes: Collection[Lane] = self._lanes.values()
+        if scope.is_urgent:
+            self._write_control(frame)
+            return
+        if scope.subscription is not None:
+            lanes = [self._lanes[scope.subscription]] if scope.subscription in self._lanes else []
+        elif scope.topic is not None:
+            lanes = self.of_topic(scope.topic)
+        entry = Entry(frame, messages, waits=waits, is_addressed=scope.subscription is not None)
+        entry.is_barrier = scope.is_barrier
+        if scope.is_barrier:
+            lanes = [lane for lane in lanes if lane.entries]
+        if lanes:
+            self._add(entry, lanes, is_for_all=True)
+            self.send()
+        elif scope.is_barrier:
+            self._write_barrier(frame)
+
+    def report_losses(self) -> None:
+        """Queue the reports of all messages for which a lane had no room."""
+        for lane in [*self._busy]:
+            self._report_lost(lane)
+
+    def forget_topic(self, topic: Topic) -> bool:
+        """Forget an evicted topic. Return whether it has lanes, and they have dropped all its messages."""
+        self._replaceable.pop(topic, None)
+        lanes = self.of_topic(topic.encoded)
+        is_unknown = bool(lanes) and all(lane.lost.get(topic) == topic.messages for lane in lanes)
+        for lane in lanes:
+            if lane.lost.pop(topic, 0) and is_unknown:
+                lane.lost[None] = lane.lost.get(None, 0) + topic.messages
+        return is_unknown
+
+    def _report_lost(self, lane: Lane) -> None:
+        lost, lane.lost = lane.lost, {}
+        for topic, messages in lost.items():
+            self._add_report(lane, topic, messages)
+
+    def _add_report(self, lane: Lane, topic: Topic | None, messages: int) -> None:
+        frame = WITH_LONG_NUMBER.pack(Kind.MISSED, messages) + (b"" if topic is None else topic.encoded)
+        self._add(Entry(frame), (lane,), is_for_all=False)
+
+    def _add(self, entry: Entry, lanes: Collection[Lane], *, is_for_all: bool) -> None:
+        if not lanes:
+            return
+        entry.lanes = [*lanes]
+        entry.generation = self._generation if is_for_all and not self._send_behind_feed else -1
+        self.messages += entry.messages
+        self.size += entry.size
+        for lane in lanes:
+            lane.entries.append(entry)
+            lane.size += entry.size
+            self._busy.add(lane)
+            if not lane.has_turn:
+                lane.sent = max(lane.sent, self._served)
+                self._schedule(lane)
+
+    def _schedule(self, lane: Lane) -> None:
+        lane.has_turn = True
+        heappush(self._turns, (lane.sent, next(self._serials), lane))
+
+    # -- sending
+
+    @property
+    def _piece_size(self) -> int:
+        if self._is_local:  # Shared memory takes any frame at once.
+            return _MAX_BYTES
+        return min(self.window.size // _PIECES_PER_WINDOW, MAX_PIECE_BYTES)
+
+    def _has_room(self) -> bool:
+        if self._ignores_window:
+            return not self._pipe.unsent and self._connection.has_room()
+        return self.window.in_flight + self._unprobed < self.window.size and self._connection.has_room()
+
+    def handle_receipt(self, serial: int) -> None:
+        """Record that everything up to a PROBE has arrived, and send more."""
+        self.window.acknowledge(serial, self._clock())
+        self._probe_if_due()  # The window may have shrunk.
+        self.send()
+
+    def ignore_window(self) -> None:
+        """Send as much as the kernel takes from now on. A subscriber that has seen a goodbye answers no probes."""
+        self._ignores_window = True
+        self.send()
+
+    def send(self) -> None:
+        """Give the lanes turns for as long as there is room."""
+        if self._is_sending:  # A flush calls back.
+            return
+        self._is_sending = True
+        try:
+            while self._busy and self._has_room():
+                self._pipe.flushes_immediately = False
+                while self._busy and self._has_room():
+                    self._take_turn()
+                self._pipe.flush()
+        finally:
+            self._is_sending = False
+
+    def send_all(self) -> None:
+        """Move everything to the connection's own queue."""
+        was_sending, self._is_sending = self._is_sending, True
+        self._pipe.flushes_immediately = False
+        while self._busy:
+            self._take_turn()
+        self._is_sending = was_sending
+
+    def discard(self) -> list[Message]:
+        """Empty the lanes, and return their frames. Those with messages lack their address, and must not be sent."""
+        frames: list[Message] = []
+        for lane in self._busy:
+            for entry in lane.entries:
+                entry.lanes.remove(lane)
+                if entry.frames is not None:
+                    frames += entry.frames
+                elif not (entry.messages or entry.is_barrier or entry.is_addressed):
+                    frames.append(address([lane.number], entry.frame, waits=False, is_for_all=False))
+                elif not entry.lanes:
+                    frames.append(entry.frame)
+            lane.entries.clear()
+            lane.size = 0
+        self._busy.clear()
+        self._replaceable.clear()
+        self.messages = 0
+        self.size = 0
+        return frames
+
+    def _take_turn(self) -> None:
+        self._served, _, lane = heappop(self._turns)
+        if lane.max_age:
+            self._expire(lane)
+        if lane.entries:
+            lane.sent += self._send_first(lane)
+        lane.has_turn = False
+        if lane.entries:
+            self._schedule(lane)
+
+    def _send_first(self, lane: Lane) -> int:
+        """Send the first entry of a lane, or its next piece, and return the bytes to charge for that."""
+        entry = lane.entries[0]
+        if entry.frames is not None:
+            self._generate(lane, entry.frames)
+            return 0
+        if entry.is_barrier:
+            self._pass_over(lane)
+            return 0
+        if entry.topic is not None and self._replaceable.get(entry.topic) is entry:
+            del self._replaceable[entry.topic]
+        ready = [other for other in entry.lanes if other.entries[0] is entry]
+        is_needed_later = len(ready) < len(entry.lanes)
+        may_be_held = is_needed_later and self._held + entry.size + OVERHEAD <= MAX_HELD_BYTES
+        if not entry.is_held and (entry.offset or may_be_held or entry.size > self._piece_size):
+            charge = self._send_piece(entry)
+            if entry.offset < len(entry.body):
+                return charge
+            entry.offset = 0
+            self._unfinished -= entry.size + OVERHEAD
+            self._held += entry.size + OVERHEAD
+            entry.is_held = True
+            self._deliver(entry, ready, stays_held=may_be_held)
+            return charge
+        charge = OVERHEAD if entry.is_held else entry.size
+        self._deliver(entry, ready, stays_held=entry.is_held and is_needed_later)
+        return charge
+
+    def _generate(self, lane: Lane, frames: Iterator[Message]) -> None:
+        """Put the next frame of a catch-up at the front of its lane."""
+        frame = next(frames, None)
+        if frame is None:
+            lane.catch_ups -= 1
+            self._remove_first(lane)
+            return
+        entry = Entry(frame, is_addressed=True)
+        entry.lanes = [lane]
+        lane.entries.appendleft(entry)
+        lane.size += entry.size
+        self.size += entry.size
+
+    def _send_piece(self, entry: Entry) -> int:
+        if not entry.serial:
+            if self._unfinished and self._unfinished + entry.size + OVERHEAD > MAX_UNFINISHED_BYTES:
+                return MAX_PIECE_BYTES  # It waits until other frames are complete.
+            entry.serial = next(self._serials)
+            self._unfinished += entry.size + OVERHEAD
+        piece = entry.body[entry.offset : entry.offset + self._piece_size]
+        entry.offset += len(piece)
+        self._write([WITH_LONG_NUMBER.pack(Kind.PIECE, entry.serial), piece], len(piece), 0)
+        return len(piece)
+
+    def _deliver(self, entry: Entry, lanes: list[Lane], *, stays_held: bool) -> None:
+        """Have the subscriber process an entry for the lanes in which it is first."""
+        frame = entry.frame
+        if entry.is_held:
+            frame = recall(entry.serial, entry.head, stays_held=stays_held)
+            if not stays_held:
+                self._release(entry)
+        numbers = [lane.number for lane in lanes]
+        is_for_all = entry.generation == self._generation and len(lanes) == len(entry.lanes)
+        # Without an address, a frame also says that no subscription has anything earlier to come.
+        needs_address = not (entry.is_addressed or (is_for_all and len(lanes) == len(self._busy)))
+        if entry.topic is not None and (entry.skipped or entry.is_announced):
+            skipped = SKIPPED_HEAD.pack(Kind.SKIPPED, 0, entry.skipped) + entry.topic.encoded
+            self._write_control(address(numbers, skipped, waits=False, is_for_all=is_for_all))
+        if needs_address:
+            frame = address(numbers, frame, waits=entry.waits, is_for_all=is_for_all)
+        is_last = len(lanes) == len(entry.lanes)
+        self._write(frame, message_size(frame), entry.messages if is_last else 0)
+        for lane in lanes:
+            self._remove_first(lane)
+
+    def _release(self, entry: Entry) -> None:
+        if entry.is_held:
+            self._held -= entry.size + OVERHEAD
+        else:
+            self._unfinished -= entry.size + OVERHEAD
+        entry.is_held = False
+        entry.serial = 0
+        entry.offset = 0
+
+    def _pass_over(self, lane: Lane) -> None:
+        """Remove the first entry of a lane without delivering it there. The last lane to pass a barrier sends it."""
+        entry = lane.entries[0]
+        if len(entry.lanes) == 1 and entry.is_barrier:
+            self._write_barrier(entry.frame)
+        if entry.serial and (len(entry.lanes) == 1 or not entry.is_held):
+            self._write_control(WITH_LONG_NUMBER.pack(Kind.RELEASE, entry.serial))
+            self._release(entry)
+        if entry.topic is not None and self._replaceable.get(entry.topic) is entry:
+            del self._replaceable[entry.topic]
+        self._remove_first(lane)
+
+    def _remove_first(self, lane: Lane) -> None:
+        entry = lane.entries.popleft()
+        entry.lanes.remove(lane)
+        entry.generation = -1
+        lane.size -= entry.size
+        if not entry.lanes:
+            self.messages -= entry.messages
+            self.size -= entry.size
+        if lane.is_full and not self._exceeds(lane, 0.5):
+            lane.is_full = False
+            lane.reserve.refill()
+            self._report_lost(lane)
+            self._on_room()
+        if not lane.entries:
+            lane.overdraft = 0
+            self._busy.discard(lane)
+            self._on_room()
+
+    def _expire(self, lane: Lane) -> None:
+        """Replace the first messages of a lane with a report if they would be too old when they arrive."""
+        now = self._now()
+        expired: dict[Topic, int] = {}
+        while lane.entries and (topic := lane.entries[0].topic) is not None:
+            entry = lane.entries[0]
+            # An estimate must not starve a subscription, so it only applies if a newer message is waiting.
+            transit = self._transit_time(entry) if len(lane.entries) > 1 else 0
+            if entry.offset or now + transit <= entry.at + lane.max_age:
+                break
+            expired[topic] = expired.get(topic, 0) + entry.messages + entry.skipped
+            self._pass_over(lane)
+        for topic, messages in expired.items():
+            frame = SKIPPED_HEAD.pack(Kind.EXPIRED, 0, messages) + topic.encoded
+            self._write_control(address([lane.number], frame, waits=False, is_for_all=False))
+
+    def _transit_time(self, entry: Entry) -> int:
+        """Return a generous estimate of the nanoseconds until an entry would have arrived."""
+        windows = 0 if entry.is_held else entry.size * len(self._busy) / self.window.size
+        return int(1e9 * self.window.rtt * (1 + 1.5 * windows))
+
+    def _write_barrier(self, frame: Message) -> None:
+        (self._send_behind_feed or self._write_control)(frame)
+
+    def _write_control(self, frame: Message) -> None:
+        """Write a frame at once. It may flush the connection, but that starts no turn."""
+        was_sending, self._is_sending = self._is_sending, True
+        self._pipe.flushes_immediately = False
+        self._write(frame, message_size(frame), 0)
+        self._is_sending = was_sending
+
+    def _write(self, frame: Message, size: int, messages: int) -> None:
+        self._unprobed += size
+        self._queue(frame, messages)
+        self._probe_if_due()
+
+    def _probe_if_due(self) -> None:
+        if self._unprobed < self.window.size // _PIECES_PER_WINDOW or self._ignores_window:
+            return
+        serial = self._now()
+        # Light traffic says nothing about the link, and must not let the next burst fill its queues.
+        self.window.add(serial, self._unprobed, self._clock(), may_grow=bool(self._busy))
+        self._unprobed = 0
+        self._queue(WITH_LONG_NUMBER.pack(Kind.PROBE, serial), 0)
+
+    def _queue(self, frame: Message, messages: int) -> None:
+        if self._send_behind_feed:
+            frame = wrap(Kind.BYPASS, b"", frame)
+        self._connection.queue_control(frame, messages)

@@ -1,0 +1,65 @@
+"""Notices live messages that arrive late, and steps of the system clock, which would make all of them look so."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from math import inf
+from typing import Any
+
+from ..subscription import MAX_DELAY, Subscription
+from .requests import Requests
+from .session import PublisherClock
+
+_INTERVAL = 1.0
+"""Seconds between two reports of a subscription's delay."""
+_MIN_DELAY = 500_000_000
+"""Nanoseconds below which a delay is not reported."""
+_MIN_STEP = 0.05
+"""Seconds by which the system clock must jump to be compared with the publisher's again."""
+
+
+class DelayMonitor:
+    """Reports the delays of one publisher's messages to it, and warns of long ones.
+
+    Attributes:
+        late_before: messages with an earlier timestamp are late; 0 while the publisher's clock is unknown.
+    """
+
+    def __init__(self, clock: PublisherClock, requests: Requests) -> None:
+        self._clock = clock
+        self._requests = requests
+        self.late_before = 0
+        self._next_period_at = -inf
+        self._epoch = time.time() - time.monotonic()
+        self._reported: set[int] = set()
+        """The subscriptions whose delay was reported in this period."""
+
+    def tick(self, now: float) -> None:
+        """Prepare for frames that have arrived at this monotonic time."""
+        if now < self._next_period_at:
+            return
+        self._next_period_at = now + _INTERVAL
+        self._reported.clear()
+        epoch = time.time() - time.monotonic()
+        if abs(epoch - self._epoch) > _MIN_STEP:
+            self._clock.is_known = False
+            self._requests.request_clock()
+        self._epoch = epoch
+        self.late_before = self._publisher_time() - _MIN_DELAY if self._clock.is_known else 0
+
+    def note(
+        self, subscriptions: Iterable[Subscription[Any]], topic: str, published: int, *, waits: bool
+    ) -> None:
+        """Handle a late message. With `waits`, its publisher has chosen completeness over freshness."""
+        for subscription in subscriptions:
+            if subscription.number in self._reported:
+                continue
+            self._reported.add(subscription.number)
+            delay = max(0, self._publisher_time() - published)
+            self._requests.report_delay(subscription, delay)
+            if delay > MAX_DELAY * 1e9 and not waits:
+                subscription.warn_of_delay(topic, delay / 1e9, "its messages arrive late")
+
+    def _publisher_time(self) -> int:
+        return time.time_ns() - self._clock.shift

@@ -1,0 +1,243 @@
+"""The subscriptions of a node take turns on a full link, and each keeps its order."""
+
+import asyncio
+import time
+from itertools import count, pairwise
+
+import pytest
+
+from tests.simulation import simulated
+
+pytestmark = pytest.mark.integration
+
+RATE = 2.5e6
+"""The link's bytes per second."""
+
+
+class Listener:
+    """A subscription with its messages and their delays."""
+
+    @classmethod
+    async def start(cls, process, pattern, **options):
+        self = cls()
+        self.messages = []
+        self.delays = []
+        self.subscription = process.call(process.node.subscribe, pattern, **options)
+        await process.enter(process.call(self.subscription.on_message, self._note))
+        return self
+
+    def _note(self, message):
+        self.messages.append(message)
+        self.delays.append(time.time() - message.sent)
+
+    @property
+    def size(self):
+        return sum(len(message.data) for message in self.messages)
+
+    @property
+    def accounted(self):
+        one = self.subscription
+        return len(self.messages) + one.missed + one.skipped + one.expired
+
+    def is_in_order(self):
+        return all(first.published < second.published for first, second in pairwise(self.messages))
+
+
+async def start_nodes(world, stations=1, **options):
+    lan = world.link()
+    robot = await world.host("robot", lan).start_node(**options)
+    robot.host.interface.bandwidth = RATE
+    others = [await world.host(f"station{number}", lan).start_node() for number in range(stations)]
+    await asyncio.sleep(3)
+    return robot, *others
+
+
+async def film(node, size=200_000, frames=None, **options):
+    for _ in count() if frames is None else range(frames):
+        await node.publish("cam/0", bytes(size), **options)
+        await asyncio.sleep(size / RATE / 2)
+
+
+async def chatter(node):
+    while True:
+        for number in range(100):
+            await node.publish(f"cam/{number}", bytes(400 + number))
+        await asyncio.sleep(0.01)
+
+
+async def raise_alarms(node, alarms=20):
+    for number in range(alarms):
+        await asyncio.sleep(0.1)
+        await node.publish("alarm", number)
+    await asyncio.sleep(0.3)
+
+
+LOADS = {
+    "frames": film,
+    "large frames": lambda node: film(node, 4_000_000),
+    "wait": lambda node: film(node, wait=True),
+    "small topics": chatter,
+}
+
+
+@pytest.mark.parametrize(
+    ("load", "others"),
+    [
+        *((load, [("cam/", {})]) for load in LOADS),
+        ("frames", [("cam/", {"latest": True})]),
+        ("frames", [("cam/", {"latest": True}), ("cam/", {})]),
+        ("frames", [("cam/", {}), ("", {})]),
+        ("small topics", [("cam/", {}), ("", {})]),
+    ],
+)
+@simulated
+async def test_an_alarm_passes_what_fills_the_link(world, load, others):
+    robot, station = await start_nodes(world)
+    alarms = await Listener.start(station, "alarm")
+    bulk = [await Listener.start(station, pattern, **options) for pattern, options in others]
+    await asyncio.sleep(0.5)
+    began = world.now
+    robot.run(LOADS[load](robot.node))
+    await robot.run(raise_alarms(robot.node, 31))
+    assert [message.value for message in alarms.messages] == [*range(31)]
+    assert max(alarms.delays) < 0.12
+    for listener in bulk:
+        assert listener.is_in_order()
+        assert listener.size > 0.85 * RATE * (world.now - began)
+
+
+@pytest.mark.parametrize("is_behind_first", [False, True])
+@simulated
+async def test_an_alarm_passes_a_backlog_or_catch_up_that_precedes_its_subscription(world, is_behind_first):
+    robot, station = await start_nodes(world)
+    for number in range(100):
+        await robot.run(robot.node.publish(f"cam/{number}", bytes(200_000), keep=not is_behind_first))
+    await asyncio.sleep(3)
+    frames = await Listener.start(station, "cam/")
+    await asyncio.sleep(0.1)
+    for number in range(100 * is_behind_first):
+        await robot.run(robot.node.publish(f"cam/{number}", bytes(200_000)))
+    alarms = await Listener.start(station, "alarm")
+    await asyncio.sleep(1.5)  # What the kernel had accepted cannot be overtaken.
+    await robot.run(raise_alarms(robot.node))
+    assert len(frames.messages) < 100
+    assert (len(alarms.messages), max(alarms.delays) < 0.12) == (20, True)
+    await asyncio.sleep(8)
+    assert (len(frames.messages), frames.is_in_order()) == (100, True)
+
+
+@simulated
+async def test_an_alarm_passes_a_full_feed(world):
+    robot, *stations = await start_nodes(world, stations=2, multicast=True)
+    listeners = [[await Listener.start(one, topic) for topic in ("alarm", "cam/", "")] for one in stations]
+    await asyncio.sleep(0.5)
+    await robot.run(film(robot.node, 5000, frames=20))
+    await asyncio.sleep(1)
+    filming = robot.run(film(robot.node, frames=70))
+    await robot.run(raise_alarms(robot.node))
+    assert robot.node.statistics().multicast_subscribers == 2
+    await filming
+    await asyncio.sleep(15)
+    await robot.run(raise_alarms(robot.node, 1))
+    for alarms, frames, recorder in listeners:
+        assert max(frames.delays) > 1
+        assert max(alarms.delays) < 0.3
+        assert [len(one.messages) for one in (alarms, frames, recorder)] == [21, 90, 111]
+        assert recorder.is_in_order()
+
+
+@pytest.mark.parametrize("ending", ["reset", "leaving", "unsubscribing"])
+@simulated
+async def test_overlapping_subscriptions_account_for_everything_when_lanes_are_interrupted(world, ending):
+    robot, station = await start_nodes(world)
+    alarms, frames, recorder = [await Listener.start(station, topic) for topic in ("alarm", "cam/", "")]
+    await robot.run(robot.node.last_words("alarm", "offline", always=True))
+    await asyncio.sleep(0.5)
+    robot.run(film(robot.node, frames=50))
+    await robot.run(raise_alarms(robot.node))
+    if ending == "reset":
+        station.host.reset_connections()
+    elif ending == "unsubscribing":
+        await station.run(frames.subscription.aclose())
+    await asyncio.sleep(0 if ending == "leaving" else 10)
+    await robot.exit()
+    await asyncio.sleep(10)
+    assert [message.value for message in alarms.messages] == [*range(20), "offline"]
+    assert (recorder.accounted, recorder.is_in_order(), recorder.messages[-1].value) == (71, True, "offline")
+    assert frames.accounted == 50 or ending == "unsubscribing"
+
+
+@simulated
+async def test_a_full_lane_drops_nothing_of_the_others(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.topics.publishing.lanes._MAX_BYTES", 1_000_000)
+    robot, station = await start_nodes(world)
+    alarms, recorder = [await Listener.start(station, topic) for topic in ("alarm", "")]
+    await asyncio.sleep(0.5)
+    robot.run(film(robot.node, frames=50))
+    await robot.run(raise_alarms(robot.node))
+    await asyncio.sleep(2)
+    assert (len(alarms.messages), alarms.subscription.missed) == (20, 0)
+    assert recorder.accounted == 70
+    assert recorder.subscription.missed == robot.node.statistics().publish_dropped > 0
+
+
+@pytest.mark.parametrize("size", [20_000, 200_000, 500_000])
+@simulated
+async def test_an_overloaded_stream_with_max_age_stays_fresh(world, size):
+    robot, station = await start_nodes(world)
+    frames = await Listener.start(station, "cam/", max_age=0.5)
+    await asyncio.sleep(0.5)
+    published = int(5 * 2 * RATE / size)
+    await robot.run(film(robot.node, size, frames=published))
+    await asyncio.sleep(1)
+    assert frames.size > 0.85 * RATE * 5
+    assert (frames.accounted, frames.subscription.missed) == (published, 0)
+
+
+@simulated
+async def test_a_replay_leaves_out_what_has_expired(world):
+    robot, station = await start_nodes(world)
+    await robot.run(robot.node.publish("cam/old", bytes(100_000), keep=True))
+    await asyncio.sleep(3)
+    frames = await Listener.start(station, "cam/", max_age=0.5)
+    await asyncio.sleep(0.5)
+    station.host.unplug()
+    station.host.reset_connections()
+    await robot.run(film(robot.node, 100_000, frames=10))
+    await asyncio.sleep(1)
+    station.host.plug()
+    await asyncio.sleep(5)
+    (source,) = station.node._running.topics._reader._sources.values()
+    assert source._requests.link.received < 10_000
+    assert (frames.subscription.expired, frames.accounted) == (11, 11)
+
+
+@pytest.mark.parametrize("wait", [False, True])
+@simulated
+async def test_a_subscription_that_falls_behind_warns_once_and_shows_in_the_traffic(world, caplog, wait):
+    robot, station = await start_nodes(world)
+    await Listener.start(station, "cam/")
+    await Listener.start(station, "alarm")
+    traffic = await station.enter(station.call(station.node.traffic))
+    await asyncio.sleep(0.5)
+    robot.run(film(robot.node, wait=wait))
+    await robot.run(raise_alarms(robot.node, 150))
+    delays = {topic.topic: topic.delay for topic in traffic.topics()}
+    assert delays["cam/0"] > 3
+    assert delays["alarm"] == 0
+    warnings = [record.message for record in caplog.records if "behind" in record.message]
+    assert len(warnings) == (not wait)
+    assert all("'cam/0'" in warning and "latest=True or max_age=" in warning for warning in warnings)
+
+
+@simulated
+async def test_a_slow_reader_warns_once(world, caplog):
+    robot, station = await start_nodes(world)
+
+    async def read():
+        async for _ in station.node.subscribe("alarm"):
+            await asyncio.sleep(0.5)
+
+    station.run(read())
+    await robot.run(raise_alarms(robot.node, 150))
+    assert caplog.text.count("reads too slowly") == 1
