@@ -20,6 +20,7 @@ from covey.system.sockets import (
     set_option,
     unacknowledged,
 )
+from tests.marks import linux_only
 
 
 @pytest.fixture
@@ -34,6 +35,7 @@ def tcp_pair() -> Iterator[tuple[socket.socket, socket.socket]]:
         yield one, other
 
 
+@linux_only("only Linux has TCP_INFO")
 def test_a_host_that_acknowledges_data_counts_as_alive_even_if_nobody_reads(
     tcp_pair: tuple[socket.socket, socket.socket],
 ) -> None:
@@ -56,6 +58,7 @@ def test_a_new_socket_does_not_block() -> None:
         assert sock.type is socket.SOCK_DGRAM
 
 
+@linux_only("the options have other names elsewhere")
 def test_keep_alive_sets_the_requested_values() -> None:
     with open_socket(socket.AF_INET, socket.SOCK_STREAM) as sock:
         default = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT)
@@ -77,7 +80,8 @@ def test_buffers_are_sent_in_order_without_sendmsg(tcp_pair: tuple[socket.socket
     unsent = [b"", b"first", bytearray(b"second"), memoryview(large)]
     count = sockets._send_joined(tcp_pair[0], unsent)
     assert 11 <= count <= sockets._MAX_JOINED_BYTES
-    assert tcp_pair[1].recv(count, socket.MSG_WAITALL) == (b"firstsecond" + large)[:count]
+    with tcp_pair[1].makefile("rb") as stream:
+        assert stream.read(count) == (b"firstsecond" + large)[:count]
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux limits unsent bytes")

@@ -11,7 +11,7 @@ import pytest
 
 from covey.system import unix_sockets
 from covey.system.unix_sockets import peer_process, private_endpoint, private_name
-from tests.marks import not_on_windows
+from tests.marks import linux_only, not_on_windows
 
 
 @not_on_windows("Windows has no Unix sockets")
@@ -37,6 +37,7 @@ def test_macos_reports_user_and_group_separately_from_the_process(
     assert peer_process(MacSocket()) == (501, 20, 4711)  # type: ignore[arg-type]
 
 
+@linux_only("it compares Linux with other systems")
 def test_only_linux_has_abstract_names(monkeypatch: pytest.MonkeyPatch) -> None:
     assert private_name("covey-x") == b"\0covey-x"
     assert private_endpoint("covey-x") == "ipc://@covey-x"

@@ -14,7 +14,7 @@ import pytest
 from covey.errors import EndpointError, ResourceError
 from covey.messaging import Pull, Push
 from covey.transports import ipc
-from tests.marks import not_on_windows
+from tests.marks import linux_only, not_on_windows
 from tests.messaging.helpers import connected, soon
 
 pytestmark = not_on_windows("Windows has no ipc://")
@@ -29,6 +29,7 @@ async def test_a_socket_file_carries_messages_and_is_removed_on_close(tmp_path: 
     assert not await asyncio.to_thread(path.exists)
 
 
+@linux_only("only Linux has abstract names")
 async def test_an_abstract_socket_carries_messages() -> None:
     name = f"ipc://@covey-test-{os.getpid()}"
     async with connected(Pull(), Push(), endpoint=name) as (pull, push):

@@ -11,6 +11,9 @@ import pytest
 from covey.errors import CoveyError
 from covey.transports.link import Message
 from covey.transports.shared_memory import MemoryPool, MemoryReader, MemoryWriter
+from tests.marks import linux_only
+
+pytestmark = linux_only("only Linux has shared memory between nodes")
 
 
 @pytest.fixture

@@ -66,6 +66,9 @@ class Server:
             sock.close()
             return
         try:
+            sock.setsockopt(
+                socket.IPPROTO_TCP, socket.TCP_NODELAY, 1
+            )  # asyncio does so only for some sockets.
             await asyncio.get_running_loop().connect_accepted_socket(self._new_protocol, sock)
         except OSError:  # The client has already reset the connection.
             sock.close()
@@ -109,8 +112,7 @@ async def start_server(new_protocol: ProtocolFactory, host: str | Sequence[str] 
 
 
 def _listen(family: int, address: tuple[Any, ...]) -> socket.socket:
-    # asyncio sets TCP_NODELAY only on sockets that name their protocol.
-    sock = open_socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    sock = open_socket(family, socket.SOCK_STREAM)
     with closing_on_error(sock):
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
