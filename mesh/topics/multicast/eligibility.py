@@ -97,7 +97,9 @@ class Eligibility:
     ) -> dict[TopicSubscriber, Interface]:
         if now > self._listed_at + tuning.INTERFACES_MAX_AGE:
             with suppress(OSError):  # The process is out of file descriptors.
-                self._interfaces, self._is_wifi, self._listed_at = interface_addresses(), {}, now
+                self._interfaces = interface_addresses()
+                self._is_wifi = {}
+                self._listed_at = now
         links, objections = {}, dict[Interface, str]()
         for subscriber in subscribers:
             if (link := self._link_to(subscriber)) is None:

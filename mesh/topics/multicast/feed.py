@@ -331,7 +331,7 @@ class MulticastFeed:
         self._start_timer()
         self._check_room()
         if self._is_waited_for and sender.queue.taken > taken:
-            self._is_waited_for = False
+            self._is_waited_for = self.is_full
             self._on_room(self)
 
     def _send_records(self) -> None:

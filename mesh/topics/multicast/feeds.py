@@ -199,8 +199,8 @@ class Feeds:
         at_once: bool,
     ) -> int:
         """Write small messages to a feed, and return how many it has taken."""
-        takes_bundles = all(member.subscriber.takes_bundles for member in members)
-        if len(batch) > 1 and takes_bundles and not is_conflated and feed.has_room_for_bundle(len(batch)):
+        takes_bundles = not is_conflated and all(member.subscriber.takes_bundles for member in members)
+        if len(batch) > 1 and takes_bundles and feed.has_room_for_bundle(len(batch)):
             feed.write(batch.bundle(), len(batch), at_once=at_once)
             return len(batch)
         taken = len(batch)
