@@ -96,6 +96,8 @@ async def test_pub_succeeds_on_a_slow_path(world, layout):
 async def test_a_first_call_succeeds_at_a_round_trip_of_two_seconds(world, layout):
     site = await Site.build(world, layout, 2.0)
     caller = await site.host.start_node(**site.options)
+    if layout == "same link":  # Without a seed, nothing may arrive before a node concludes that it is alone.
+        await caller.run(caller.node.wait_for_service("echo", timeout=30))
     assert await caller.run(caller.node.call("echo", 1, timeout=60)) == 1
 
 
