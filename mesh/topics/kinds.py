@@ -14,6 +14,21 @@ from .models import is_protobuf, is_pydantic
 
 _DECODED_TYPES = (NoneType, bool, int, float, str, bytes, list, dict, datetime)
 """What MessagePack is decoded to if no type is named, apart from arrays."""
+_PYDANTIC_PACKAGES = ("pydantic", "pydantic_core", "annotated_types")
+_TRANSPARENT_SCHEMAS = {
+    "dataclass": "schema",
+    "dataclass-args": "fields",
+    "dataclass-field": "schema",
+    "definitions": "schema",
+    "dict": "values_schema",
+    "function-after": "schema",
+    "list": "items_schema",
+    "model": "schema",
+    "model-field": "schema",
+    "model-fields": "fields",
+    "tuple": "items_schema",
+}
+"""The parts of pydantic's core schema that pass their input on unchanged, and the key of the parts that get it."""
 
 
 def pydantic_validator(kind: Any) -> Any:
@@ -22,23 +37,50 @@ def pydantic_validator(kind: Any) -> Any:
     msgspec could leave single models to pydantic, but it cannot tell the models of a union apart.
 
     Raises:
-        TypeError: it is a model that is not fully defined.
+        TypeError: it is a model that is not fully defined, or has a field that no message can fill.
     """
-    if not _names_pydantic(kind):
+    pydantic = sys.modules.get("pydantic")
+    if pydantic is None or not _names_pydantic(kind):
         return None
-    pydantic = sys.modules["pydantic"]
+    if kind is pydantic.BaseModel:
+        raise TypeError("BaseModel has no fields; name one of its subclasses")
     try:
-        validator = pydantic.TypeAdapter(kind).validator
+        adapter = pydantic.TypeAdapter(kind)
+        validator = adapter.validator
         _ = validator.title  # pydantic defers the error of an undefined annotation until the first use.
     except pydantic.PydanticSchemaGenerationError:  # It also contains a type that only msgspec knows.
         return None
     except (pydantic.PydanticUserError, NameError) as error:
         raise TypeError(f"pydantic cannot validate {kind}: {error}") from error
+    for required in _required_classes(adapter.core_schema):
+        if is_protobuf(required) or not _can_be_decoded(required):
+            raise TypeError(
+                f"no message can be decoded to {kind}, which needs a {required.__name__};"
+                " give that field a BeforeValidator that builds one"
+            )
     return validator
 
 
 def _names_pydantic(kind: Any) -> bool:
-    return is_pydantic(kind) or any(_names_pydantic(argument) for argument in get_args(kind))
+    """Return whether a type is or contains a model, or a type or constraint that msgspec would ignore."""
+    package = (kind if isinstance(kind, type) else type(kind)).__module__.partition(".")[0]
+    if is_pydantic(kind) or package in _PYDANTIC_PACKAGES:
+        return True
+    return any(_names_pydantic(argument) for argument in get_args(kind))
+
+
+def _required_classes(schema: Any) -> Iterator[type]:
+    """Yield the classes for which a core schema accepts only finished instances."""
+    if schema["type"] == "is-instance" and isinstance(schema["cls"], type):
+        yield schema["cls"]
+    key = _TRANSPARENT_SCHEMAS.get(schema["type"])
+    if key is None or key not in schema or schema.get("custom_init"):
+        return
+    parts = schema[key]
+    if isinstance(parts, dict):
+        parts = parts.values() if key == "fields" else [parts]
+    for part in parts:
+        yield from _required_classes(part)
 
 
 def check_decodable(kind: Any) -> None:

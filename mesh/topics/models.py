@@ -21,7 +21,8 @@ def is_pydantic(kind: Any) -> bool:
 
 def is_protobuf(kind: Any) -> bool:
     """Return whether a type is a generated protobuf message."""
-    return isinstance(kind, type) and hasattr(kind, "DESCRIPTOR") and hasattr(kind, "SerializeToString")
+    is_message = isinstance(kind, type) and hasattr(kind, "SerializeToString")
+    return is_message and getattr(kind, "DESCRIPTOR", None) is not None
 
 
 # -- pydantic
@@ -36,8 +37,7 @@ def _validates_by_name() -> bool:
 
 def dump_pydantic(model: Any) -> Any:
     """Return the fields of a model in the form that `validate_pydantic` reads."""
-    options = {} if _validates_by_name() else {"by_alias": True}
-    return model.__pydantic_serializer__.to_python(model, round_trip=True, **options)
+    return model.__pydantic_serializer__.to_python(model, round_trip=True, by_alias=not _validates_by_name())
 
 
 def dump_pydantic_field(value: Any) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any
 
@@ -40,6 +41,25 @@ def check_table(value: Any, array: Any) -> None:
         _log.warning("a %s is sent as a plain array, without its labels or units; %s", kind.__name__, remedy)
 
 
+def is_pandas_time(value: Any) -> bool:
+    """Return whether a value is a `Timestamp` or a `Timedelta`, as `.to_dict()` of a table has them."""
+    return hasattr(type(value), "to_pydatetime") or hasattr(type(value), "to_pytimedelta")
+
+
+def to_plain_time(value: Any) -> Any:
+    """Return a time of pandas as a `datetime` or a `timedelta`.
+
+    Raises:
+        TypeError: that would change it.
+    """
+    plain = value.to_pydatetime(warn=False) if hasattr(value, "to_pydatetime") else value.to_pytimedelta()
+    if plain != value:
+        raise TypeError(
+            f"{value!r} cannot be published without a change; round it to microseconds, or send it as a number"
+        )
+    return plain
+
+
 @lru_cache(maxsize=256)
 def _remedy_for(kind: type) -> str | None:
     packages = (base.__module__.partition(".")[0] for base in kind.__mro__)
@@ -51,7 +71,8 @@ def _columns(table: Any, array: Any) -> list[tuple[str, Any, Any]]:
     if array.ndim == 1:
         return [("its elements", table, array)]
     if not hasattr(type(table), "columns") or array.ndim != 2:
-        return []  # It has one dtype, which the array has too.
+        # A column of structures or of arrays has an extra dimension. Anything else has one dtype, like the array.
+        return [("its elements", table, array)] if hasattr(type(table), "to_list") else []
     names = getattr(table, "column_names", table.columns)
     # The names of pandas' columns need not be unique.
     columns = (
@@ -73,14 +94,24 @@ def _has_changed(column: Any, converted: Any) -> bool:
             alone, converted, equal_nan=True
         )
     has_nan = converted.dtype.kind in "fc" and bool(numpy.isnan(converted).any())
-    if alone.dtype == converted.dtype and not has_nan:
+    is_flat = converted.ndim == 1
+    if is_flat and alone.dtype == converted.dtype and converted.dtype.kind not in "SU" and not has_nan:
         return False
     to_list = getattr(column, "to_list", None) or getattr(column, "to_pylist", alone.tolist)
     # Python compares integers with floats exactly, which numpy does not.
-    for original, element in zip(to_list(), converted.tolist(), strict=True):
+    originals = to_list() if is_flat else _flatten(to_list())
+    for original, element in zip(originals, converted.ravel().tolist(), strict=True):
         if not isinstance(original, (int, float, complex, str, bytes)):
             return True
         are_both_nan = original != original and element != element
         if original != element and not are_both_nan:
             return True
     return False
+
+
+def _flatten(value: Any) -> Iterator[Any]:
+    if isinstance(value, (list, dict)):
+        for part in value.values() if isinstance(value, dict) else value:
+            yield from _flatten(part)
+    else:
+        yield value

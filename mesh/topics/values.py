@@ -28,6 +28,7 @@ from .models import (
     validate_dataclasses,
     validate_pydantic,
 )
+from .tables import is_pandas_time, to_plain_time
 
 EncodingName: TypeAlias = Literal["bytes", "text", "json", "msgpack", "any"]
 ENCODING_ERRORS: Final = (ValueError, OverflowError, RecursionError)
@@ -175,6 +176,8 @@ def _encode_other(value: Any) -> object:
         return msgspec.Raw(_encode_model(value))
     if is_protobuf(type(value)):
         return dump_protobuf(value)
+    if is_pandas_time(value):
+        return to_plain_time(value)
     for kind, convert in _CONVERSIONS:
         if isinstance(value, kind):
             return convert(value)
@@ -189,7 +192,7 @@ def _encode_model(model: Any) -> bytes:
 
 def _encode_field(value: Any) -> object:
     """Convert a field of a pydantic model, which may have a type that only pydantic knows, such as a URL."""
-    if hasattr(value, "__array__") or is_protobuf(type(value)):
+    if hasattr(value, "__array__") or is_protobuf(type(value)) or is_pandas_time(value):
         return _encode_other(value)
     return dump_pydantic_field(value)
 

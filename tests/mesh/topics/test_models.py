@@ -193,6 +193,47 @@ def test_a_model_that_is_not_fully_defined_is_refused():
         decoder(Broken)
 
 
+def test_constraints_apply_outside_of_models_too():
+    import pydantic
+
+    for kind in (pydantic.PositiveInt, Annotated[int, pydantic.Field(gt=0)]):
+        assert round_trip([5], list[kind]) == [5]
+        with pytest.raises(InvalidValue, match="greater than 0"):
+            round_trip([-5], list[kind])
+
+
+def test_a_model_that_prefers_its_aliases_is_restored():
+    import pydantic
+
+    class Gain(pydantic.BaseModel):
+        model_config = {"serialize_by_alias": True}
+        gain: int = pydantic.Field(serialization_alias="Gain")
+
+    assert round_trip(Gain(gain=2), Gain) == Gain(gain=2)
+
+
+@pytest.mark.parametrize("field", [memoryview, list[range]])
+def test_a_model_with_a_field_that_no_message_can_fill_is_refused(field):
+    import pydantic
+
+    def model(annotation):
+        config = {"arbitrary_types_allowed": True}
+        return pydantic.create_model("Holder", __config__=config, inner=(annotation, ...))
+
+    with pytest.raises(TypeError, match="BeforeValidator"):
+        decoder(model(field))
+    decoder(model(Annotated[field, pydantic.BeforeValidator(lambda value: value)]))
+
+
+def test_the_base_classes_are_refused():
+    import pydantic
+    from google.protobuf.message import Message
+
+    for kind in (pydantic.BaseModel, Message):
+        with pytest.raises(TypeError, match="name "):
+            decoder(kind)
+
+
 def test_covey_imports_neither_package():
     program = """
 import dataclasses, sys

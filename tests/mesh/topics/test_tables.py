@@ -34,6 +34,7 @@ def make(name, content, **options):
         ("pandas.Series", {"a": 21.5, "b": NAN}, [21.5, NAN]),
         ("polars.DataFrame", {"a": [1, 2], "b": [0.5, NAN]}, [[1, 0.5], [2, NAN]]),
         ("polars.Series", [TIME], [TIME]),
+        ("polars.Series", [{"a": 1, "b": 0.5}], [[1, 0.5]]),
         ("xarray.DataArray", [[1.5, NAN]], [[1.5, NAN]]),
         ("xarray.DataArray", [1.5, NAN], [1.5, NAN]),
     ],
@@ -57,6 +58,8 @@ def test_labels_are_lost_with_one_warning(name, content, elements, nested, caplo
         ("polars.DataFrame", {"time": [TIME], "celsius": [21.5]}, {}),
         ("polars.DataFrame", {"time": [DAY], "celsius": [21.5]}, {}),
         ("polars.Series", [1.5, None], {}),
+        ("polars.Series", [{"time": TIME, "celsius": 21.5}], {}),
+        ("polars.Series", ["text\0"], {}),
     ],
 )
 def test_a_table_whose_values_would_change_is_refused(name, content, options, caplog):
@@ -72,3 +75,17 @@ def test_a_plain_tensor_needs_no_warning(caplog):
 
     assert decode_value(*encode_value(Tensor())).tolist() == [0, 1, 2]
     assert not caplog.messages
+
+
+def test_the_times_in_the_dict_of_a_table_are_sent_unless_they_would_change():
+    import pandas
+
+    day = DAY.replace(tzinfo=datetime.UTC)
+    table = pandas.DataFrame({"took": [pandas.Timedelta(seconds=1)]}, index=pandas.to_datetime([day]))
+    kind = dict[str, dict[datetime.datetime, datetime.timedelta]]
+    assert decode_value(*encode_value(table.to_dict()), kind) == {
+        "took": {day: datetime.timedelta(seconds=1)}
+    }
+    for time in (pandas.Timestamp(TIME), pandas.Timedelta(1), pandas.NaT):
+        with pytest.raises(TypeError, match="without a change"):
+            encode_value([time])
