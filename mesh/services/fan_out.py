@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from types import GenericAlias
 from typing import Any, Generic, Self, TypeVar
 
-from covey.errors import CoveyError
 from covey.marks import asynchronous
 from covey.system.loops import check_loop, running_loop
 
@@ -107,7 +106,7 @@ class Answers(Generic[R]):
         name = self._name_of(peer)
         try:
             return JobResult(self._request, await self._call(peer), worker=name)
-        except CoveyError as error:
+        except Exception as error:  # The application's type may raise anything.
             return JobResult(self._request, error=error, worker=name)
 
     async def aclose(self) -> None:

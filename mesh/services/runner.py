@@ -30,6 +30,8 @@ from covey.errors import InvalidValue, ServiceError
 from covey.system.clock import boot_time
 from covey.system.threads import ThreadCache
 
+from ..topics.deferred import Encoded
+from ..topics.values import encode_early
 from .call import Call, CallState
 from .deadlines import Deadlines
 from .messages import BUSY, EXPIRED, FAILED, MAX_CAPACITY, NOT_PERMITTED, Failure
@@ -45,7 +47,7 @@ _MAX_PREFETCH, _CALLS_PER_PREFETCH = 15, 8
 """Prefetching grows slowly, so that a few short jobs do not attract all the long ones that follow."""
 _MAX_BLOCKING_TIME = 0.5
 """Seconds for which a handler may block the event loop without a warning."""
-_PLAIN_TYPES = frozenset((bytes, str, dict, list, tuple, int, float, bool, type(None)))
+_PLAIN_TYPES = frozenset((bytes, str, dict, list, tuple, int, float, bool, type(None), Encoded))
 """Answers that are known to be neither awaitables nor iterators, which is slow to find out."""
 _THREAD_CLOSE_TIME = 1.0
 """Seconds that a closing service waits for the `finally` of generators in threads."""
@@ -255,7 +257,7 @@ class Runner:
         call = execution.call
         context = self.context.copy()
         if self._threads is not None and not self._is_lazy:
-            work = partial(context.run, self._handler, call)
+            work = partial(context.run, _answer_in_thread, self._handler, call)
             try:
                 self._threads.run(work, f"covey service {call.service}", partial(self._returned, execution))
             except RuntimeError as refusal:
@@ -407,6 +409,12 @@ class Runner:
             self._report_drained(execution)
         if self.waiting:
             self._start_waiting()
+
+
+def _answer_in_thread(handler: Callable[[Call], object], call: Call) -> object:
+    """Call a handler, and encode its answer in the same thread, because the application's serializers may block too."""
+    answer = handler(call)
+    return encode_early(answer) if type(answer) in _PLAIN_TYPES or not _needs_task(answer) else answer
 
 
 def _needs_task(answer: object) -> bool:

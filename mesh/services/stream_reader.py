@@ -157,8 +157,12 @@ class AnswerStream(Generic[R]):
         try:
             return self._take()
         except Exception as error:  # The application's type may raise anything.
-            inbox.close(error)
+            self._fail(error)
             raise
+
+    def _fail(self, error: Exception) -> None:
+        """End the stream at an item that cannot be converted."""
+        self._inbox.close(error)
 
     def _take(self) -> R:
         inbox = self._inbox

@@ -19,13 +19,14 @@ from uuid import UUID
 import msgspec
 
 from covey.draining import DEFAULT_DRAIN, drain
-from covey.errors import InvalidValue, OptionError, StateError
+from covey.errors import OptionError, StateError
 from covey.marks import asynchronous
 from covey.messaging.waiting import ResumingQueue
 from covey.system.loops import check_loop, running_loop
 from covey.unexpected import note
 
 from .current import CurrentValues
+from .deferred import DeferredType
 from .ledger import Ledger
 from .losses import Losses
 from .message import Messages, T, TopicMessage, overhead_of, size_of
@@ -128,8 +129,9 @@ class Subscription(Generic[T]):
         that happened while this node was away. Set it before opening the subscription."""
         self.publisher_lost: Callable[[UUID], None] = lambda _uuid: None
         """Called with the UUID of a peer that was lost without a goodbye."""
-        self._kind = kind
-        self._converts = kind is not Any
+        is_deferred = type(kind) is DeferredType
+        self._kind = kind.kind if is_deferred else kind
+        self._converts = kind is not Any and not is_deferred
         """Whether messages get their typed values as they leave the queue."""
         check_type(kind)
         self._opened = opened
@@ -495,11 +497,6 @@ class Subscription(Generic[T]):
         self._bytes -= size
         return taken
 
-    def _take_over_conversion(self) -> Callable[[list[TopicMessage[T]]], list[TopicMessage[T]]] | None:
-        """Leave `type=` to `covey.blocking`, which applies the returned function outside its lock."""
-        self._converts = False
-        return None if self._kind is Any else self._read_all
-
     def _check_age(self, message: TopicMessage[T]) -> None:
         age = time.time() - message.sent
         if age > MAX_DELAY and not message.kept:
@@ -529,7 +526,7 @@ class Subscription(Generic[T]):
         """Decode a message's value as the expected type. If that fails, count and log it, and return None."""
         try:
             value = decode_value(message.encoding, message.data, self._kind)
-        except InvalidValue as error:
+        except Exception as error:  # The application's type may raise anything.
             self.rejected += 1
             if self.rejected == 1:
                 _log.warning(

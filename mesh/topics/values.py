@@ -18,6 +18,7 @@ import msgspec
 from covey.errors import InvalidValue, OptionError
 
 from .arrays import encode_array, encode_ndarray, from_extension, is_instance, is_ndarray, to_extension
+from .deferred import DeferredType, Encoded, Unconverted
 from .models import (
     dump_protobuf,
     dump_pydantic,
@@ -40,6 +41,8 @@ DECODING_ERRORS: Final = (
     RecursionError,
     struct.error,
 )
+PLAIN_TYPES: Final = frozenset({bytes, str, bool, int, float, type(None)})
+"""Encoding these runs no application code."""
 _CACHE_SIZE = 256
 _Codec: TypeAlias = tuple[int, Callable[[Any], bytes]]
 _PLAIN = (bool, int, float, str, bytes)
@@ -85,11 +88,25 @@ def encode_value(value: object, encoding: str | None = None) -> tuple[int, bytes
         if number is None:
             raise OptionError("encoding", f"must be bytes, text, json, msgpack or any, not {encoding!r}")
         return number, value.encode() if isinstance(value, str) else cast("bytes", value)
+    if type(value) is Encoded:
+        if isinstance(value.outcome, Exception):
+            raise value.outcome
+        return value.outcome
     number, encode = CODECS[type(value)]
     try:
         return number, encode(value)
     except ENCODING_ERRORS as error:
         raise unencodable(value, error) from error
+
+
+def encode_early(value: object) -> object:
+    """Return a stand-in for a value, for which `encode_value` runs none of the application's code."""
+    if type(value) in PLAIN_TYPES:
+        return value
+    try:
+        return Encoded(value, encode_value(value))
+    except Exception as error:  # The application's serializer may raise anything.
+        return Encoded(value, error)
 
 
 def unencodable(value: object, error: Exception) -> TypeError:
@@ -250,7 +267,7 @@ def decoder(kind: Any) -> Decoder:
 
 def check_type(kind: Any) -> None:
     """Raise a TypeError if no message can have a value of this type."""
-    if kind is not Any:
+    if kind is not Any and type(kind) is not DeferredType:
         decoder(kind)
 
 
@@ -262,6 +279,8 @@ def read_value(encoding: int, data: bytes, kind: Any) -> Any:
     Raises:
         InvalidValue: the data is invalid, or the value has another type.
     """
+    if type(kind) is DeferredType:
+        return Unconverted(partial(read_value, encoding, data, kind.kind))
     try:
         return decode_value(encoding, data, kind)
     except InvalidValue:

@@ -10,7 +10,7 @@ import functools
 import inspect
 import threading
 from collections import deque
-from collections.abc import AsyncIterable, Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from types import FrameType, GenericAlias, TracebackType
 from typing import Any, NoReturn, Self
 
@@ -20,11 +20,10 @@ from covey.marks import Role, fast_path_of, is_asynchronous, role_of
 from covey.messaging.authenticators import Asking
 from covey.messaging.socket import Socket
 from covey.system import greenlets
-from covey.system.threads import ThreadedIterator
 from covey.transports.authentication import with_authenticator
 
 from .iterators import Reader
-from .messages import FAST_PATHS, PLAIN_TYPES, load_encoder
+from .messages import FAST_PATHS
 from .program import Program, in_threads, program
 from .reruns import current_run
 from .signals import signals
@@ -36,8 +35,9 @@ _AUTHENTICATIONS = 16
 """Maximum number of concurrent calls to an authenticator."""
 _EXIT_LINGER = 1000
 """Time limit in milliseconds for sending queued messages after an interruption."""
-_IN_MEMORY = (list, tuple, range, set, frozenset, dict)
-"""Sources of jobs that never block."""
+_TAKES_CODE = ("takes data", "takes handler", "takes jobs", "takes values")
+"""The roles of methods whose arguments may run the application's code."""
+_Call = Callable[["Blocking", tuple[Any, ...], dict[str, Any], float | None], Any]
 
 
 def blocking(value: Any) -> Any:
@@ -399,36 +399,57 @@ def _method(original: Callable[..., Any], role: Role | None) -> Callable[..., An
         fast = functools.wraps(original)(FAST_PATHS[fast_path]())
         return _copy_signature(fast, original, signature, adds_timeout=True)
 
-    adapt = _ADAPTERS.get(role)
-
-    @functools.wraps(original)
-    def method(self: Blocking, /, *arguments: Any, **options: Any) -> Any:
-        timeout = options.pop("timeout", None) if adds_timeout else None
-        if role == "takes data":
-            arguments, options = _with_encoded_data(arguments, options)
-        elif adapt is not None:
-            arguments, options = _adapted(adapt, signature, arguments, options)
+    def call(
+        self: Blocking, arguments: tuple[Any, ...], options: dict[str, Any], timeout: float | None
+    ) -> Any:
         if can_wait:
             return self._wait(name, role, arguments, options, timeout)
         return self._call(name, arguments, options)
 
+    takes_type = "type" in signature.parameters and signature.parameters["type"].default is Any
+    if takes_type or role in _TAKES_CODE:
+        call = _with_code_outside_loop(call, role, signature, takes_type=takes_type)  # type: ignore[assignment]
+
+    @functools.wraps(original)
+    def method(self: Blocking, /, *arguments: Any, **options: Any) -> Any:
+        timeout = options.pop("timeout", None) if adds_timeout else None
+        return call(self, arguments, options, timeout)
+
     return _copy_signature(method, original, signature, adds_timeout=adds_timeout)
 
 
-def _with_encoded_data(
-    arguments: tuple[Any, ...], options: dict[str, Any]
-) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """Encode a method's second argument, `data`, outside the lock. `_adapted` would be too slow for `Node.call`."""
-    is_positional = len(arguments) == 2
-    data = arguments[1] if is_positional else options.get("data")
-    if type(data) in PLAIN_TYPES or options.get("encoding"):
-        return arguments, options
-    encode_value, names = load_encoder()
-    kind, content = encode_value(data)
-    encoding = names[kind]
-    if is_positional:
-        return (arguments[0], content), options | {"encoding": encoding}
-    return arguments, options | {"data": content, "encoding": encoding}
+def _with_code_outside_loop(
+    call: _Call, role: Role | None, signature: inspect.Signature, *, takes_type: bool
+) -> _Call:
+    """Return a call that keeps the application's code out of the event loop, as it may block or use this API."""
+    from . import conversions
+
+    adapters: dict[Role | None, Callable[[dict[str, Any]], None]] = {
+        "takes handler": _serve_in_threads,
+        "takes jobs": conversions.encode_jobs,
+        "takes values": conversions.encode_values,
+    }
+    adapt = adapters.get(role)
+
+    def converting(
+        self: Blocking, arguments: tuple[Any, ...], options: dict[str, Any], timeout: float | None
+    ) -> Any:
+        if role == "takes data":  # `_adapted` would be too slow for `Node.call`.
+            arguments = conversions.encode_data(arguments, options)
+        elif adapt is not None:
+            arguments, options = _adapted(adapt, signature, arguments, options)
+        if not takes_type:
+            return call(self, arguments, options, timeout)
+
+        is_typed = conversions.defer_type(options)
+        result = call(self, arguments, options, timeout)
+        if not isinstance(result, Blocking) or result._reader is None:
+            return conversions.finish(result)
+        if convert := conversions.converter(self._program, result._inner, is_typed=is_typed):
+            result._reader.convert_with(convert)
+        return result
+
+    return converting
 
 
 def _adapted(
@@ -451,24 +472,6 @@ def _serve_in_threads(arguments: dict[str, Any]) -> None:
 
     if callable(arguments["handler"]) and not is_async(arguments["handler"]):
         arguments["thread"] = True
-
-
-def _read_jobs_in_thread(arguments: dict[str, Any]) -> None:
-    jobs = arguments["jobs"]
-    if not isinstance(jobs, AsyncIterable) and type(jobs) not in _IN_MEMORY:
-        arguments["jobs"] = ThreadedIterator(iter(jobs), "covey jobs")
-
-
-def _read_values_now(arguments: dict[str, Any]) -> None:
-    arguments["values"] = list(arguments["values"])
-
-
-_ADAPTERS: dict[Role | None, Callable[[dict[str, Any]], None]] = {
-    "takes handler": _serve_in_threads,
-    "takes jobs": _read_jobs_in_thread,
-    "takes values": _read_values_now,
-}
-"""These move the application's code out of the event loop, as it may block or call this API."""
 
 
 def _blocking_function(original: Callable[..., Any]) -> Callable[..., Any]:

@@ -41,12 +41,16 @@ class Reader:
         # With `latest`, messages that waited in the buffer would become outdated.
         self._reads_ahead = is_subscription and not source.latest
         self._has_max_age = getattr(source, "max_age", None) is not None
-        self._convert: Callable[[list[Any]], list[Any]] | None = (
-            source._take_over_conversion() if is_subscription else None
-        )
-        self._is_plain = not self._has_max_age and self._convert is None
+        self._convert: Callable[[list[Any]], list[Any]] | None = None
+        self._is_plain = not self._has_max_age
         self.finished: deque[Any] = self.buffer if self._is_plain else deque()
         """The buffer if its items can be returned as they are; otherwise always empty."""
+
+    def convert_with(self, convert: Callable[[list[Any]], list[Any]]) -> None:
+        """Pass all items through a function, outside the lock. Call this before the first read."""
+        self._convert = convert
+        self._is_plain = False
+        self.finished = deque()
 
     def read(self, timeout: float | None) -> Any:
         """Return the next item. Raises TimeoutError, and StopIteration at the end."""
@@ -79,7 +83,7 @@ class Reader:
         return items
 
     def _finish(self, items: list[Any]) -> list[Any]:
-        """Apply a subscription's `max_age`, which messages may pass in the buffer, and its `type=`."""
+        """Apply a subscription's `max_age`, which messages may pass in the buffer, and convert the items."""
         if self._has_max_age:
             items = self._program.call(partial(self._source.without_expired, items))
         if self._convert is None:
@@ -88,6 +92,9 @@ class Reader:
             return self._convert(items)
         except (KeyboardInterrupt, SystemExit):
             self.buffer.extendleft(reversed(items))
+            raise
+        except Exception:  # It has ended a stream, so the items that were read ahead must not follow it.
+            self.buffer.clear()
             raise
 
     def drop_messages(self) -> None:

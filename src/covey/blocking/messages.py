@@ -6,7 +6,7 @@ Each has the arguments, results and errors of the asynchronous method that it re
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import cache, partial
+from functools import partial
 from time import monotonic
 from typing import Any, TypeVar
 
@@ -19,8 +19,6 @@ from .socket import LARGE, MAX_BATCH, SMALL, BlockingSocket
 
 T = TypeVar("T")
 _BATCH_LIMIT = MAX_BATCH - 1
-PLAIN_TYPES = frozenset({bytes, str, int, float, type(None)})
-"""Encoding these runs no application code."""
 
 
 def _make_send() -> Callable[..., None]:
@@ -109,16 +107,11 @@ def _call_socket(self: Any, function: Callable[[], T], timeout: float | None) ->
         self._program.check()
 
 
-@cache
-def load_encoder() -> tuple[Callable[[object], tuple[int, bytes]], dict[int, str]]:
-    """Return `encode_value` and the names of the encodings. Programs with only sockets do not import them."""
-    from covey.mesh.topics.values import Encoding, encode_value
-
-    return encode_value, {kind.value: kind.name.lower() for kind in Encoding}
-
-
 def _make_publish() -> Callable[..., int]:
-    encode_value, names = load_encoder()
+    # Programs with only sockets do not import this.
+    from covey.mesh.topics.values import PLAIN_TYPES, Encoding, encode_value
+
+    names = {kind.value: kind.name.lower() for kind in Encoding}
 
     def publish(
         self: Any,

@@ -1,0 +1,29 @@
+"""Lets a thread convert its values itself, before they enter the event loop or after they have left it.
+
+A conversion may run the application's serializers and validators. Those can block, so `covey.blocking` must not call
+them under its lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+
+class Encoded(NamedTuple):
+    """A value with its encoding and data, or with the error that encoding it has raised."""
+
+    value: object
+    outcome: tuple[int, bytes] | Exception
+
+
+class DeferredType(NamedTuple):
+    """As `type=`, this makes a method return `Unconverted` in place of each value of the type `kind`."""
+
+    kind: Any
+
+
+class Unconverted(NamedTuple):
+    """A result whose conversion is left to its reader."""
+
+    convert: Callable[[], Any]

@@ -1,0 +1,103 @@
+"""Converts values in the application's threads, because serializers and validators must not run under the lock.
+
+Programs that have only sockets do not import this module.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable, Callable
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from covey.mesh.topics.arrays import is_ndarray
+from covey.mesh.topics.deferred import DeferredType, Encoded, Unconverted
+from covey.mesh.topics.values import PLAIN_TYPES, check_type, encode_early
+from covey.system.threads import ThreadedIterator
+
+from .program import Program
+
+_COLLECTIONS = (list, tuple, set, frozenset)
+_MAX_DEPTH = 8
+"""Values that are nested deeper are not inspected. They may contain themselves."""
+
+
+def encode_data(arguments: tuple[Any, ...], options: dict[str, Any]) -> tuple[Any, ...]:
+    """Encode a method's second argument, `data`, in `options` or in the returned arguments."""
+    if options.get("encoding"):
+        return arguments
+    if "data" in options:
+        options["data"] = encode_early(options["data"])
+    return (arguments[0], encode_early(arguments[1])) if len(arguments) == 2 else arguments
+
+
+def encode_values(arguments: dict[str, Any]) -> None:
+    """Read and encode the argument `values`."""
+    values = arguments["values"]
+    arguments["values"] = list(values if arguments.get("encoding") else map(encode_early, values))
+
+
+def encode_jobs(arguments: dict[str, Any]) -> None:
+    """Let a thread read and encode the argument `jobs`, unless neither can run the application's code."""
+    jobs = arguments["jobs"]
+    if isinstance(jobs, AsyncIterable) or _is_built_in(jobs, _MAX_DEPTH):
+        return
+    source = iter(jobs) if arguments.get("encoding") else map(encode_early, jobs)
+    arguments["jobs"] = ThreadedIterator(source, "covey jobs")
+
+
+def _is_built_in(value: Any, depth: int) -> bool:
+    kind = type(value)
+    if kind is dict:
+        parts = [*value, *value.values()]
+    elif kind in _COLLECTIONS:
+        parts = value
+    else:
+        return kind in PLAIN_TYPES or kind is range or is_ndarray(kind)
+    if PLAIN_TYPES.issuperset(map(type, parts)):
+        return True
+    return depth > 0 and all(_is_built_in(part, depth - 1) for part in parts)
+
+
+def defer_type(options: dict[str, Any]) -> bool:
+    """Check the option `type`, and leave the conversion to `finish` or `converter`. Return whether there is one."""
+    kind = options.get("type", Any)
+    if kind is Any:
+        return False
+    check_type(kind)
+    options["type"] = DeferredType(kind)
+    return True
+
+
+def finish(result: Any) -> Any:
+    """Return a result as the type that `defer_type` has seen."""
+    return result.convert() if type(result) is Unconverted else result
+
+
+def converter(program: Program, source: Any, *, is_typed: bool) -> Callable[[list[Any]], list[Any]] | None:
+    """Return the function that finishes the items of a subscription, a stream, `map` or `call_all`, if any."""
+    if hasattr(source, "next_many"):
+        return source._read_all if is_typed else None
+    if hasattr(source, "is_streamed"):
+        return partial(_finish_items, program, source) if is_typed else None
+    return lambda results: [*map(_finish_result, results)]
+
+
+def _finish_items(program: Program, stream: Any, items: list[Unconverted]) -> list[Any]:
+    try:
+        return [item.convert() for item in items]
+    except Exception as error:  # The application's type may raise anything.
+        program.call(partial(stream._fail, error))
+        raise
+
+
+def _finish_result(result: Any) -> Any:
+    if type(result.job) is Encoded:
+        result = replace(result, job=result.job.value)
+    if type(result.value) is not Unconverted:
+        return result
+    try:
+        return replace(result, value=result.value.convert())
+    except Exception as error:  # The application's type may raise anything.
+        return replace(result, value=None, error=error)

@@ -1,0 +1,100 @@
+"""The application's serializers and validators never run under the loop's lock."""
+
+from collections import UserDict
+from dataclasses import dataclass
+
+import pytest
+
+import covey.blocking as covey
+from covey.blocking.signals import Lock
+
+conversions = []
+"""For each conversion, whether its thread held the lock."""
+
+
+class Source(UserDict):
+    def keys(self):
+        conversions.append(Lock.is_any_held())
+        return super().keys()
+
+
+@dataclass
+class Reading:
+    celsius: int
+
+    def __post_init__(self):
+        conversions.append(Lock.is_any_held())
+        if self.celsius < 0:
+            raise ValueError("too cold")
+
+
+def one():
+    return Source(celsius=1)
+
+
+def items(call):
+    yield from call.value
+
+
+@pytest.fixture(scope="module")
+def node():
+    options = {"secret": covey.Secret.generate(), "interface": "lo"}
+    with (
+        covey.Node("provider", **options) as provider,
+        covey.Node("user", **options) as user,
+        provider.serve("echo", lambda call: Source(call.value)),
+        provider.serve("items", items),
+    ):
+        user.wait_for_service("echo", timeout=60)
+        user.wait_for_service("items", timeout=60)
+        yield user
+
+
+def published(node, publish):
+    with node.subscribe("live", own=True, type=Reading) as readings:
+        publish()
+        return readings.next(timeout=60).value
+
+
+def kept(node):
+    node.keep("kept", one())
+    return node.get("kept", type=Reading, timeout=60)[0].value
+
+
+PATHS = {
+    "publish": lambda node: published(node, lambda: node.publish("live", one())),
+    "publish_many": lambda node: published(node, lambda: node.publish_many("live", [one(), "a"], timeout=60)),
+    "get": kept,
+    "call": lambda node: node.call("echo", data=one(), type=Reading),
+    "stream": lambda node: next(node.stream("items", [one()], type=Reading)),
+    "map": lambda node: next(node.map("echo", [one()], type=Reading)).value,
+    "map of a generator": lambda node: next(node.map("echo", (one() for _ in "a"), type=Reading)).value,
+    "call_all": lambda node: next(node.call_all("echo", one(), type=Reading)).value,
+}
+
+
+@pytest.mark.parametrize("path", PATHS)
+def test_values_are_converted_outside_the_lock(node, path):
+    conversions.clear()
+    value = PATHS[path](node)
+    assert len(conversions) >= 2
+    assert not any(conversions)
+    assert value == Reading(1)
+
+
+def test_results_have_their_original_jobs_and_their_own_errors(node):
+    jobs = [one(), Source(celsius=-1), object()]
+    results = {id(result.job): result for result in node.map("echo", jobs, type=Reading)}
+    good, invalid, unsent = (results[id(job)] for job in jobs)
+    assert (good.value, good.error) == (Reading(1), None)
+    assert (invalid.value, type(invalid.error)) == (None, covey.InvalidValue)
+    assert (unsent.value, type(unsent.error)) == (None, TypeError)
+    assert next(node.call_all("echo", jobs[0])).job is jobs[0]
+
+
+def test_an_invalid_item_ends_its_stream(node):
+    with node.stream("items", [{"celsius": celsius} for celsius in (1, -1, 2, 3)], type=Reading) as stream:
+        assert next(stream) == Reading(1)
+        for _ in range(2):
+            with pytest.raises(covey.InvalidValue, match="too cold"):
+                next(stream)
