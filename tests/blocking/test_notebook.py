@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import covey.blocking as covey
-from covey.blocking import program
+from covey.blocking import logs, program
 from tests.waiting import blocking_until
 
 NOTEBOOK = Path(__file__).parents[2] / "examples" / "notebook.ipynb"
@@ -92,6 +92,18 @@ def test_rerunning_a_cell_replaces_its_objects(cell: str) -> None:
                 pass
         client.wait_for_service("measure", timeout=60)
         assert {client.call("measure", timeout=60) for _ in range(4)} == {b"new"}
+
+
+@pytest.mark.parametrize("has_new_globals", [False, True])
+@pytest.mark.usefixtures("end_of_program")
+def test_a_script_whose_runs_leave_nodes_open_gets_one_warning(has_new_globals, caplog) -> None:
+    """Streamlit runs its script with new globals, which the old callbacks keep alive."""
+    script = NAMED + 'lab.subscribe("t").on_message(lambda _: None)'
+    names = {"covey": covey, "secret": covey.Secret.generate()}
+    for _ in range(5):
+        exec(script, dict(names) if has_new_globals else names)
+    logs.log_thread.catch_up(60)
+    assert sum("st.cache_resource" in message for message in caplog.messages) == has_new_globals
 
 
 ATTACH = 'lab.subscribe("t", own=True).on_message(lambda _: seen.append({}))'

@@ -6,12 +6,17 @@ addition. A callback replaces only one that an earlier *run* attached: another e
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from types import FrameType
 from typing import Any
-from weakref import ref
+from weakref import WeakSet, ref
+
+_log = logging.getLogger(__name__)
+_MAX_LEFT_OPEN = 2
+"""Nodes of earlier runs that may be open without a warning. The newest is about to close, and others may be garbage."""
 
 
 def current_run() -> FrameType | None:
@@ -75,6 +80,9 @@ class Reruns:
         self._callbacks: dict[int, _Callback] = {}
         self._nodes: dict[int, tuple[FrameType | None, Any]] = {}
         """The run and the blocking node of each open service, callback and so on, by its `id`."""
+        self._released: WeakSet[Any] = WeakSet()
+        """The blocking nodes of earlier runs that something still references."""
+        self._has_warned = False
 
     # -- nodes
 
@@ -94,6 +102,20 @@ class Reruns:
                 continue
             if is_named or _has_variable(node, earlier):
                 del self._nodes[key]
+                self._released.add(node)
+        self._warn_of_leak()
+
+    def _warn_of_leak(self) -> None:
+        # Streamlit gives each run new globals, and a callback keeps those of its run alive. Closing such a node is no
+        # option, because another user's session may depend on it.
+        count = sum(node._is_entered for node in self._released)
+        if count > _MAX_LEFT_OPEN and not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "%d nodes from earlier runs of this code are still open, and so are their callbacks and services; "
+                "close them, or open the node only once (in Streamlit, in a function with `st.cache_resource`)",
+                count,
+            )
 
     # -- callbacks
 
