@@ -13,6 +13,7 @@ import pytest
 from aiohttp import ClientSession, web
 
 import covey
+from covey.mesh.topics.values import Encoding, read_value
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.http.api import WebApi
 from covey.mqtt.http.listener import HttpListener
@@ -20,6 +21,7 @@ from covey.mqtt.protocol.packets import CONTENT_TYPE
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess
 from covey.tools.commands.serve import program_handler
+from tests.mesh.topics.test_models import every_kind
 from tests.mqtt.helpers import Client
 from tests.tools.cli import covey_command, covey_environment
 
@@ -83,7 +85,9 @@ async def site(loopback):
         for name in PROVIDERS:
             await caller.wait_for_service(name, timeout=60)
         await node.wait_for_service("program", timeout=60)
-        yield SimpleNamespace(node=caller, http=http, mqtt=clients["caller"], interface=loopback)
+        yield SimpleNamespace(
+            node=caller, gateway=node, http=http, mqtt=clients["caller"], interface=loopback
+        )
 
 
 async def by_call(site, service):
@@ -180,3 +184,31 @@ async def test_bytes_stay_bytes_unless_a_type_or_a_content_type_says_otherwise(s
         assert await publish_call(site, "raw", body, kind) == ("$answer/1", read.encode())
     assert await post(site, "raw", b"{", JSON) == (400, b"The body is not valid JSON.\n")
     assert await publish_call(site, "raw", b"{", JSON) == ("$error/1", b"The body is not valid JSON.")
+
+
+@pytest.mark.needs("pydantic", "google.protobuf")
+@every_kind
+async def test_http_and_mqtt_clients_exchange_models_as_json(site, make):
+    value, plain, invalid = make()
+    kind = type(value)
+    async with site.node.serve("model", lambda call: call.value_as(kind)):
+        await site.gateway.wait_for_service("model", timeout=60)
+        _, by_post = await post(site, "model", json.dumps(plain), JSON)
+        _, by_publish = await publish_call(site, "model", json.dumps(plain).encode())
+        for answer in (by_post, by_publish):
+            assert read_value(Encoding.BYTES, answer, kind) == value
+        status, _ = await post(site, "model", json.dumps(invalid), JSON)
+        assert status >= 400
+
+    async with site.node.subscribe("model", type=kind) as models:
+        await site.gateway.wait_subscribed("model", timeout=60)
+        for body in (invalid, plain):
+            async with site.http.put("/topics/model", json=body) as response:
+                assert response.ok
+        site.mqtt.publish("model", json.dumps(plain).encode())
+        assert [(await anext(models)).value for _ in range(2)] == [value, value]
+        assert models.rejected == 1
+
+    await site.node.publish("kept", value, keep=True)
+    async with site.http.get("/topics/kept") as response:
+        assert read_value(Encoding.BYTES, await response.read(), kind) == value

@@ -8,6 +8,7 @@ import pytest
 import covey.blocking
 from tests.blocking.both import on_asyncio, on_blocking
 from tests.mesh.topics.test_models import protobuf_message, pydantic_dataclass, pydantic_model
+from tests.recording.messages import message, write
 
 pytestmark = pytest.mark.needs("pydantic", "google.protobuf")
 both_apis = pytest.mark.parametrize("run", [on_asyncio, on_blocking])
@@ -43,7 +44,7 @@ async def topics(covey, options):
                 assert typed.rejected == 1
                 assert (await anext(untyped)).value_as(kind) == value
             await a.keep(f"{topic}/invalid", invalid)
-            assert [message.value for message in await b.get(topic, type=kind, timeout=60)] == [value]
+            assert [one.value for one in await b.get(topic, type=kind, timeout=60)] == [value]
 
 
 async def services(covey, options):
@@ -101,3 +102,10 @@ async def impossible_types(covey, options):
 @pytest.mark.parametrize("scenario", [topics, services, impossible_types])
 def test_types_work_on_every_path(run, scenario):
     run(scenario, {"secret": covey.blocking.Secret.generate(), "interface": "lo"})
+
+
+def test_a_recording_restores_them(tmp_path):
+    values = [value for value, _, _ in samples()]
+    path = write(tmp_path / "run.mcap", [message("gain", value, at) for at, value in enumerate(values)])
+    recorded = zip(covey.open_recording(path), values, strict=True)
+    assert [one.value_as(type(value)) for one, value in recorded] == values
