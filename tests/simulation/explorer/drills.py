@@ -185,6 +185,32 @@ class Drills:
         self._expect("skipped and missed", (subscription.skipped, subscription.missed), (count - 1, 0))
 
     @_drill
+    async def turns(self):
+        """An alarm passes the frames that fill a link, also if a recorder subscribes to both."""
+        if self._scenario.layout.is_slow:
+            return
+        random = self._random
+        patterns = ["s/*/alarm", *random.choice((["s/*/frames"], ["s/"], ["s/*/frames", ""]))]
+        reader, publisher = await self._start([programs.subscribe(pattern) for pattern in patterns], [])
+        alarm, frames = (f"s/{publisher.member.name}/{name}" for name in ("alarm", "frames"))
+        size, waits = random.choice((20_000, 200_000, 900_000)), random.random() < 0.3
+        bandwidth = 500_000
+        with self._faults.limiting(random.choice((reader, publisher)).host, bandwidth):
+            filming = publisher.do(
+                programs.publish_steadily(publisher, frames, size / bandwidth / 2, size, wait=waits)
+            )
+            for _ in range(20):
+                await asyncio.sleep(0.2)
+                await publisher.do(publisher.publish(alarm, 8))
+            filming.cancel()
+            await asyncio.sleep(2)
+        await self._settle()
+        alarms = reader.streams[0]
+        self._expect("the alarms", alarms.received[publisher, alarm], 20)
+        # The port's own queue holds 0.13 s, and TCP takes some round trips to repair what overflows it.
+        self._expect_at_most("the alarms' delay", alarms.longest_delay, 0.75 + 2 * self._invariants.slack)
+
+    @_drill
     async def max_age(self):
         """After an outage, a subscription with `max_age` gets only fresh messages, and counts the others."""
         reader, publisher = await self._start([], [])
