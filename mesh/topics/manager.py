@@ -328,8 +328,13 @@ class Topics:
         return await collect(pattern, self._open, self._close, fill, since=since, timeout=timeout, **options)
 
     async def ping_publishers(self, topic: str, timeout: float) -> frozenset[UUID]:
-        """Make a round trip to every publisher by subscribing to an unused topic; return those that do not answer."""
-        async with Subscription[Any](topic, self._open, self._close, exact=True) as probe:
+        """Wait until all subscriptions have what was published so far, and return the publishers that do not answer.
+
+        This subscribes to `topic`, which must be unused.
+        """
+        probe = Subscription[Any](topic, self._open, self._close, exact=True)
+        probe.is_barrier = True
+        async with probe:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout):
                     await self._host.wait_for_discovery()

@@ -39,6 +39,7 @@ class SubscribeRequest(msgspec.Struct, omit_defaults=True):
         resumes: it was live on an earlier connection.
         forgotten_since: it wants to know what was forgotten since this timestamp.
         is_keeper: it stores messages, and may serve them while the publisher is away.
+        is_barrier: its catch-up ends only after the earlier frames of all other subscriptions.
         overtaken: the timestamps of messages that it got from keepers while it was away.
     """
 
@@ -57,6 +58,7 @@ class SubscribeRequest(msgspec.Struct, omit_defaults=True):
     counting: Counting = Counting.NO
     forgotten_since: Count | None = None
     is_keeper: bool = False
+    is_barrier: bool = False
     overtaken: list[Count] = []
 
     def encode(self) -> bytes:

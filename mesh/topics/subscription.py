@@ -160,6 +160,8 @@ class Subscription(Generic[T]):
         """The time at which to yield to the event loop."""
         self.ledger = Ledger(CurrentValues(None if self.latest else self._repeat))
         self.wants_stored = True
+        self.is_barrier = False
+        """Whether it is complete only when the node's other subscriptions have all earlier messages."""
         self._callback_task: asyncio.Future[None] | None = None
         """Done when the task or thread that runs the callback has ended."""
         self._drain_time = DEFAULT_DRAIN

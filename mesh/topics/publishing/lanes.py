@@ -91,7 +91,8 @@ class Lanes:
         """Changes with the set of subscriptions."""
         self._replaceable: dict[Topic, Entry] = {}
         """The unsent message of each topic that only `latest` subscriptions get."""
-        self._busy: set[Lane] = set()
+        self._busy: dict[Lane, None] = {}
+        self._full: dict[Lane, None] = {}
         self._turns: list[tuple[int, int, Lane]] = []
         """A heap of the busy lanes by the bytes that they have sent."""
         self._served = 0
@@ -194,7 +195,9 @@ class Lanes:
     def _accepts(self, lane: Lane, topic: Topic, entry: Entry, flags: int) -> bool:
         if lane.max_age and lane.entries:
             self._expire(lane)
-        lane.is_full = lane.is_full or self._exceeds(lane, 1)
+        if not lane.is_full and self._exceeds(lane, 1):
+            lane.is_full = True
+            self._full[lane] = None
         if not lane.is_full or flags >= WAITED:
             return True
         return bool(flags & KEEP) and topic not in lane.lost and lane.reserve.take(entry.messages, entry.size)
@@ -265,19 +268,29 @@ class Lanes:
             lanes = [self._lanes[scope.subscription]] if scope.subscription in self._lanes else []
         elif scope.topic is not None:
             lanes = self.of_topic(scope.topic)
-        entry = Entry(frame, messages, waits=waits, is_addressed=scope.subscription is not None)
-        entry.is_barrier = scope.is_barrier
         if scope.is_barrier:
-            lanes = [lane for lane in lanes if lane.entries]
-        if lanes:
-            self._add(entry, lanes, is_for_all=True)
-            self.send()
-        elif scope.is_barrier:
+            self._add_barrier(frame, lanes)
+            return
+        entry = Entry(frame, messages, waits=waits, is_addressed=scope.subscription is not None)
+        self._add(entry, lanes, is_for_all=True)
+        self.send()
+
+    def add_barrier(self, frame: Message) -> None:
+        """Queue a frame that must follow everything queued so far, whatever its kind."""
+        self._add_barrier(frame, self._lanes.values())
+
+    def _add_barrier(self, frame: Message, lanes: Iterable[Lane]) -> None:
+        busy = [lane for lane in lanes if lane.entries]
+        if not busy:
             self._write_barrier(frame)
+            return
+        entry = Entry(frame)
+        entry.is_barrier = True
+        self._add(entry, busy, is_for_all=True)
 
     def report_losses(self) -> None:
         """Queue the reports of all messages for which a lane had no room."""
-        for lane in [*self._busy]:
+        for lane in self._full:
             self._report_lost(lane)
 
     def forget_topic(self, topic: Topic) -> bool:
@@ -309,7 +322,7 @@ class Lanes:
         for lane in lanes:
             lane.entries.append(entry)
             lane.size += entry.size
-            self._busy.add(lane)
+            self._busy[lane] = None
             if not lane.has_turn:
                 lane.sent = max(lane.sent, self._served)
                 self._schedule(lane)
@@ -378,7 +391,10 @@ class Lanes:
                     frames.append(entry.frame)
             lane.entries.clear()
             lane.size = 0
+            lane.is_full = False
+            lane.lost.clear()
         self._busy.clear()
+        self._full.clear()
         self._replaceable.clear()
         self.messages = 0
         self.size = 0
@@ -498,12 +514,13 @@ class Lanes:
             self.size -= entry.size
         if lane.is_full and not self._exceeds(lane, 0.5):
             lane.is_full = False
+            del self._full[lane]
             lane.reserve.refill()
             self._report_lost(lane)
             self._on_room()
         if not lane.entries:
             lane.overdraft = 0
-            self._busy.discard(lane)
+            del self._busy[lane]
             self._on_room()
 
     def _expire(self, lane: Lane) -> None:

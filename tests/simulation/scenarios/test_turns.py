@@ -6,7 +6,10 @@ from itertools import count, pairwise
 
 import pytest
 
+from covey.mesh.internal import ping_publishers
 from tests.simulation import simulated
+from tests.simulation.mqtt.site import Device, start_broker
+from tests.simulation.scenarios.test_relays import meet, two_sites
 
 pytestmark = pytest.mark.integration
 
@@ -124,6 +127,66 @@ async def test_an_alarm_passes_a_backlog_or_catch_up_that_precedes_its_subscript
     assert (len(alarms.messages), max(alarms.delays) < 0.12) == (20, True)
     await asyncio.sleep(8)
     assert (len(frames.messages), frames.is_in_order()) == (100, True)
+
+
+@pytest.mark.parametrize("is_uplink_slow", [True, False])
+@simulated
+async def test_an_alarm_passes_frames_through_a_relay(world, is_uplink_slow):
+    mesh = await meet(world, *two_sites(world))
+    robot, station = mesh.members[-2:]
+    (robot if is_uplink_slow else station).host.interface.bandwidth = RATE
+    alarms, frames = [await Listener.start(station, topic) for topic in ("alarm", "cam/")]
+    await robot.run(robot.node.wait_subscribed("cam/0"))
+    began = world.now
+    robot.run(film(robot.node))
+    await robot.run(raise_alarms(robot.node, 40))
+    assert (len(alarms.messages), max(alarms.delays) < 0.15) == (40, True)
+    assert frames.size > 0.85 * RATE * (world.now - began)
+
+
+@simulated
+async def test_an_alarm_passes_the_history_of_a_keeper(world, tmp_path):
+    robot, station = await start_nodes(world)
+    await robot.enter(robot.call(robot.node.keeper, "cam/", tmp_path / "keeper.db"))
+    await robot.run(film(robot.node, frames=40))
+    alarms = await Listener.start(station, "alarm")
+    await asyncio.sleep(3)
+    history = station.run(station.node.get("cam/", since=1, timeout=30))
+    await robot.run(raise_alarms(robot.node))
+    assert (len(alarms.messages), max(alarms.delays) < 0.12, history.done()) == (20, True, False)
+    assert len(await history) == 40
+
+
+@simulated
+async def test_a_ping_returns_when_all_lanes_have_delivered_what_preceded_it(world):
+    robot, station = await start_nodes(world)
+    frames = await Listener.start(station, "cam/")
+    await Listener.start(station, "alarm")
+    await robot.run(film(robot.node, frames=20))
+    assert not await station.run(ping_publishers(station.node, "unused", 30))
+    assert len(frames.messages) == 20
+
+
+@pytest.mark.parametrize("is_older", [True, False])
+@simulated
+async def test_mqtt_clients_get_each_alarm_once_when_an_overlapping_filter_ends(world, is_older):
+    """One of the broker's two subscriptions to the alarms is seconds behind the other."""
+    lan = world.link()
+    robot, broker = await world.host("robot", lan).start_node(), await start_broker(world, lan, "broker")
+    robot.host.interface.bandwidth = RATE
+    await asyncio.sleep(3)
+    siren, recorder = [await broker.run(Device.connect(broker, name)) for name in ("siren", "recorder")]
+    subscriptions = [(siren, "alarm"), (recorder, "#")]
+    for device, name in subscriptions if is_older else reversed(subscriptions):
+        await broker.run(device.subscribe(name, qos=0))
+    await asyncio.sleep(1)
+    robot.run(film(robot.node, frames=50))
+    await robot.run(raise_alarms(robot.node))
+    assert len(siren.payloads) == 20 or not is_older
+    await broker.run(siren.unsubscribe("alarm") if is_older else recorder.unsubscribe("#"))
+    await robot.run(raise_alarms(robot.node, 80))
+    remaining = recorder if is_older else siren
+    assert [int(payload) for payload in remaining.payloads if len(payload) < 9] == [*range(20), *range(80)]
 
 
 @simulated

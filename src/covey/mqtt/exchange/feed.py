@@ -4,10 +4,10 @@ Any number of client filters share a few node subscriptions, called *covers*. A 
 includes it, or becomes a cover itself; when there are too many, the two most similar ones are replaced by a wider
 one. The router discards what no client asked for.
 
-All messages from a publisher arrive on one connection. The feed drains all covers in one step and merges their
-messages by publication time, so their order holds across topics. Where covers overlap, the oldest one is responsible
-for a topic. A replaced cover therefore stays open until its successor is established, and nothing is lost or
-repeated.
+The feed drains all covers in one step and merges their messages by publication time, so their order holds across topics
+unless a busy link makes covers take turns. Where covers overlap, the oldest one is responsible for a topic. The others
+may be ahead of it or behind it, so they hold back what it has not routed yet, and skip what it has. A replaced cover
+stays open until it has everything from before its successor. So nothing is lost or repeated.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
+import time
+from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import combinations
@@ -22,6 +24,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
+from covey.bounded import BoundedTable
 from covey.errors import PermissionDenied
 from covey.mesh.internal import ping_publishers
 from covey.mesh.topics.json_values import to_payload
@@ -55,6 +58,10 @@ _MAX_COVER_LEVELS, _MAX_COVER_LEVEL_LENGTH = 8, 100
 """Longer filters are truncated, which bounds the cost of comparing them."""
 _OVERLAP = 5.0
 """Seconds for which a replaced cover stays open."""
+_MAX_LAG = 300.0
+"""Seconds by which a cover may be behind an overlapping one, and still hand over without a loss."""
+_MAX_AHEAD = 20_000
+"""The messages by which a cover may be ahead of the responsible one. Publishers queue about half as many."""
 _MAX_REPLACED = 100
 _MAX_REASSIGNED = 1000
 """A cover that has become wider than necessary is only replaced if it has at most this many filters."""
@@ -81,6 +88,8 @@ class _Cover:
     Attributes:
         subscription: None if the node's certificate permits no such topic.
         lost: messages that the subscription had lost at the last count.
+        ahead: its messages that an older cover is responsible for, and has not received yet.
+        retirement: closes it, once it was replaced.
     """
 
     def __init__(self, levels: Levels) -> None:
@@ -89,6 +98,8 @@ class _Cover:
         self.filters: set[str] = set()
         self.task: asyncio.Task[None] | None = None
         self.lost = 0
+        self.ahead: deque[_Message] = deque(maxlen=_MAX_AHEAD)
+        self.retirement: asyncio.Task[None] | None = None
 
 
 class BrokerFeed:
@@ -122,8 +133,10 @@ class BrokerFeed:
         """All covers, including replaced ones, oldest first."""
         self._active: list[_Cover] = []
         self._cover_of: dict[str, _Cover] = {}
-        self._owners: dict[str, _Cover | None] = {}
-        """A cache of the cover that is responsible for a topic."""
+        self._owners: dict[str, list[_Cover]] = {}
+        """A cache of the covers that include a topic, the responsible one first."""
+        self._routed: BoundedTable[int, int] = BoundedTable(_MAX_AHEAD)
+        """By publisher and topic, the timestamp of the last message that was routed while covers overlapped."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._to_look_up: set[str] = set()
         self._wake = asyncio.Event()
@@ -211,9 +224,16 @@ class BrokerFeed:
 
     def _replace(self, cover: _Cover) -> None:
         self._active.remove(cover)
-        asyncio.get_running_loop().call_later(_OVERLAP, self._close, cover)
+        cover.retirement = asyncio.create_task(self._retire(cover), name="replaced MQTT feed")
+        self._track(cover.retirement)
         if len(self._open) > len(self._active) + _MAX_REPLACED:
             self._close(next(candidate for candidate in self._open if candidate not in self._active))
+
+    async def _retire(self, cover: _Cover) -> None:
+        await asyncio.sleep(_OVERLAP)
+        with contained("a replaced subscription for MQTT clients"):
+            await ping_publishers(self._node, NO_TOPIC, _MAX_LAG)
+        self._close(cover)
 
     def _close(self, cover: _Cover) -> None:
         if cover not in self._open:
@@ -222,6 +242,10 @@ class BrokerFeed:
             self._drain()  # Another cover takes over its topics at a well-defined point in the stream.
         self._open.remove(cover)
         self._owners.clear()
+        if any(other.ahead for other in self._open):
+            self._drain(is_handover=True)
+        if cover.retirement is not None:
+            cover.retirement.cancel()
         if cover.task is not None and cover.subscription is not None:
             cover.task.cancel()
             self._track(asyncio.create_task(cover.subscription.aclose(), name="end of an MQTT feed"))
@@ -246,8 +270,10 @@ class BrokerFeed:
                 return
             self._drain(cover, messages)
 
-    def _drain(self, woken: _Cover | None = None, arrived: Iterable[_Message] = ()) -> None:
-        """Route all messages that have arrived for any cover."""
+    def _drain(
+        self, woken: _Cover | None = None, arrived: Iterable[_Message] = (), *, is_handover: bool = False
+    ) -> None:
+        """Route all messages that have arrived for any cover. After a handover, some that were held back are due."""
         with contained("messages for MQTT clients"):
             kept: list[_Message] = []
             streams: list[list[_Message]] = []
@@ -256,6 +282,10 @@ class BrokerFeed:
                 if subscription is None:
                     continue
                 messages = [*arrived, *subscription.take_all()] if cover is woken else subscription.take_all()
+                if is_handover:
+                    messages = [*cover.ahead, *messages]
+                    cover.ahead.clear()
+                self._prune(cover)
                 if not messages:
                     continue
                 lost = subscription.missed + subscription.dropped
@@ -266,8 +296,8 @@ class BrokerFeed:
                 # A new node also gets messages from shortly before it subscribed, which MQTT clients must not see.
                 began = subscription.began if subscription.lookback else -math.inf
                 messages = [message for message in messages if not message.kept and message.sent >= began]
-                if len(self._open) > 1:  # A pattern also brings topics that its cover does not include.
-                    messages = [message for message in messages if self._owner(message.topic) is cover]
+                if len(self._open) > 1 or self._routed:
+                    messages = [message for message in messages if self._claim(cover, message)]
                 if messages:
                     streams.append(messages)
             if kept:
@@ -293,18 +323,48 @@ class BrokerFeed:
         self._drain()
         return stalled
 
-    def _owner(self, topic: str) -> _Cover | None:
+    def _claim(self, cover: _Cover, message: _Message) -> bool:
+        """Return whether a cover routes a message now. If it may have to do so later, hold the message back."""
+        owners = self._owners_of(message.topic)
+        if cover not in owners:  # A pattern also brings topics that its cover does not include.
+            return False
+        is_responsible = cover is owners[0]
+        if message._died is not None:  # Last words reach all covers at once, and have an old timestamp.
+            return is_responsible
+        key = _key_of(message)
+        if message.published <= self._routed.get(key, 0):
+            return False
+        if not is_responsible:
+            cover.ahead.append(message)
+        elif len(owners) > 1:
+            self._routed[key] = message.published
+        else:
+            self._routed.pop(key, None)
+        return is_responsible
+
+    def _prune(self, cover: _Cover) -> None:
+        """Forget the held messages that the responsible cover has routed, or will not get any more."""
+        ahead = cover.ahead
+        if ahead and self._lost:
+            ahead = cover.ahead = deque(
+                (one for one in ahead if one.sender.uuid not in self._lost), _MAX_AHEAD
+            )
+        while ahead:
+            is_routed = ahead[0].published <= self._routed.get(_key_of(ahead[0]), 0)
+            if not is_routed and ahead[0].sent > time.time() - _MAX_LAG:
+                return
+            ahead.popleft()
+
+    def _owners_of(self, topic: str) -> list[_Cover]:
         if topic in self._owners:
             return self._owners[topic]
         levels = tuple(topic.split("/"))
-        owner = next(
-            (cover for cover in self._open if cover.subscription and includes(cover.levels, levels)), None
-        )
+        owners = [cover for cover in self._open if cover.subscription and includes(cover.levels, levels)]
         if len(self._owners) >= _MAX_CACHED_OWNERS:
             self._owners.clear()
         if len(topic) <= _MAX_CACHED_TOPIC:
-            self._owners[topic] = owner
-        return owner
+            self._owners[topic] = owners
+        return owners
 
     def _route(self, messages: list[_Message]) -> None:
         """Route messages, batching consecutive ones that differ only in their payload."""
@@ -433,6 +493,10 @@ def _end_of_run(messages: list[_Message], start: int) -> int:
         if size > _MAX_BATCH_BYTES or all_properties(message) != properties:
             return end
     return stop
+
+
+def _key_of(message: _Message) -> int:
+    return hash((message.sender.uuid, message.topic))
 
 
 def _merge(streams: list[list[_Message]]) -> list[_Message]:
