@@ -16,7 +16,7 @@ from covey.errors import OptionError, PermissionDenied, ServiceError, StateError
 from covey.marks import asynchronous
 from covey.rate_limits import TokenBucket
 from covey.security.trust.permissions import Action, Permissions
-from covey.system.loops import warn_from_finalizer
+from covey.system.loops import check_loop, running_loop, warn_from_finalizer
 from covey.unexpected import keep_running, stop_task
 from covey.values import Value
 
@@ -175,6 +175,7 @@ class Offer:
         self._serving: Serving | None = None
         self._task: asyncio.Task[None] | None = None
         self._was_entered = False
+        self._loop = running_loop()
 
     @property
     def tags(self) -> tuple[str, ...]:
@@ -188,6 +189,7 @@ class Offer:
             OptionError: a tag is invalid, or the tags are too long in total.
             PermissionDenied: the node's certificate does not permit one.
         """
+        check_loop(self._loop)
         self.reconfigure(replace(self._settings, tags=checked_tags(tags)))
 
     def reconfigure(self, settings: OfferSettings) -> None:
@@ -205,7 +207,9 @@ class Offer:
             StateError: this node already offers the port under this name, or has left.
             OptionError: the node has the maximum number of services.
         """
-        self._was_entered, self._health = True, {}
+        self._was_entered = True
+        check_loop(self._loop)
+        self._health = {}
         active, settings = self._offers.active, self._settings
         if settings.key in active:
             raise StateError(f"this node already offers port {settings.port} as {settings.name!r}")

@@ -32,6 +32,7 @@ async def node():
         lambda node: node.call_all("service").__anext__(),
         lambda node: node.stream("service").__anext__(),
         lambda node: node.serve("service", print).__aenter__(),
+        lambda node: node.offer("port", 9, check="none").__aenter__(),
         lambda node: node.follow("port").__anext__(),
         lambda node: node.events().__anext__(),
         lambda node: node.directory_changes().__anext__(),
