@@ -20,6 +20,7 @@ from covey.recording.formats import CorruptFile
 from covey.recording.mcap_file import McapFile
 from covey.recording.mcap_reader import McapReader
 from covey.system.files import write_at
+from tests.marks import not_on_windows
 from tests.recording.doctor import complaints
 from tests.recording.messages import message
 from tests.recording.snapshots import chunks, small_limits, take_snapshots
@@ -210,6 +211,7 @@ def test_an_existing_file_is_not_overwritten(tmp_path: Path) -> None:
     assert (tmp_path / "run.mcap").read_text() == "precious"
 
 
+@not_on_windows("Windows has no permission bits")
 def test_only_the_owner_can_read_a_recording(tmp_path: Path) -> None:
     former = os.umask(0)
     try:

@@ -38,6 +38,7 @@ def test_a_secret_round_trips_through_its_file(tmp_path: Path) -> None:
     assert Secret.load(str(tmp_path / "lab.secret")) == secret
 
 
+@not_on_windows("Windows has no permission bits")
 def test_the_secret_file_is_readable_only_by_its_owner(tmp_path: Path) -> None:
     before = os.umask(0)
     try:

@@ -198,6 +198,7 @@ async def _connect_back(reader: asyncio.StreamReader, writer: asyncio.StreamWrit
         async with asyncio.timeout(TIMEOUT):
             port = int.from_bytes(await reader.readexactly(2), "big")
         host, _, *rest = writer.get_extra_info("peername")
+        host = host.removeprefix("::ffff:")  # Windows does not connect to a mapped IPv4 address.
         zone = f"%{rest[1]}" if rest and rest[1] else ""
         writer.write((await try_tcp(host.partition("%")[0] + zone, port)).encode())
         await writer.drain()

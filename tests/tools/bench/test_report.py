@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import dataclasses
+import io
 import json
 from xml.etree import ElementTree
 
@@ -101,9 +102,8 @@ def test_the_headline_names_the_number_and_kind_of_peers() -> None:
 
 
 def test_the_table_compares_covey_with_each_other() -> None:
-    console = Console(width=110, record=True, file=open("/dev/null", "w"))  # noqa: SIM115
+    console = Console(width=110, record=True, file=io.StringIO(), legacy_windows=False)
     console.print(summary_table(summary(**{"covey": (2e6,), "zmq.asyncio": (1e5,), "pyzmq": (1e6,)})))
-    console.file.close()
     lines = {line.split()[0]: line for line in console.export_text().splitlines() if line.strip()}
     assert "2.00 M msg/s" in lines["covey"]
     assert "64.0 M B/s" in lines["covey"]
@@ -112,11 +112,10 @@ def test_the_table_compares_covey_with_each_other() -> None:
 
 
 def test_selected_details_get_their_own_columns() -> None:
-    console = Console(width=110, record=True, file=open("/dev/null", "w"))  # noqa: SIM115
+    console = Console(width=110, record=True, file=io.StringIO(), legacy_windows=False)
     rows = (Row("covey", (2e6,), {"lost": 0.0, "sender": 3.14159}), Row("other", (1e6,), {"lost": 21.5}))
     shown = (("lost", "%"), ("sender", "µs/msg"))
     console.print(summary_table(dataclasses.replace(summary(covey=(2e6,)), rows=rows, extra_columns=shown)))
-    console.file.close()
     text = console.export_text()
     lines = {line.split()[0]: line.split() for line in text.splitlines() if line.strip()}
     assert "3.14" in lines["covey"]

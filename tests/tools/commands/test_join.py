@@ -22,7 +22,7 @@ from covey.security.trust.issuer import Issuer
 from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
 from covey.tools.certificates import save_revocation_list
 from covey.tools.main import run
-from tests.marks import not_on_windows
+from tests.marks import not_on_windows, not_under_wine
 
 Covey = Callable[..., "Outcome"]
 
@@ -414,6 +414,7 @@ def test_an_authority_refuses_a_weak_passphrase(covey: Covey) -> None:
     assert not Path("lab.authority").exists()
 
 
+@not_under_wine("Wine reports another error than Windows for listing a file")
 def test_mistakes_are_one_line_with_the_remedy(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     Path("noise").write_text("no paper\n")
@@ -459,6 +460,7 @@ def test_the_authority_is_located_before_the_fingerprint_prompt(covey: Covey) ->
     assert refused.errors.startswith("covey: which authority?")
 
 
+@not_on_windows("it expects the quotes and paths of a POSIX shell")
 def test_a_permission_that_looks_like_a_prefix_gets_a_warning(covey: Covey, lab: Path) -> None:
     covey("join", "request", "--dir", "m", "--name", "m")
     notice = covey(
@@ -468,6 +470,7 @@ def test_a_permission_that_looks_like_a_prefix_gets_a_warning(covey: Covey, lab:
     assert notice.count("permits only") == 1
 
 
+@not_on_windows("it expects the quotes and paths of a POSIX shell")
 def test_a_membership_for_previous_keys_gets_advice(covey: Covey, lab: Path) -> None:
     join(covey, "m")
     covey("join", "request", "--dir", "m", "--new-keys")

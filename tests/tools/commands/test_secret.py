@@ -11,6 +11,7 @@ from covey.tools.main import run
 from tests.marks import not_on_windows
 
 
+@not_on_windows("Windows has no permission bits")
 def test_a_new_secret_is_readable_only_by_its_owner(tmp_path: Path) -> None:
     path = tmp_path / "lab.secret"
     assert run(["secret", "new", str(path)]) == 0

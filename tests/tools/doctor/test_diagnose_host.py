@@ -25,6 +25,7 @@ from covey.tools.doctor.facts import (
     worst,
 )
 from covey.tools.doctor.rules import BlockingChain, SamplePacket
+from tests.marks import linux_only
 
 FLAGS = Flag.UP | Flag.BROADCAST | Flag.MULTICAST
 ETHERNET = Candidate(
@@ -48,6 +49,7 @@ def of(check: str, findings: list[Finding]) -> Finding:
     return found
 
 
+@linux_only("it expects the findings and remedies for Linux")
 def test_a_healthy_host_has_no_findings() -> None:
     assert worst(diagnose_host(HEALTHY)) is Verdict.OK
 
@@ -79,6 +81,7 @@ def test_an_address_without_dhcp_is_reported() -> None:
     assert worst(diagnose_host(replace(HEALTHY, candidates=(own,)))) is Verdict.WARNING
 
 
+@linux_only("it expects the findings and remedies for Linux")
 def test_a_blocking_chain_is_a_fault_with_the_command_that_removes_it() -> None:
     packet = SamplePacket("tcp", 40000, "10.0.0.8", "10.0.0.7", "eth0")
     blocked = replace(
@@ -166,6 +169,7 @@ def test_the_querier_verdict_depends_on_the_listening_time() -> None:
     assert verdict(0, 130.0) is Verdict.WARNING
 
 
+@linux_only("it expects the findings and remedies for Linux")
 def test_interface_settings_are_checked() -> None:
     def verdicts(**changes: object) -> list[tuple[str, Verdict]]:
         found = diagnose_host(replace(HEALTHY, **changes))
@@ -208,6 +212,7 @@ def test_a_frame_with_our_mac_means_a_loop_or_a_clone() -> None:
     ]
 
 
+@linux_only("it expects the findings and remedies for Linux")
 def test_linux_commands_are_suggested_only_on_linux(monkeypatch: pytest.MonkeyPatch) -> None:
     command = fault("route", "packets go nowhere", "ip route del 10.0.0.0/24")
     words = note("neighbours", "nobody was heard", "choose an IP address, or use --interface lo")

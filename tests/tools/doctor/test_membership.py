@@ -11,6 +11,7 @@ from covey.mesh.trust.secret import SecretTrust
 from covey.security.secret import Secret
 from covey.tools.doctor.facts import Verdict
 from covey.tools.doctor.membership import diagnose_membership
+from tests.marks import not_on_windows
 from tests.mesh.key_helpers import CertificateAuthority
 
 
@@ -22,6 +23,7 @@ from tests.mesh.key_helpers import CertificateAuthority
         (9000, Verdict.FAULT, "contains an expired certificate", "covey authority renew 'robot arm'"),
     ],
 )
+@not_on_windows("it expects the quotes and paths of a POSIX shell")
 def test_a_certificate_that_expires_or_has_expired_is_reported(tmp_path, later, verdict, text, remedy):
     now = time.time() + later
     trust = AuthorityTrust(CertificateAuthority(tmp_path).member("robot arm"), "lab", clock=lambda: now)

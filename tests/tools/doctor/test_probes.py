@@ -13,6 +13,7 @@ from covey.tools.doctor.probe_host import look_up
 from covey.tools.doctor.protocol import connect_both_ways, listen_on_node_port, try_tcp
 from covey.tools.doctor.routes import asymmetric_routes, egress_interface
 from covey.tools.doctor.servers import check_etcd, check_hubs
+from tests.marks import linux_only
 
 HERE = "127.0.0.1"
 
@@ -25,6 +26,7 @@ def test_the_kernel_reports_the_egress_interface() -> None:
     assert asymmetric_routes([("127.0.0.1", "eth0"), ("203.0.113.1", "eth0"), ("fe80::1", "eth0")]) == {}
 
 
+@linux_only("other systems give the loopback interface another zone")
 async def test_names_are_looked_up_in_bounded_time(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "127.0.0.1" in (await look_up("localhost") or ())
     assert await look_up("fe80::1%lo") == ("fe80::1%lo",)

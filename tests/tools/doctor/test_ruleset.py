@@ -10,6 +10,7 @@ from covey.tools.doctor.facts import FirewallFacts
 from covey.tools.doctor.firewall import diagnose_firewall
 from covey.tools.doctor.rules import SamplePacket, blocking_chains
 from covey.tools.doctor.ruleset import LEGACY, as_nft
+from tests.marks import linux_only
 
 BEACON = SamplePacket("udp", 5670, "10.0.0.2", "10.0.0.255", "eth0", kind="broadcast")
 SYN = SamplePacket("tcp", 40000, "10.0.0.2", "10.0.0.1", "eth0", link="02:00:00:00:00:aa")
@@ -53,6 +54,7 @@ def test_chains_are_followed_to_the_policy() -> None:
     assert blocked_protocols("-A INPUT -j own", "-A own -j RETURN", "-A INPUT -j ACCEPT", policy="DROP") == []
 
 
+@linux_only("it expects the findings and remedies for Linux")
 def test_the_remedy_uses_the_tool_that_made_the_rules() -> None:
     saved = "*filter\n:INPUT DROP [0:0]\nCOMMIT\n"
     rows = as_nft(saved, "ip", LEGACY)

@@ -12,6 +12,7 @@ from covey.tools.bench.multicast.measure import NAMES
 from covey.tools.bench.multicast.segment import NamespaceError, Segment, Shell
 from covey.tools.main import run
 from tests.conftest import missing
+from tests.marks import linux_only
 
 QUICK = ("--rounds", "1", "--seconds", "0.05", "--json")
 
@@ -70,6 +71,7 @@ def test_a_missing_prerequisite_is_reported_in_one_line(
     assert error.count("\n") == 1
 
 
+@linux_only("the benchmark needs network namespaces")
 def test_a_failing_step_is_reported_in_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(segment, "_may_unshare", lambda: True)
 
