@@ -24,7 +24,7 @@ from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from covey import timeouts
+from covey import timeouts, timers
 from covey.values import Value
 
 from .connections.addresses import is_local_address
@@ -152,7 +152,7 @@ class Completeness:
     async def wait(self, timeout: float | None = None) -> None:
         """Wait until discovery is complete, or nothing more is expected soon, or `timeout` seconds have passed."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(timeout):
+            async with timers.timeout(timeout):
                 is_running = self._has_found_all or self._loop.time() > self._started_at + _MAX_WAIT
                 await self._wait(is_strict=False)
                 if is_running:
@@ -164,7 +164,7 @@ class Completeness:
     async def wait_complete(self, timeout: float | None = None) -> None:
         """Wait until `is_complete`, or `timeout` seconds have passed. An unreachable server delays this for ever."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(timeout):
+            async with timers.timeout(timeout):
                 await self._wait(is_strict=True)
 
     async def wait_for_known(self) -> None:
@@ -174,7 +174,7 @@ class Completeness:
             has_waited = True
             self._refresh_census(now)
             with suppress(TimeoutError):
-                async with asyncio.timeout(_POLL_INTERVAL):
+                async with timers.timeout(_POLL_INTERVAL):
                     await self._changed.wait()
         self._has_given_up |= has_waited and self._connections.announcer.has_unverified()
 
@@ -203,7 +203,7 @@ class Completeness:
                 return
             pause = _POLL_INTERVAL if min(ends) < inf else _SLOW_POLL_INTERVAL
             with suppress(TimeoutError):
-                async with asyncio.timeout_at(min(*ends, now + pause)):
+                async with timers.timeout_at(min(*ends, now + pause)):
                     await self._changed.wait()
 
     # -- for the runtime

@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol, Self
 from uuid import UUID
 
+from covey import timers
 from covey.errors import CoveyError, NoRoute, StateError
 from covey.marks import asynchronous
 from covey.security.group.messages import Key, group_of
@@ -118,7 +119,7 @@ class NodeGroup:
             self._add_member(peer)
         wanted = {str(peer.uuid) for peer in present if self._may_send(peer.public_key)}
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_INITIAL_KEYS_TIMEOUT):
+            async with timers.timeout(_INITIAL_KEYS_TIMEOUT):
                 while not wanted <= set(self.keys.senders):
                     await self.wait_change()
 
@@ -165,7 +166,7 @@ class NodeGroup:
             TimeoutError: there are still too few after `timeout` seconds.
             StateError: the node has stopped.
         """
-        async with asyncio.timeout(timeout):
+        async with timers.timeout(timeout):
             while len({*self.keys.senders, *self._receive_only} & set(self.keys.members)) < count:
                 await self.wait_change()
 
@@ -272,7 +273,7 @@ class NodeGroup:
         while True:
             at = self.keys.sender.next_timeout()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(at):
+                async with timers.timeout_at(at):
                     await self._due.wait()
             self._due.clear()
             self.keys.sender.handle_timeout(loop.time())

@@ -24,7 +24,7 @@ from functools import partial
 from math import inf
 from uuid import UUID
 
-from covey import timeouts
+from covey import timeouts, timers
 
 from .completeness import Completeness
 from .connections.manager import Connections
@@ -104,7 +104,7 @@ class Shutdown:
             self._deadline += closing + self._loop.time() - started_at
 
         with suppress(TimeoutError):
-            async with asyncio.timeout_at(self._deadline - self._reserve - farewell()):
+            async with timers.timeout_at(self._deadline - self._reserve - farewell()):
                 await topics.wait_for_newcomers(partial(self._expects_peers, discovery))
                 await connections.outgoing.wait_reached(connections.table.is_alive)
         if has_published:
@@ -196,7 +196,7 @@ async def _wait_for_distant_peers(connections: Connections, since: float) -> Non
     table = connections.table
     distant = {uuid for uuid in table.peers if _is_distant(connections, uuid)}
     with suppress(TimeoutError):
-        async with asyncio.timeout_at(since + timeouts.LAST_WHISPERS.at(_slowest(connections, distant))):
+        async with timers.timeout_at(since + timeouts.LAST_WHISPERS.at(_slowest(connections, distant))):
             await connections.outgoing.wait_reached(lambda uuid: uuid in distant and table.is_alive(uuid))
 
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Generic, Self, TypeVar
 
+from covey import timers
 from covey.errors import StateError
 from covey.marks import asynchronous
 from covey.system.loops import check_loop, running_loop
@@ -243,7 +244,7 @@ class EventBus:
     ) -> None:
         """Wait until a condition holds. Raises TimeoutError, or StateError if the node stops."""
         try:
-            async with asyncio.timeout(timeout):
+            async with timers.timeout(timeout):
                 while not condition():
                     await self.wait_change()
         except TimeoutError:

@@ -10,12 +10,12 @@ set, it is in `pipes` from the start, so that messages can be queued in it.
 
 from __future__ import annotations
 
-import asyncio
 import socket as system
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
+from covey import timers
 from covey.errors import CoveyError, HandshakeFailed, SocketClosed
 from covey.security.mechanism import Security
 from covey.security.null import Null
@@ -357,7 +357,7 @@ class Connections:
     async def _drain_and_close(self, pipe: Pipe, reason: str, linger: int) -> None:
         """Send the queued messages, then close the connection so that the peer receives all of them."""
         try:
-            async with asyncio.timeout(linger / 1000 if linger > 0 else None):
+            async with timers.timeout(linger / 1000 if linger > 0 else None):
                 await pipe.wait_sent()
                 if pipe.link is not None:
                     await pipe.link.finish()
@@ -401,7 +401,7 @@ class Connections:
         for pipe in dict.fromkeys([*self.handshakes.waiting, *self.pipes]):  # some are in both
             self.close_gracefully(pipe, _CLOSED, linger)
         with suppress(TimeoutError, SocketClosed):  # another call has closed it in the meantime
-            async with asyncio.timeout(linger / 1000 if linger > 0 else None):
+            async with timers.timeout(linger / 1000 if linger > 0 else None):
                 while self.leaving:
                     await self.changed.wait()
 

@@ -1,4 +1,4 @@
-"""A timer that is postponed only on request."""
+"""A timer that is postponed only on request, and timeouts that work during cleanup."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from math import inf
 
 import pytest
 
+from covey import timers
 from covey.timers import EarliestTimer
 
 
@@ -57,3 +58,19 @@ async def test_a_cancelled_timer_can_be_set_only_after_a_reset(method, delay) ->
     method(timer, now + 7200)
     assert timer.handle.when() == now + 7200
     timer.cancel()
+
+
+@pytest.mark.parametrize("is_cancelled_again", [False, True])
+async def test_a_timeout_expires_during_the_cleanup_of_a_cancelled_task(is_cancelled_again):
+    async def clean_up():
+        asyncio.current_task().cancel()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            async with timers.timeout(0):
+                if is_cancelled_again:
+                    asyncio.current_task().cancel()
+                await asyncio.Event().wait()
+
+    with pytest.raises(asyncio.CancelledError if is_cancelled_again else TimeoutError):
+        await asyncio.create_task(clean_up())

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from covey import timeouts
+from covey import timeouts, timers
 
 if TYPE_CHECKING:
     from covey.mesh.catalog.catalog import Catalog
@@ -89,7 +88,7 @@ def require_publish_permission(node: Node, topic: str) -> None:
 async def wait_until_found(node: Node, wait: float) -> None:
     """Wait up to `wait` seconds for the first peer, and then for the others."""
     with suppress(TimeoutError):
-        async with asyncio.timeout(wait):
+        async with timers.timeout(wait):
             await node.wait_settled()
             if not node.peers():
                 await node.wait_for_peers(1)
@@ -99,7 +98,7 @@ async def wait_until_found(node: Node, wait: float) -> None:
 async def wait_until_complete(node: Node, wait: float) -> None:
     """Like `wait_until_found`, but wait until it is also certain that there are no other peers."""
     with suppress(TimeoutError):
-        async with asyncio.timeout(wait):
+        async with timers.timeout(wait):
             await node._running.discovery.wait_complete()
             if not node.peers():
                 await wait_until_found(node, wait)

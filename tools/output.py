@@ -18,6 +18,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self, TextIO
 
+from covey import timers
 from covey.system.terminal import is_in_foreground, unbuffered
 
 from .advice import printable
@@ -169,7 +170,7 @@ class LineWriter:
         """Wait for the reader to catch up, but only briefly if the command was interrupted."""
         owner, self._owner = self._owner, None  # From here on, an error only ends the wait.
         try:
-            async with asyncio.timeout(None if kind is None else _FLUSH_TIMEOUT):
+            async with timers.timeout(None if kind is None else _FLUSH_TIMEOUT):
                 await self._until(0)
         except TimeoutError:
             pass

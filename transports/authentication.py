@@ -9,6 +9,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
+from covey import timers
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Authenticator, Security
 
 from .link import LinkSettings
@@ -77,7 +78,7 @@ async def _await_verdict(
 ) -> None:
     """Wait for a verdict, bounded by the handshake timeout."""
     try:
-        async with asyncio.timeout(timeout or None):
+        async with timers.timeout(timeout or None):
             verdict = await reply
     except TimeoutError:
         verdict = AuthenticationReply(500, "the authenticator did not answer")

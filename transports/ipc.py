@@ -13,6 +13,7 @@ import socket
 import time
 from collections.abc import Callable
 
+from covey import timers
 from covey.endpoint import split_endpoint
 from covey.errors import EndpointError, ResourceError
 from covey.system.descriptors import closing_on_error
@@ -72,7 +73,7 @@ class IpcTransport:
         sock = open_unix_socket(socket.SOCK_STREAM)
         with closing_on_error(sock):
             _set_buffers(sock, options)
-            async with asyncio.timeout(options.connect_timeout or None):
+            async with timers.timeout(options.connect_timeout or None):
                 await asyncio.get_running_loop().sock_connect(sock, _address(path))
             sock.getpeername()  # fails if the backlog was full, which connect does not report
         return sock

@@ -7,6 +7,7 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 
+from covey import timers
 from covey.system.readers import wait_ready
 
 from .authentication import Spawner
@@ -48,7 +49,7 @@ def dispatch_by_prefix(
             oldest.reschedule(loop.time())
         try:
             with suppress(TimeoutError):
-                async with asyncio.timeout(_SILENCE_TIMEOUT) as undecided[sock]:
+                async with timers.timeout(_SILENCE_TIMEOUT) as undecided[sock]:
                     await wait_ready(sock)
                     while is_undecided(sock):  # noqa: ASYNC110 - peeked bytes keep the socket readable
                         await asyncio.sleep(_POLL_INTERVAL)

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from covey import timers
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError, ResourceError
 from covey.system.descriptors import closing_on_error
@@ -98,7 +99,7 @@ class TcpTransport:
         direct = replace(options, socks_proxy="")
         sock = await self.dial(f"tcp://{options.socks_proxy}", direct)
         with closing_on_error(sock):
-            async with asyncio.timeout(options.connect_timeout or None):
+            async with timers.timeout(options.connect_timeout or None):
                 await connect_through(
                     sock,
                     address.host,
@@ -156,7 +157,7 @@ async def _connect(
             if source.port:
                 reserve_address(sock)
             sock.bind(await _source(source, family))
-        async with asyncio.timeout(options.connect_timeout or None):
+        async with timers.timeout(options.connect_timeout or None):
             await asyncio.get_running_loop().sock_connect(sock, where)
         if sock.getsockname() == sock.getpeername():
             # A socket that connects to a free local port can end up connected to itself (simultaneous open).

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import force_setattr
 
+from covey import timers
 from covey.errors import (
     AuthenticationFailed,
     EndpointError,
@@ -178,7 +179,7 @@ class Gateway:
 
     async def _call(self, path: str, request: Mapping[str, object]) -> dict[str, Any]:
         try:
-            async with asyncio.timeout(_REQUEST_TIMEOUT), self.stream(path, request) as lines:
+            async with timers.timeout(_REQUEST_TIMEOUT), self.stream(path, request) as lines:
                 async for line in lines:
                     return decode_object(line)
         except TimeoutError:

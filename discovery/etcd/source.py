@@ -11,9 +11,9 @@ from itertools import cycle
 from math import inf
 from typing import Self
 
+from covey import timers
 from covey.errors import CoveyError, PeerRefused
 from covey.system.interface_watch import InterfaceWatch
-from covey.timers import wait_event
 from covey.unexpected import contained, keep_running, run_until_one_ends, stop_task
 
 from ..medium import Announcement, SightingSink
@@ -133,7 +133,7 @@ class EtcdSource:
         try:
             await stop_task(task)
             if self._gateway is not None and self.registered.is_set():
-                async with asyncio.timeout(self._farewell):
+                async with timers.timeout(self._farewell):
                     await self._deregister(self._gateway)
         except Exception as failure:  # An error from the store must not keep the node from leaving.
             _logger.info(
@@ -242,7 +242,7 @@ class EtcdSource:
                 self._log_failure(gateway.url, error, ", so others do not find this node there")
                 delay = _backoff(refusals, _MAX_REGISTER_DELAY, delay)
                 refusals += 1
-            await wait_event(self._interfaces_changed, delay)
+            await timers.wait_event(self._interfaces_changed, delay)
 
     async def _register(self, gateway: Gateway) -> None:
         """Renew the lease, or get a new one, and write this node's record unless it is up to date."""
@@ -267,7 +267,7 @@ class EtcdSource:
         if self._host:
             return self._host
         try:
-            async with asyncio.timeout(_LOOKUP_TIMEOUT):
+            async with timers.timeout(_LOOKUP_TIMEOUT):
                 return await address_towards(f"tcp://{url.partition('://')[2]}", self._interfaces)
         except TimeoutError:
             return self._announced or own_address(self._interfaces)

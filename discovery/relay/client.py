@@ -11,7 +11,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from covey import timeouts
+from covey import timeouts, timers
 from covey.errors import ProtocolError
 from covey.system.descriptors import closing_on_error
 from covey.transports.lookup import SocketAddress, lookup
@@ -178,7 +178,7 @@ class RelayClient:
         round_trip = self.own.round_trip(notification.caller)
         try:
             if not await self._dial_back(hub, notification, round_trip):
-                async with asyncio.timeout(timeouts.RELAY_ANSWER.at(round_trip)):
+                async with timers.timeout(timeouts.RELAY_ANSWER.at(round_trip)):
                     await self._present_ticket(await connect(hub.address), notification)
         except (OSError, EOFError) as error:
             _log.debug("a call of %s by %s: %s", notification.caller, hub.host, error or type(error).__name__)
@@ -189,13 +189,13 @@ class RelayClient:
         is_on_hub = notification.address.startswith("127.") or notification.address == "::1"
         host = hub.host if is_on_hub else notification.address
         try:
-            async with asyncio.timeout(timeouts.HEAD_START.at(round_trip)):
+            async with timers.timeout(timeouts.HEAD_START.at(round_trip)):
                 sock = await connect((await lookup(host, notification.port))[0])
         except OSError:
             self._direct_answers.back_off(notification.caller, asyncio.get_running_loop().time())
             return False
         with suppress(OSError, EOFError):
-            async with asyncio.timeout(timeouts.TICKET.at(round_trip)):
+            async with timers.timeout(timeouts.TICKET.at(round_trip)):
                 await self._present_ticket(sock, notification)
             return True
         return False
@@ -291,14 +291,14 @@ async def _call_at(
 ) -> socket.socket:
     answer, loop = None, asyncio.get_running_loop()
     started_at = loop.time()
-    async with asyncio.timeout(timeouts.CONNECT.at(round_trip)):
+    async with timers.timeout(timeouts.CONNECT.at(round_trip)):
         sock = await connect(hub.address)
     gives_up_at = loop.time() + timeouts.RELAY_ANSWER.at(round_trip) / 2
     # A stopped hub confirms nothing, but its kernel accepts. A successor on its port accepts too, and then refuses.
     delay = min(_REFUSAL_TIME + 2 * (loop.time() - started_at), _MAX_REFUSAL_TIME)
     stalled = loop.call_later(delay, notified if hub.uuid == callee else lambda: None)
     try:
-        async with asyncio.timeout(timeouts.RELAY_CALL.at(round_trip)):
+        async with timers.timeout(timeouts.RELAY_CALL.at(round_trip)):
             answer = await send_request(sock, request, hub.nonce)
             if answer == CallAnswer.WAITING:
                 notified()

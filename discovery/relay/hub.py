@@ -17,7 +17,7 @@ from uuid import UUID
 
 from msgspec import field
 
-from covey import timeouts
+from covey import timeouts, timers
 from covey.bounded import BoundedTable
 from covey.errors import CoveyError, ProtocolError
 from covey.values import Value
@@ -266,7 +266,7 @@ class RelayHub(Reception):
         with other:
             if self._own.sealing.open(proof) is None:
                 raise ProtocolError("the inviting member was revoked")
-            async with asyncio.timeout(_JOINING_TIMEOUT):
+            async with timers.timeout(_JOINING_TIMEOUT):
                 await self._join((other, sock), invite.uuid, proof, _MAX_JOINING_BYTES)
 
     async def _join(

@@ -8,6 +8,7 @@ import socket
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
+from covey import timers
 from covey.errors import CoveyError
 from covey.system.descriptors import closing_on_error
 from covey.system.sockets import open_socket
@@ -52,7 +53,7 @@ class Reception:
             self._unread.pop(next(iter(self._unread))).cancel()
         self._unread[sock] = task
         try:
-            async with asyncio.timeout(_READ_TIMEOUT):
+            async with timers.timeout(_READ_TIMEOUT):
                 head = await read_exactly(sock, HEAD_SIZE)
                 return head + await read_exactly(sock, content_size(head))
         finally:

@@ -11,6 +11,7 @@ from math import inf
 from typing import Self, get_args
 from uuid import UUID
 
+from covey import timers
 from covey.errors import StateError
 from covey.marks import asynchronous
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
@@ -186,7 +187,7 @@ class Catalog:
         if deadline is not None and self._loop.time() >= deadline:
             return False
         with suppress(TimeoutError):
-            async with asyncio.timeout_at(deadline):
+            async with timers.timeout_at(deadline):
                 await self.wait_change(name)
         return True
 

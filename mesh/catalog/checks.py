@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from functools import cache
 from typing import TypeAlias
 
+from covey import timers
 from covey.bounded import BoundedTable
 from covey.endpoint import TcpAddress
 from covey.errors import OptionError
@@ -82,7 +83,7 @@ class Checker:
         if isinstance(check, tuple):
             try:
                 with _as_failure(check[0], timeout):
-                    async with asyncio.timeout(timeout):
+                    async with timers.timeout(timeout):
                         output = await _run_program(check)
             except CheckFailed as failure:
                 return dict.fromkeys(hosts, failure), ""
@@ -97,7 +98,7 @@ class Checker:
     async def _try(self, target: TcpAddress, path: str, timeout: float) -> CheckFailed | None:
         try:
             with _as_failure(target, timeout):
-                async with asyncio.timeout(timeout):
+                async with timers.timeout(timeout):
                     if path:
                         await self._require_success(target, path)
                     else:
@@ -174,7 +175,7 @@ async def _get(target: TcpAddress, path: str, *, uses_tls: bool) -> int:
         if (status := _STATUS_LINE.match(await reader.readline())) is None:
             return 0
         with suppress(OSError, EOFError):  # Closing with unread data would make the server log a reset.
-            async with asyncio.timeout(_BODY_TIMEOUT):
+            async with timers.timeout(_BODY_TIMEOUT):
                 await reader.readexactly(_MAX_OUTPUT)
         return int(status[1])
     except (OSError, ValueError):  # The connection was reset, or the line is too long.

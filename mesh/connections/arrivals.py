@@ -13,6 +13,7 @@ from functools import partial
 from math import inf
 from uuid import UUID, uuid4
 
+from covey import timers
 from covey.bounded import BoundedTable
 from covey.discovery.sighting import announces
 from covey.timeouts import Timeout
@@ -120,5 +121,5 @@ class Arrivals:
             while self._is_expected(key):
                 self._changed.clear()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout_at(self._deadline(key)):
+                    async with timers.timeout_at(self._deadline(key)):
                         await self._changed.wait()

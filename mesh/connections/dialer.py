@@ -17,12 +17,11 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey import timeouts
+from covey import timeouts, timers
 from covey.discovery.relay.sockets import abandon, connect, first_connected
 from covey.discovery.relay.wire import Target, encode
 from covey.endpoint import parse_tcp
 from covey.system.descriptors import closing_on_error
-from covey.timers import wait_event
 from covey.transports.lookup import lookup
 from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport, with_slack
 from covey.transports.transport import StreamOptions, StreamTransport
@@ -91,14 +90,14 @@ class Dialer:
             self.driver.announcer.transmit()
             if not is_known:
                 raise ConnectionRefusedError("no datagram reaches the peer")
-            async with asyncio.timeout(timeout):
+            async with timers.timeout(timeout):
                 return await answered, None
 
     async def answer(self, caller: PeerRecord, ticket: bytes, target: int) -> None:
         """Connect to the mailbox of a caller that has asked by datagram."""
         address = parse_tcp(caller.endpoint, for_bind=False)
         with suppress(OSError):
-            async with asyncio.timeout(timeouts.DIAL_BACK.at(self.driver.table.round_trip(caller.uuid))):
+            async with timers.timeout(timeouts.DIAL_BACK.at(self.driver.table.round_trip(caller.uuid))):
                 sock = await connect((await lookup(address.host, address.port))[0], encode(ticket))
             self.driver.adopt(sock, target, str(address))
 
@@ -110,7 +109,7 @@ class Dialer:
             return False
         others = self._hubs_among_peers() if asks_peers else ()
         try:
-            async with asyncio.timeout(timeout) as limit:
+            async with timers.timeout(timeout) as limit:
                 sock, _ = await client.call(uuid, Target.MAILBOX, others, notified or partial(_lift, limit))
         except OSError as error:
             return isinstance(error, ConnectionAbortedError)
@@ -283,7 +282,7 @@ class _PeerTransport(TcpTransport):
         self, head_start: float, direct_failed: asyncio.Event
     ) -> tuple[socket.socket, tuple[bool, Hub | None]]:
         if head_start:
-            await wait_event(direct_failed, head_start)
+            await timers.wait_event(direct_failed, head_start)
         failure: OSError | None = None
         while True:
             try:

@@ -10,6 +10,7 @@ import socket
 from contextlib import suppress
 from uuid import UUID
 
+from covey import timers
 from covey.discovery.relay.sockets import connect
 from covey.discovery.relay.wire import MAGIC, member_digest
 from covey.endpoint import parse_tcp
@@ -25,7 +26,7 @@ async def has_other_owner(endpoint: str, uuid: UUID, timeout: float) -> bool:
     try:
         address = parse_tcp(endpoint, for_bind=False)
         loop = asyncio.get_running_loop()
-        async with asyncio.timeout(timeout):
+        async with timers.timeout(timeout):
             place = (await lookup(address.host, address.port))[0]
             with await connect(place, _HEAD + member_digest(uuid)) as sock:
                 return await loop.sock_recv(sock, 1) == _NO

@@ -11,6 +11,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Self
 from uuid import UUID
 
+from covey import timers
 from covey.discovery.beacon.service import BeaconService
 from covey.discovery.medium import Announcement, SightingSink
 from covey.errors import InterfaceError, ResourceError
@@ -244,7 +245,7 @@ class DelayedMdns:
 
     async def _run(self) -> None:
         try:
-            async with asyncio.timeout(_MDNS_DELAY):
+            async with timers.timeout(_MDNS_DELAY):
                 await self.urgent.wait()
         except TimeoutError:
             await self._wait_jitter()

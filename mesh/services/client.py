@@ -9,6 +9,7 @@ from math import inf
 from typing import TypeAlias
 from uuid import UUID
 
+from covey import timers
 from covey.bounded import BoundedTable
 from covey.errors import (
     CallFailed,
@@ -369,7 +370,7 @@ class Caller:
                 raise TimeoutError
             pause = MAX_TIMEOUT if peer.uuid in self.providers.capacities else _OFFERS_STEP
             with suppress(TimeoutError):
-                async with asyncio.timeout_at(min(deadline, now + pause)):
+                async with timers.timeout_at(min(deadline, now + pause)):
                     await self._changed.wait()
 
     def notify(self) -> None:

@@ -18,6 +18,7 @@ from functools import partial
 from math import inf
 from uuid import UUID
 
+from covey import timers
 from covey.bounded import BoundedTable
 from covey.draining import DEFAULT_DRAIN, drain
 from covey.errors import OptionError, StateError
@@ -286,7 +287,7 @@ class Provider:
         if any(map(self.sender.has_sent_large, callers)):
             deadline = max(deadline, self._drain_ends_at)
         with suppress(TimeoutError):
-            async with asyncio.timeout_at(None if deadline == inf else deadline):
+            async with timers.timeout_at(None if deadline == inf else deadline):
                 for _ in range(rounds):
                     await self.sender.wait_read(callers)
 

@@ -14,7 +14,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey import timeouts
+from covey import timeouts, timers
 from covey.errors import OptionError
 from covey.security.mechanism import Security
 
@@ -156,7 +156,7 @@ class Topics:
         await self._host.wait_for_discovery()
         round_trip = max(map(self._host.round_trip, self._host.subscribing_peers()), default=0.0)
         with suppress(TimeoutError):
-            async with asyncio.timeout(timeouts.FIRST_SUBSCRIBERS.at(round_trip)):
+            async with timers.timeout(timeouts.FIRST_SUBSCRIBERS.at(round_trip)):
                 await self.publisher.wait_while(self.lacks_subscribers)
 
     async def flush(self, timeout: float | None) -> None:
@@ -164,7 +164,7 @@ class Topics:
         if not self.publisher.table.published:
             return
         try:
-            async with asyncio.timeout(timeout):
+            async with timers.timeout(timeout):
                 await self._host.wait_for_discovery()
                 await self.publisher.flush(lambda: self._count_unconnected() > 0)
         except TimeoutError:
@@ -220,7 +220,7 @@ class Topics:
         """Implement `Node.wait_subscribed`."""
         self.start_publishing()
         try:
-            async with asyncio.timeout(timeout):
+            async with timers.timeout(timeout):
                 await self.publisher.wait_for_subscribers(topic, count)
         except TimeoutError:
             raise TimeoutError(f"fewer than {count} subscribed to {topic!r}") from None
@@ -229,7 +229,7 @@ class Topics:
         """Implement `Node.wait_for_listeners`."""
         self.start_publishing()
         try:
-            async with asyncio.timeout(timeout):
+            async with timers.timeout(timeout):
                 await self.publisher.wait_while(lambda: self._count_unconnected() > 0)
         except TimeoutError:
             raise TimeoutError("not all peers that subscribe to topics have connected") from None
@@ -336,7 +336,7 @@ class Topics:
         probe.is_barrier = True
         async with probe:
             with suppress(TimeoutError):
-                async with asyncio.timeout(timeout):
+                async with timers.timeout(timeout):
                     await self._host.wait_for_discovery()
                     await self._reader.wait_complete(probe)
             return frozenset(self._reader.incomplete(probe))

@@ -7,6 +7,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property
 from math import inf
+from types import TracebackType
+from typing import Self
 
 
 class EarliestTimer:
@@ -77,8 +79,45 @@ class EarliestTimer:
         self._callback()
 
 
+class _Timeout(asyncio.Timeout):  # type: ignore[misc]  # It is final only for type checkers.
+    async def __aenter__(self) -> Self:
+        await super().__aenter__()
+        self._earlier_cancellations = _cancellations()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await super().__aexit__(kind, error, trace)
+        is_own_cancellation = self.expired() and _cancellations() <= self._earlier_cancellations
+        if kind is asyncio.CancelledError and is_own_cancellation:
+            raise TimeoutError from error
+
+
+def _cancellations() -> int:
+    task = asyncio.current_task()
+    return 0 if task is None else task.cancelling()
+
+
+def _time_after(seconds: float | None) -> float | None:
+    return None if seconds is None else asyncio.get_running_loop().time() + seconds
+
+
+def timeout(seconds: float | None) -> asyncio.Timeout:
+    """Like `asyncio.timeout`, but it also raises TimeoutError during the cleanup of a cancelled task.
+
+    Before Python 3.11.3, and so on Debian 12, asyncio's raises CancelledError there, which skips the remaining cleanup.
+    """
+    return _Timeout(_time_after(seconds))
+
+
+def timeout_at(when: float | None) -> asyncio.Timeout:
+    """Like `timeout`, with a loop time."""
+    return _Timeout(when)
+
+
 async def wait_event(event: asyncio.Event, timeout: float | None) -> None:
     """Wait until an event is set, or `timeout` seconds have passed."""
     with suppress(TimeoutError):
-        async with asyncio.timeout(timeout):
+        async with _Timeout(_time_after(timeout)):
             await event.wait()

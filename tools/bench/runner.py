@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import importlib.util
 import os
 from asyncio.subprocess import Process
@@ -11,6 +10,7 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Any
 
+from covey import timers
 from covey.errors import CoveyError
 from covey.tools import children
 from covey.unexpected import run_until_one_ends
@@ -75,7 +75,7 @@ async def measure(spec: WorkerSpec, *, has_client: bool, timeout_margin: float =
     """
     workers: list[Process] = []
     try:
-        async with asyncio.timeout(timeout_margin + 4 * spec.seconds), AsyncExitStack() as stack:
+        async with timers.timeout(timeout_margin + 4 * spec.seconds), AsyncExitStack() as stack:
             workers.append(await _start(spec, stack))
             if has_client:
                 rendezvous = (await children.read_json(workers[0], "rendezvous"))["rendezvous"]

@@ -15,6 +15,8 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
+from covey import timers
+
 from .spec import BLOCKING, PYZMQ, WorkerSpec
 
 _CLASSES = {"xpub": "XPub"}
@@ -69,7 +71,7 @@ class CoveySockets:
     async def try_receive(self, sock: Any, seconds: float) -> bool:
         """Receive a message; return whether one arrived in time."""
         try:
-            async with asyncio.timeout(seconds):
+            async with timers.timeout(seconds):
                 await sock.recv()
         except TimeoutError:
             return False

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any
 
+from covey import timers
 from covey.endpoint import TcpAddress
 from covey.errors import ResourceError
 from covey.mesh.catalog.catalog import Catalog
@@ -142,7 +143,7 @@ class DnsServer:
 
     async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, source: str) -> bool:
         """Answer one query; return whether to wait for another."""
-        async with asyncio.timeout(self._timeout):
+        async with timers.timeout(self._timeout):
             size = None
             try:
                 size = int.from_bytes(await reader.readexactly(2))

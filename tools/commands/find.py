@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from asyncio.subprocess import PIPE
 from collections.abc import Sequence
@@ -14,6 +13,7 @@ from typing import TYPE_CHECKING
 import click
 from click.core import ParameterSource
 
+from covey import timers
 from covey.mesh.catalog.instance import Instance, checked_tags, healthy
 from covey.mesh.catalog.wire import checked_name
 from covey.system.processes import running
@@ -225,7 +225,7 @@ async def follow_changes(
 
 async def _run(program: Sequence[str], data: bytes, timeout: float) -> None:
     try:
-        async with asyncio.timeout(timeout), running(program, stdin=PIPE) as process:
+        async with timers.timeout(timeout), running(program, stdin=PIPE) as process:
             await process.communicate(data)
         if process.returncode:
             write_notice(f"{program[0]} ended with status {process.returncode}")

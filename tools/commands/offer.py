@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from covey import timers
 from covey.errors import CoveyError, OptionError
 from covey.mesh.catalog import CHECK_INTERVAL, CHECK_TIMEOUT
 from covey.mesh.catalog.offer import Offer, OfferSettings, offer_settings, report_failure
@@ -125,7 +126,7 @@ async def _supervise(program: Sequence[str], offer: Offer, name: str, drain: flo
             await offer.__aexit__()
             write_notice(f"withdrew {name}; stopping its program in {drain:g} s")
             with suppress(TimeoutError):
-                async with asyncio.timeout(drain):
+                async with timers.timeout(drain):
                     await server.process.wait()
             status = await _stop_patiently(server, program[0])
         except asyncio.CancelledError:

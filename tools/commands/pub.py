@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
+from covey import timers
 from covey.tools.advice import printable
 from covey.tools.input import messages_from
 from covey.tools.nodes import (
@@ -154,7 +155,7 @@ def report(receipt: Receipt, why: str, *, as_json: bool) -> None:
 async def wait_for_subscribers(node: Node, wait: float) -> None:
     """Wait up to `wait` seconds for the other nodes, and for all subscribers among them to connect."""
     with suppress(TimeoutError):
-        async with asyncio.timeout(wait):
+        async with timers.timeout(wait):
             await node.wait_for_listeners()  # This announces the publisher, so subscribers connect meanwhile.
             await wait_until_found(node, wait)
             await node.wait_for_listeners()

@@ -19,10 +19,10 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Any
 
+from covey import timers
 from covey.errors import CoveyError
 from covey.mesh.node import Node
 from covey.mesh.trust.choice import TrustOptions
-from covey.timers import wait_event
 from covey.tools.advice import one_line
 from covey.tools.input import lines_from
 from covey.tools.nodes import open_node
@@ -141,7 +141,7 @@ class DemoNode:
 
     async def _is_stopped_by(self, due: float) -> bool:
         """Wait until `due` (monotonic seconds) or a stop command; return whether the command came."""
-        await wait_event(self._stopping, max(0.0, due - time.monotonic()))
+        await timers.wait_event(self._stopping, max(0.0, due - time.monotonic()))
         return self._stopping.is_set()
 
     async def _stop_publishing(self) -> None:
@@ -162,7 +162,7 @@ class DemoNode:
         """Wait for in-flight messages, and report what was received."""
         sent = {sender: count for sender, count in sent.items() if sender != self._uuid}
         with suppress(TimeoutError):
-            async with asyncio.timeout(SETTLE_SECONDS):
+            async with timers.timeout(SETTLE_SECONDS):
                 while self._received.missing(sent):
                     self._arrived.clear()
                     await self._arrived.wait()

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, dataclass
 
+from covey import timers
 from covey.errors import CoveyError
 from covey.tools import children
 
@@ -79,13 +80,13 @@ class DemoRunner:
     async def _publish(self) -> None:
         """Let the nodes publish for the planned time."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(self._plan.seconds):
+            async with timers.timeout(self._plan.seconds):
                 await self._wait("publishing", lambda: False)
 
     async def _phase(self, name: str) -> None:
         """Wait for the end of a phase."""
         try:
-            async with asyncio.timeout(self._phase_timeout):
+            async with timers.timeout(self._phase_timeout):
                 await self._wait(name, lambda: self.progress.is_over(name))
         except TimeoutError:
             raise DemoFailed(
@@ -137,7 +138,7 @@ class DemoRunner:
                 process.stdin.close()
         try:
             with suppress(TimeoutError):
-                async with asyncio.timeout(LEAVE_SECONDS):
+                async with timers.timeout(LEAVE_SECONDS):
                     # A process whose output is not read may block.
                     await asyncio.gather(*(process.communicate() for process in self._processes))
         finally:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import socket
 import time
@@ -10,6 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+from covey import timers
 from covey.discovery.beacon.codec import MULTICAST_V4, PORT
 from covey.discovery.beacon.udp import bind_shared
 from covey.discovery.interfaces import choose
@@ -207,7 +207,7 @@ _DNS_TIMEOUT = 3.0
 async def look_up(name: str, timeout: float = _DNS_TIMEOUT) -> tuple[str, ...] | None:
     """Return the addresses of a host, with their zones; None if the resolver did not answer in time."""
     try:
-        async with asyncio.timeout(timeout):
+        async with timers.timeout(timeout):
             found = await lookup(name, 0)
     except TimeoutError:
         return None

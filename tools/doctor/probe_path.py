@@ -13,6 +13,7 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
+from covey import timers
 from covey.discovery.beacon.routes import Mode
 from covey.discovery.nearby import NearbyNode
 from covey.endpoint import TcpAddress
@@ -264,7 +265,7 @@ def _beacon_results(sent: int, heard: int) -> ProbeResults:
 
 
 async def _request(req: Req, request: dict[str, Any]) -> dict[str, Any]:
-    async with asyncio.timeout(_STEP_TIMEOUT):
+    async with timers.timeout(_STEP_TIMEOUT):
         await req.send(encode(request))
         answer = decode(await req.recv())
     if "error" in answer:

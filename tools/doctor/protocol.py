@@ -34,6 +34,7 @@ from contextlib import asynccontextmanager, closing
 from typing import Any, Final
 from uuid import UUID
 
+from covey import timers
 from covey.errors import ProtocolError, ResourceError
 from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.system import datagrams
@@ -127,7 +128,7 @@ async def try_tcp(host: str, port: int) -> str:
 async def try_connect(host: str, port: int) -> tuple[str, int]:
     """Like `try_tcp`, but also return the packet size that follows from the negotiated MSS; 0 if unknown."""
     try:
-        async with asyncio.timeout(TIMEOUT):
+        async with timers.timeout(TIMEOUT):
             _, writer = await asyncio.open_connection(host, port)
     except TimeoutError:
         return "silent", 0
@@ -176,7 +177,7 @@ async def connect_both_ways(host: str, port: int, ports: PortRange = DEFAULT_POR
 
     async with listen_on_node_port(ports, on_client) as own:
         try:
-            async with asyncio.timeout(TIMEOUT):
+            async with timers.timeout(TIMEOUT):
                 reader, writer = await asyncio.open_connection(host, port)
         except TimeoutError:
             return "silent", ""
@@ -184,7 +185,7 @@ async def connect_both_ways(host: str, port: int, ports: PortRange = DEFAULT_POR
             return _outcome(error), ""
         try:
             writer.write(own.to_bytes(2, "big"))
-            async with asyncio.timeout(2 * TIMEOUT):
+            async with timers.timeout(2 * TIMEOUT):
                 return "connected", (await reader.read(_MAX_RESULT)).decode("ascii", "replace")
         except (OSError, TimeoutError):
             return "connected", ""
@@ -195,7 +196,7 @@ async def connect_both_ways(host: str, port: int, ports: PortRange = DEFAULT_POR
 async def _connect_back(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Connect back to the port that the other end names, and report the result."""
     try:
-        async with asyncio.timeout(TIMEOUT):
+        async with timers.timeout(TIMEOUT):
             port = int.from_bytes(await reader.readexactly(2), "big")
         host, _, *rest = writer.get_extra_info("peername")
         host = host.removeprefix("::ffff:")  # Windows does not connect to a mapped IPv4 address.

@@ -9,6 +9,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+from covey import timers
 from covey.endpoint import TcpAddress
 from covey.tools.catalog.domain import SELF
 from covey.transports.lookup import lookup
@@ -184,7 +185,7 @@ def _read(path: Path) -> str:
 async def _is_answered(name: str) -> bool:
     """Whether the system's resolver gets an answer for a name, even one that says that it does not exist."""
     try:
-        async with asyncio.timeout(_TIMEOUT):
+        async with timers.timeout(_TIMEOUT):
             await lookup(name, 0)
     except OSError as error:
         return error.errno in (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME))
@@ -194,7 +195,7 @@ async def _is_answered(name: str) -> bool:
 async def _ask(server: TcpAddress, name: str) -> tuple[str, set[str]]:
     """Return the response code and the addresses of a name. Raises OSError if there is no valid response."""
     # TCP fails at once if nothing listens, so most runs need not even import dnspython.
-    async with asyncio.timeout(_TIMEOUT):
+    async with timers.timeout(_TIMEOUT):
         reader, writer = await asyncio.open_connection(server.host, server.port)
     try:
         import dns.exception
@@ -203,7 +204,7 @@ async def _ask(server: TcpAddress, name: str) -> tuple[str, set[str]]:
 
         writer.write(dns.message.make_query(name, "ANY").to_wire(prepend_length=True))
         try:
-            async with asyncio.timeout(_TIMEOUT):
+            async with timers.timeout(_TIMEOUT):
                 size = int.from_bytes(await reader.readexactly(2))
                 response = dns.message.from_wire(await reader.readexactly(size))
         except (EOFError, dns.exception.DNSException) as error:

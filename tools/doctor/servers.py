@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 
+from covey import timers
 from covey.discovery.etcd.gateway import EtcdStore
 from covey.discovery.gossip.hubs import ECHO, MAX_ECHO, PROCESS
 from covey.discovery.gossip.wire import ControlMessage, encode
@@ -46,7 +47,7 @@ async def _check_hub(endpoint: str) -> list[Finding]:
         events = dealer.events()
         await dealer.connect(endpoint)
         try:
-            async with asyncio.timeout(TIMEOUT):
+            async with timers.timeout(TIMEOUT):
                 hub = await anext(
                     event.peer async for event in events if isinstance(event, HandshakeSucceeded)
                 )
@@ -97,7 +98,7 @@ async def _exchange(endpoint: str, frame: bytes) -> bytes | None:
     async with Dealer(linger=0) as dealer:
         await dealer.connect(endpoint)
         try:
-            async with asyncio.timeout(TIMEOUT):
+            async with timers.timeout(TIMEOUT):
                 await dealer.send(frame)
                 return bytes(await dealer.recv())
         except TimeoutError:
@@ -193,7 +194,7 @@ async def _speaks_tls(host: str, port: int) -> bool | None:
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     try:
-        async with asyncio.timeout(TIMEOUT):
+        async with timers.timeout(TIMEOUT):
             _, writer = await asyncio.open_connection(host, port, ssl=context)
     except TimeoutError:
         return None

@@ -10,6 +10,7 @@ from contextlib import AsyncExitStack, suppress
 from types import TracebackType
 from typing import Self
 
+from covey import timers
 from covey.discovery.interfaces import usable_interfaces
 from covey.discovery.mdns.zone import advertise
 from covey.errors import CoveyError, ProtocolError, ResourceError
@@ -155,7 +156,7 @@ class Invitation:
         self._connections += 1
         try:
             if self._connections <= _MAX_CONNECTIONS:
-                async with asyncio.timeout(self.timeout):
+                async with timers.timeout(self.timeout):
                     channel = await PairingChannel.answer(reader, writer, self.code)
                     guess = await channel.sealed(MAX_FIRST_BYTES)
                 if not self.is_used:
@@ -181,7 +182,7 @@ class Invitation:
                 f"someone {channel.origin} tried a wrong code, so this one is no longer valid"
             ) from None
         try:
-            async with asyncio.timeout(self.timeout):
+            async with timers.timeout(self.timeout):
                 return await self._welcome(channel, first)
         except TimeoutError as error:
             raise Unconfirmed("it stopped responding") from error

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
+from covey import timers
 from covey.discovery.mdns.browse import browse
 from covey.discovery.mdns.service import Service
 from covey.errors import CoveyError
@@ -45,7 +46,7 @@ async def connected(
     else:
         reader, writer = await _find_inviter(code.number, interfaces, timeout)
     try:
-        async with asyncio.timeout(_EXCHANGE_TIMEOUT):
+        async with timers.timeout(_EXCHANGE_TIMEOUT):
             yield await _handshake(reader, writer, code)
     except TimeoutError:
         raise InviterUnreachable("the inviting machine stopped responding; see its output") from None
@@ -71,7 +72,7 @@ async def _find_inviter(
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     unreached = ""
     try:
-        async with asyncio.timeout(timeout), browse(SERVICE_TYPE, interfaces=interfaces) as events:
+        async with timers.timeout(timeout), browse(SERVICE_TYPE, interfaces=interfaces) as events:
             async for event in events:
                 service = event.service
                 if service.name != number or not service.addresses:
@@ -95,6 +96,6 @@ async def _find_inviter(
 async def _connect(service: Service) -> tuple[asyncio.StreamReader, asyncio.StreamWriter] | None:
     for address in service.addresses:
         with suppress(OSError, TimeoutError):
-            async with asyncio.timeout(_CONNECT_TIMEOUT):
+            async with timers.timeout(_CONNECT_TIMEOUT):
                 return await asyncio.open_connection(address, service.port)
     return None

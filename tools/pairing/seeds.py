@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import socket
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from covey import timers
 from covey.discovery.relay.sequences import SequenceNumbers
 from covey.discovery.relay.sockets import connect, read_exactly, send_request
 from covey.discovery.relay.wire import CallAnswer, Invite, JoinByCode, encode
@@ -85,7 +85,7 @@ async def _request(seed: str, request: Callable[[bytes], bytes]) -> tuple[socket
     address = parse_tcp(seed_endpoint(seed), for_bind=False)
     error: Exception | None = None
     try:
-        async with asyncio.timeout(_ANSWER_TIMEOUT):
+        async with timers.timeout(_ANSWER_TIMEOUT):
             for target in await lookup(address.host, address.port):
                 try:
                     sock = await connect(target)

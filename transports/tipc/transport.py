@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import socket
 
+from covey import timers
 from covey.errors import EndpointError, ResourceError
 from covey.transports.transport import ListeningSocket, StreamOptions
 
@@ -37,7 +37,7 @@ class TipcTransport:
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
         """Connect once. Raises OSError if no socket is bound there yet, or it refuses; a later attempt may succeed."""
         try:
-            async with asyncio.timeout(options.connect_timeout or None):
+            async with timers.timeout(options.connect_timeout or None):
                 sock = await connect(parse_for_connect(endpoint))
         except (ResourceError, EndpointError) as error:
             raise OSError(getattr(error, "errno", None) or errno.EINVAL, str(error)) from error

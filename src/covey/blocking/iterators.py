@@ -12,6 +12,7 @@ from functools import partial
 from time import monotonic
 from typing import Any
 
+from covey import timers
 from covey.system.threads import run_in_thread
 
 from .bursts import MAX_GAP
@@ -164,5 +165,5 @@ class Reader:
 
     async def _top_up(self) -> None:
         with suppress(TimeoutError, StopAsyncIteration):
-            async with asyncio.timeout(_BATCH_LINGER), self._filling:
+            async with timers.timeout(_BATCH_LINGER), self._filling:
                 self.buffer.extend(await self._source.next_many())

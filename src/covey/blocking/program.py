@@ -16,6 +16,7 @@ from functools import partial
 from time import monotonic
 from typing import Any, Final, TypeVar, TypeVarTuple
 
+from covey import timers
 from covey.errors import ResourceError, StateError
 from covey.marks import role_of
 from covey.system.signals import is_failure
@@ -136,7 +137,7 @@ class Program(Loop):
             # A node has its own limit, for readers of `wait=True` messages.
             may_drain = _is_node(opened) and not _was_interrupted()
             try:
-                async with asyncio.timeout_at(None if may_drain else deadline):
+                async with timers.timeout_at(None if may_drain else deadline):
                     await _close(opened, self._failure(opened))
             except TimeoutError:
                 continue

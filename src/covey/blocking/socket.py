@@ -12,6 +12,7 @@ from time import monotonic
 from typing import Any, Generic, TypeVar, cast
 from weakref import WeakSet
 
+from covey import timers
 from covey.errors import SocketClosed, StateError, WouldBlock
 from covey.messaging.pipe import ReceivedMessage
 from covey.messaging.reqrep import Rep, Req
@@ -512,7 +513,7 @@ class BlockingSocket(Generic[S]):
         self._send_batch()
         if self.batch and limit:
             try:
-                async with asyncio.timeout(limit / 1000 if limit > 0 else None):
+                async with timers.timeout(limit / 1000 if limit > 0 else None):
                     while self.batch:
                         await cast("Any", self.socket).send(self.batch[0])
                         self.batch.popleft()

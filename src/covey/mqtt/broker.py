@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Protocol
 
+from covey import timers
 from covey.draining import DEFAULT_DRAIN
 from covey.mesh.topics.values import EncodingName
 from covey.security.trust.patterns import NOTHING
@@ -243,7 +244,7 @@ class Broker:
     async def while_admitted(self, guest: Guest) -> AsyncIterator[None]:
         """Interrupt the body with PacketRefused if the guest is revoked, or its certificate expires."""
         try:
-            async with asyncio.timeout(None) as interruption:
+            async with timers.timeout(None) as interruption:
                 self._requests[interruption] = guest
                 try:
                     yield

@@ -10,6 +10,7 @@ from contextlib import AsyncExitStack, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
+from covey import timers
 from covey.errors import ResourceError
 from covey.mesh.internal import refusal_reporter
 from covey.system.servers import start_server
@@ -105,7 +106,7 @@ class MqttServer:
         for connection in list(broker.connections):
             connection.close(SHUTTING_DOWN)
         with suppress(TimeoutError):
-            async with asyncio.timeout(_FLUSH_TIMEOUT):
+            async with timers.timeout(_FLUSH_TIMEOUT):
                 await broker.cluster.flush()
         if broker.connections:
             await asyncio.sleep(_LINGER)

@@ -8,6 +8,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
+from covey import timers
 from covey.errors import InvalidValue, MessageTooLarge
 from covey.mesh.topics.message import attributes_of
 from covey.mesh.topics.values import Encoding, EncodingName
@@ -77,7 +78,7 @@ class PlaybackClock:
                 return
             self._changed.clear()
             try:
-                async with asyncio.timeout(None if self.is_paused else remaining / self.rate):
+                async with timers.timeout(None if self.is_paused else remaining / self.rate):
                     await self._changed.wait()
             except TimeoutError:
                 pass

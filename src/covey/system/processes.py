@@ -12,6 +12,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
+from covey import timers
+
 _KILL: signal.Signals = getattr(signal, "SIGKILL", signal.SIGTERM)  # On Windows, SIGTERM kills immediately.
 _NEW_GROUP: int = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)
 DETACHED: dict[str, Any] = {"creationflags": _NEW_GROUP} if _NEW_GROUP else {"start_new_session": True}
@@ -68,7 +70,7 @@ async def read_output(process: Process) -> AsyncGenerator[bytes]:
     while process.returncode is None:
         chunk = b""
         with suppress(TimeoutError):
-            async with asyncio.timeout(_EXIT_POLL_INTERVAL):
+            async with timers.timeout(_EXIT_POLL_INTERVAL):
                 chunk = await process.stdout.read(_READ_SIZE)
                 if not chunk:
                     await process.wait()
@@ -77,7 +79,7 @@ async def read_output(process: Process) -> AsyncGenerator[bytes]:
     rest = bytearray()
     for _ in range(_POLLS_AFTER_EXIT):
         with suppress(TimeoutError):
-            async with asyncio.timeout(_EXIT_POLL_INTERVAL):
+            async with timers.timeout(_EXIT_POLL_INTERVAL):
                 while chunk := await process.stdout.read(_READ_SIZE):
                     rest += chunk
                 break
@@ -178,7 +180,7 @@ async def _close_pipes(process: Process) -> None:
 
 async def _wait(process: Process, seconds: float) -> None:
     with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
+        async with timers.timeout(seconds):
             await process.wait()
 
 

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import covey
+from covey import timers
 
 from .stream import (
     GROUP,
@@ -50,7 +51,7 @@ async def _receive(spec: PeerSpec) -> None:
         receive_batch = _receive_many if spec.implementation == "covey-batch" else _receive_individually
         while not observer.is_done:
             try:
-                async with asyncio.timeout(STALL_TIMEOUT):
+                async with timers.timeout(STALL_TIMEOUT):
                     observer.record(await receive_batch(sub, spec))
             except TimeoutError:
                 observer.check_stalled()

@@ -21,6 +21,7 @@ from typing import Any, Self
 import click
 
 import covey
+from covey import timers
 from covey.tools import children
 from covey.tools.advice import one_line
 from covey.tools.bench.report import Row, Summary
@@ -199,7 +200,7 @@ async def measure_scenario(
         for implementation in chosen[offset:] + chosen[:offset]:
             report(f"{scenario.name}: round {number + 1} of {rounds}, {implementation}")
             try:
-                async with asyncio.timeout(TIMEOUT_MARGIN + 4 * seconds):
+                async with timers.timeout(TIMEOUT_MARGIN + 4 * seconds):
                     run = _Run(segment, scenario, implementation, pythons[implementation], seconds)
                     runs[implementation].append(await run.measure())
             except TimeoutError:

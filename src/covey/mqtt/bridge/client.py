@@ -16,6 +16,7 @@ from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
+from covey import timers
 from covey.system.descriptors import closing_on_error
 
 from ..protocol.packets import varint
@@ -175,7 +176,7 @@ class BrokerClient:
             ConnectionError: it does not arrive in time.
         """
         try:
-            async with asyncio.timeout(_CONNECT_TIMEOUT):
+            async with timers.timeout(_CONNECT_TIMEOUT):
                 await self._connected.wait()
         except TimeoutError:
             raise ConnectionError("it does not answer") from None

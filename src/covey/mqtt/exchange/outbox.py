@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, NamedTuple
 
+from covey import timers
 from covey.errors import CoveyError
 from covey.unexpected import note
 
@@ -109,7 +110,7 @@ class Outbox:
             await operation.work
             return
         try:
-            async with asyncio.timeout(self._timeout):
+            async with timers.timeout(self._timeout):
                 await operation.work
         except TimeoutError:
             self._cooldown_until = asyncio.get_running_loop().time() + _WAIT_COOLDOWN

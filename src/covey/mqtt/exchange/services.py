@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
+from covey import timers
 from covey.draining import drain
 from covey.errors import CallFailed, CoveyError, InvalidValue, ProviderGone, ServiceError
 from covey.mesh.services.messages import MAX_SERVICES
@@ -301,7 +302,7 @@ class Services:
         try:
             session.deliver(request, Route.of([provider]))
             self._write()
-            async with asyncio.timeout(min(timeout, NEVER)):
+            async with timers.timeout(min(timeout, NEVER)):
                 encoding, answered = _content_of(await answer, "bytes")
             return decode_value(*encode_value(answered, encoding))
         except InvalidValue as error:

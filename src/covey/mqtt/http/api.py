@@ -19,6 +19,7 @@ from urllib.parse import quote, urlsplit
 import msgspec
 from aiohttp import web
 
+from covey import timers
 from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, PermissionDenied
 from covey.mesh.internal import ping_publishers
 from covey.mesh.topics.json_values import to_json, to_payload, value_payload
@@ -385,7 +386,7 @@ class WebApi:
                 while True:
                     batch = []
                     try:
-                        async with asyncio.timeout(_HEARTBEAT):
+                        async with timers.timeout(_HEARTBEAT):
                             batch = await messages.next_many()
                     except TimeoutError:
                         await output.add(b":\n\n")
@@ -462,7 +463,7 @@ class _Output:
         if not data or self._request.method == "HEAD":
             return
         try:
-            async with asyncio.timeout(_IO_TIMEOUT):
+            async with timers.timeout(_IO_TIMEOUT):
                 await self.response.write(data)
                 await self._request.writer.drain()
         except TimeoutError:
@@ -476,7 +477,7 @@ async def _next_item(items: AsyncIterator[object], output: _Output) -> object:
     patience = 0.0
     while True:
         try:
-            async with asyncio.timeout(patience) as waiting:
+            async with timers.timeout(patience) as waiting:
                 return await anext(items, _END)
         except TimeoutError:
             if not waiting.expired():
@@ -558,7 +559,7 @@ def _basic_credentials(request: web.Request) -> tuple[str, bytes]:
 
 async def _read_part(request: web.Request) -> bytes:
     try:
-        async with asyncio.timeout(_IO_TIMEOUT):
+        async with timers.timeout(_IO_TIMEOUT):
             return await request.content.readany()
     except TimeoutError:
         raise web.HTTPRequestTimeout(text="The body did not arrive in time.\n") from None
