@@ -210,9 +210,9 @@ async def _connect_back(reader: asyncio.StreamReader, writer: asyncio.StreamWrit
 
 
 def _outcome(error: OSError) -> str:
-    if error.errno in (errno.EINVAL, errno.EACCES, errno.EPERM):
-        return "barred"
-    return "refused" if isinstance(error, ConnectionRefusedError) else "unreachable"
+    if isinstance(error, ConnectionRefusedError):  # On Windows, its errno is EINVAL.
+        return "refused"
+    return "barred" if error.errno in (errno.EINVAL, errno.EACCES, errno.EPERM) else "unreachable"
 
 
 _MAX_DATAGRAM = 65535
