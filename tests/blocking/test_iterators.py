@@ -67,6 +67,9 @@ def test_a_stream_is_read_with_for_and_its_handler_may_use_the_node(pair):
             assert [next(stream) for _ in range(300)] == [[number, "b"] for number in range(300)]
             with pytest.raises(covey.ServiceError, match="no more"):
                 next(stream)
+        with caller.stream("count", 10**9) as stream:
+            assert [next(stream)[0] for _ in range(300)] == list(range(300))
+        assert list(stream) == []
 
 
 _MAP_OF_STDIN = """

@@ -37,7 +37,9 @@ class Reader:
         self._filling = asyncio.Lock()
         """Only its holder waits for the source, so that the other threads wake up as soon as there are items."""
         self._take_ready: Callable[[], list[Any]] | None = getattr(source, "_take_ready", None)
-        """Returns the results of jobs that have arrived. They remain readable after closing."""
+        """Returns the results of jobs, or the items of a stream, that have arrived."""
+        self._outlasts_closing = self._take_ready is not None and not hasattr(type(source), "is_streamed")
+        """Whether the items remain readable after closing, as the results of jobs do."""
         is_subscription = hasattr(source, "next_many")
         # With `latest`, messages that waited in the buffer would become outdated.
         self._reads_ahead = is_subscription and not source.latest
@@ -100,7 +102,7 @@ class Reader:
 
     def drop_messages(self) -> None:
         """Drop the messages that were read ahead, because their source was closed."""
-        if self._take_ready is None:
+        if not self._outlasts_closing:
             self.buffer.clear()
 
     def start_callback(self, callback: Callable[[Any], object], drain: float) -> None:
