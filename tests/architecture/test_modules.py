@@ -117,6 +117,11 @@ def test_nothing_is_raised_where_early_pythons_put_it_in_a_group() -> None:
     assert raised == []
 
 
+def test_no_module_uses_the_timeout_of_asyncio() -> None:
+    """It fails during cleanup on Python 3.11.2; see `covey.timers.timeout`."""
+    assert [name for name, path in modules().items() if b"with asyncio.timeout" in path.read_bytes()] == []
+
+
 def test_importing_covey_imports_no_dependencies() -> None:
     assert _python(_NEW_FROM_ELSEWHERE).strip() == "[]"
 
