@@ -7,7 +7,7 @@ import pytest
 
 import covey
 from covey.mqtt.broker import ClientLimits
-from covey.mqtt.protocol.packets import EXPIRY, RESPONSE_TOPIC, USER
+from covey.mqtt.protocol.packets import EXPIRY, RECEIVE_MAX, RESPONSE_TOPIC, USER
 from tests.waiting import TIMEOUT, until
 
 pytestmark = pytest.mark.integration
@@ -110,3 +110,43 @@ async def test_a_provider_gets_properties_and_a_deadline_but_no_placeholder(serv
     with pytest.raises(covey.ServiceError) as caught:
         await calling
     assert (caught.value.reason, caught.value.code) == ("stuck", "jammed")
+
+
+@pytest.mark.parametrize("ending", ["lost", "taken over", "cancelled"])
+async def test_a_provider_does_not_get_a_call_that_has_ended(serve, connect, program, ending):
+    port, node = await serve()
+    options = {"version": 5, "clean": False, "expiry": 1000, "properties": {RECEIVE_MAX: 1}}
+    device = await connect(port, "valve", **options)
+    await device.subscribe("$serve/valve/+", "news", qos=1)
+    await program.wait_for_service("valve", timeout=TIMEOUT)
+    calls = [asyncio.create_task(program.call("valve", timeout=1000)) for _ in range(2)]
+    _, unacknowledged = await device.read()
+    (session,) = serve.brokers[node].sessions
+    await until(lambda: session.waiting == 2)
+    if ending == "cancelled":
+        for call in calls:
+            call.cancel()
+        await until(lambda: not serve.brokers[node].exchange.services._asked[session])
+        end = 2 + int.from_bytes(unacknowledged[:2])
+        device.send(b"\x40\2" + unacknowledged[end : end + 2])
+    else:
+        if ending == "lost":
+            device.abort()
+            await asyncio.wait(calls)
+        device = await connect(port, "valve", **options)
+        for call in calls:
+            with pytest.raises(covey.ServiceError, match="was lost"):
+                await call
+    device.publish("news", b"", qos=0)
+    assert (await device.message())[0] == "news"
+    assert session.waiting == 0
+
+
+async def test_the_expiry_of_a_call_is_its_timeout(serve, connect, program):
+    port, node = await serve()
+    client = await connect(port, "client", version=5)
+    await client.subscribe("$answer/+")
+    async with program.serve("remaining", lambda call: call.remaining):
+        await node.wait_for_service("remaining", timeout=TIMEOUT)
+        client.publish("$call/remaining/1", b"", properties={EXPIRY: 20})
+        assert 0 < float((await client.message())[1]) <= 20

@@ -179,11 +179,12 @@ class Services:
         service = called_service(request.topic)
         encoding, data = _content_of(request, "any")
         properties = call_properties(request.properties)
+        timeout = min(request.expires_in or CALL_TIMEOUT, CALL_TIMEOUT)
         with self.failing_on_stop(service):
             if self._providers(service):
-                return await self._ask(service, data, properties, CALL_TIMEOUT)
+                return await self._ask(service, data, properties, timeout)
             return await self._node.call(
-                service, data, encoding=encoding, properties=properties, timeout=CALL_TIMEOUT
+                service, data, encoding=encoding, properties=properties, timeout=timeout
             )
 
     async def _call_and_answer(self, session: ClientSession, request: Batch) -> None:
@@ -296,9 +297,7 @@ class Services:
         asked = self._asked.setdefault(provider.session, {})
         answer = asked[label] = asyncio.Future[Batch]()
         request = Batch(f"{SERVE}{service}/{label}", [data], 1, properties=encode_call_properties(properties))
-        request.expires = deadline(
-            min(timeout, NEVER)
-        )  # A client that is slow or returns must not get it late.
+        request.expires = deadline(min(timeout, NEVER))
         try:
             session.deliver(request, Route.of([provider]))
             self._write()
@@ -313,11 +312,17 @@ class Services:
             raise ServiceError(f"the MQTT client {session.client[:80]!r} did not answer in time") from None
         finally:
             del asked[label]
+            if answer.cancelled():
+                session.withdraw(lambda batch: batch is request)
 
     def client_left(self, session: ClientSession) -> None:
         """Fail the calls that a client had not answered when its connection ended."""
         self._answered.discard(session)
-        for answer in self._asked.pop(session, {}).values():
+        if session not in self._asked:
+            return
+        # A persistent session would deliver them when the client returns, long after their callers have given up.
+        session.withdraw(lambda batch: batch.topic.startswith(SERVE))
+        for answer in self._asked.pop(session).values():
             if not answer.done():
                 answer.set_exception(ServiceError("the MQTT client that offers this service was lost"))
 

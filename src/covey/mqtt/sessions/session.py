@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import time
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple, Protocol
 
 from ..protocol.aliases import TopicAliases
@@ -343,6 +343,18 @@ class ClientSession:
                     self._forget(identifier)
                     count += 1
         return count
+
+    def withdraw(self, is_obsolete: Callable[[Batch], bool]) -> None:
+        """Take back some queued messages, and those that an offline client would get again when it returns."""
+        live = self._live
+        for delivery in [queued for queued in live.deliveries if is_obsolete(queued.batch)]:
+            live.deliveries.remove(delivery)
+            live.deliveries.appendleft(delivery)
+            self._advance(live, delivery.remaining)
+        if self.outlet is None:
+            for identifier, sent in list(self._sent.items()):
+                if sent is not None and is_obsolete(sent[0].batch):
+                    self._forget(identifier)
 
     # -- sending
 
