@@ -13,6 +13,7 @@ from pathlib import Path
 import click
 
 import covey
+from tests.marks import not_on_windows
 
 ROOT = Path(__file__).parents[1]
 PAGES = {
@@ -50,6 +51,7 @@ def test_python_blocks_parse() -> None:
     assert count > 20
 
 
+@not_on_windows("covey.pyzmq cannot be imported there")
 def test_covey_names_exist() -> None:
     named = {
         (str(page), name)

@@ -17,6 +17,7 @@ import covey.messaging
 from tests.conftest import LanFactory
 from tests.lan import Program
 from tests.lan.host import environment
+from tests.marks import not_on_windows
 from tests.messaging.helpers import soon
 
 ROOT = Path(__file__).parents[1]
@@ -44,6 +45,7 @@ async def test_the_broker_forwards_requests_and_replies(tmp_path: Path) -> None:
         await program.close()
 
 
+@not_on_windows("Windows has no ipc://")
 async def test_the_broker_in_the_help_of_router_runs(tmp_path: Path) -> None:
     text = inspect.getdoc(covey.Router)
     assert text is not None

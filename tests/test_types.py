@@ -12,9 +12,11 @@ from docs.option_table import all_options
 
 import covey
 from covey.messaging.option_types import Options
+from tests.marks import not_on_windows
 from tests.messaging.helpers import soon
 
 
+@not_on_windows("Windows has no ipc://")
 async def test_a_socket_yields_bytes_or_frames_by_its_type(tmp_path: Path) -> None:
     place = f"ipc://{tmp_path}/socket"
     async with (

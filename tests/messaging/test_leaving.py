@@ -9,6 +9,7 @@ import pytest
 
 from covey.errors import WouldBlock
 from covey.messaging import Dealer, Pull, Push, Router, Stream
+from tests.marks import not_on_windows
 from tests.messaging.helpers import connected, soon
 from tests.ports import free_port
 from tests.waiting import until
@@ -52,6 +53,7 @@ async def test_disconnecting_gives_up_after_linger() -> None:
         await until(lambda: push.statistics().dropped)
 
 
+@not_on_windows("Windows does not say at once that nobody listens")
 async def test_closing_waits_for_disconnecting_pipes() -> None:
     port = free_port()
     async with Pull() as pull:

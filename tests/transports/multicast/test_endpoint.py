@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from covey.errors import EndpointError
 from covey.transports.multicast.endpoint import MulticastAddress, parse_multicast, resolve_endpoint
 from tests.conftest import LanFactory
+from tests.marks import linux_only
 
 
 @pytest.mark.parametrize(
@@ -65,6 +66,7 @@ def test_random_input_raises_only_the_documented_error(text: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["lo", "127.0.0.1", "127.0.0.0/8"])
+@linux_only("it asks the system for the interface `lo`")
 def test_an_interface_is_found_by_name_address_and_network(name: str) -> None:
     endpoint = resolve_endpoint(f"epgm://{name};239.192.1.1:5555")
     assert endpoint.interface.name == "lo"
