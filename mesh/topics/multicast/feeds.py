@@ -114,10 +114,9 @@ class Feeds:
         Returns:
             The connections to which the caller must write it next, and the number of members that get it.
         """
-        if len(topic.pipes) < self._min_members and not self._feeds:
+        if not self._feeds:
             return topic.pipes, 0
         size = message_size(frame)
-        self._add_load(topic, size, 1)
         route = self._route(topic)
         receivers = 0
         for feed, members, is_conflated in route.feeds:
@@ -143,8 +142,7 @@ class Feeds:
             by_audience[topic.pipes, topic.conflated].append(topic)
         size = len(batch.bundle())
         for topics in by_audience.values():
-            if self._feeds or len(topics[0].pipes) >= self._min_members:
-                self._add_load(topics[0], size * len(topics) // len(batch.distinct), len(topics))
+            self.add_load(topics[0], size * len(topics) // len(batch.distinct), len(topics))
 
         apart: dict[Topic, _Audience] = {}
         if self._feeds and len(by_audience) > 1:
@@ -280,7 +278,10 @@ class Feeds:
 
     # -- grouping
 
-    def _add_load(self, topic: Topic, size: int, writes: int) -> None:
+    def add_load(self, topic: Topic, size: int, writes: int) -> None:
+        """Count messages that are about to be written. This may start a feed, or change the members of one."""
+        if len(topic.pipes) < self._min_members and not self._feeds:
+            return
         audience = topic.pipes, topic.conflated
         self._loads[audience] = load = self._loads.get(audience, 0) + size + writes * tuning.COST_OF_WRITE
         if load >= tuning.BUSY_LOAD and not self._is_leaving:
