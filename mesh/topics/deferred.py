@@ -7,23 +7,25 @@ them under its lock.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any
+
+from msgspec import Struct
 
 
-class Encoded(NamedTuple):
+class Encoded(Struct):
     """A value with its encoding and data, or with the error that encoding it has raised."""
 
     value: object
     outcome: tuple[int, bytes] | Exception
 
 
-class DeferredType(NamedTuple):
+class DeferredType(Struct):
     """As `type=`, this makes a method return `Unconverted` in place of each value of the type `kind`."""
 
     kind: Any
 
 
-class Unconverted(NamedTuple):
+class Unconverted(Struct):
     """A result whose conversion is left to its reader."""
 
     convert: Callable[[], Any]

@@ -92,6 +92,13 @@ def test_results_have_their_original_jobs_and_their_own_errors(node):
     assert next(node.call_all("echo", jobs[0])).job is jobs[0]
 
 
+@pytest.mark.parametrize(("count", "padding"), [(300, b""), (5, bytes(600_000))], ids=["many", "large"])
+def test_every_job_of_a_list_is_encoded_once(node, count, padding):
+    jobs = [Source(celsius=number, padding=padding) for number in range(count)]
+    results = node.map("echo", jobs, type=Reading)
+    assert sorted(result.value.celsius for result in results) == list(range(count))
+
+
 def test_an_invalid_item_ends_its_stream(node):
     with node.stream("items", [{"celsius": celsius} for celsius in (1, -1, 2, 3)], type=Reading) as stream:
         assert next(stream) == Reading(1)

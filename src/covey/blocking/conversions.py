@@ -5,20 +5,25 @@ Programs that have only sockets do not import this module.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Callable
+from collections import deque
+from collections.abc import AsyncIterable, Callable, Iterator
 from functools import partial
-from typing import Any
+from itertools import islice
+from operator import length_hint
+from typing import Any, Self
 
 from msgspec.structs import replace
 
 from covey.mesh.topics.arrays import is_ndarray
 from covey.mesh.topics.deferred import DeferredType, Encoded, Unconverted
 from covey.mesh.topics.values import PLAIN_TYPES, check_type, encode_early
-from covey.system.threads import ThreadedIterator
+from covey.system.threads import ThreadedIterator, run_in_thread
 
 from .program import Program
 
 _COLLECTIONS = (list, tuple, set, frozenset)
+_MAX_JOBS_AHEAD = 128
+_MAX_BYTES_AHEAD = 1 << 20
 _MAX_DEPTH = 8
 """Values that are nested deeper are not inspected. They may contain themselves."""
 
@@ -43,8 +48,40 @@ def encode_jobs(arguments: dict[str, Any]) -> None:
     jobs = arguments["jobs"]
     if isinstance(jobs, AsyncIterable) or _is_built_in(jobs, _MAX_DEPTH):
         return
-    source = iter(jobs) if arguments.get("encoding") else map(encode_early, jobs)
-    arguments["jobs"] = ThreadedIterator(source, "covey jobs")
+    if arguments.get("encoding"):
+        arguments["jobs"] = ThreadedIterator(iter(jobs), "covey jobs")
+    elif type(jobs) in _COLLECTIONS:
+        arguments["jobs"] = _EncodedJobs(iter(jobs))
+    else:
+        arguments["jobs"] = ThreadedIterator(map(encode_early, jobs), "covey jobs")
+
+
+class _EncodedJobs:
+    """Encodes the jobs of a collection in threads, many at a time, because switching threads costs more than a job."""
+
+    def __init__(self, jobs: Iterator[object]) -> None:
+        self._jobs = jobs
+        self._ready: deque[object] = deque()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> object:
+        if not self._ready and length_hint(self._jobs):
+            await run_in_thread(self._encode_some, "covey jobs")
+        if not self._ready:
+            raise StopAsyncIteration
+        return self._ready.popleft()
+
+    def _encode_some(self) -> None:
+        size = 0
+        for job in islice(self._jobs, min(length_hint(self._jobs), _MAX_JOBS_AHEAD)):
+            encoded = encode_early(job)
+            self._ready.append(encoded)
+            if isinstance(encoded, Encoded) and isinstance(encoded.outcome, tuple):
+                size += len(encoded.outcome[1])
+            if size >= _MAX_BYTES_AHEAD:
+                return
 
 
 def _is_built_in(value: Any, depth: int) -> bool:
