@@ -169,7 +169,9 @@ class Lanes:
     def pass_through(self, frame: Message, messages: int, *, at_once: bool) -> bool:
         """Write a frame to the connection if nothing waits and it needs no pieces, and return whether it did."""
         size = len(frame) if type(frame) is bytes else message_size(frame)
-        if self._busy or self._send_behind_feed or size > self._piece_size or not self._has_room():
+        if self._busy or self._send_behind_feed:
+            return False
+        if size > self._piece_size or not self._has_room():
             return False
         self._pipe.flushes_immediately = at_once
         self._write(frame, size, messages)
@@ -424,7 +426,8 @@ class Lanes:
         ready = [other for other in entry.lanes if other.entries[0] is entry]
         is_needed_later = len(ready) < len(entry.lanes)
         may_be_held = is_needed_later and self._held + entry.size + OVERHEAD <= MAX_HELD_BYTES
-        if not entry.is_held and (entry.offset or may_be_held or entry.size > self._piece_size):
+        goes_in_pieces = entry.offset > 0 or may_be_held or entry.size > self._piece_size
+        if goes_in_pieces and not entry.is_held:
             charge = self._send_piece(entry)
             if entry.offset < len(entry.body):
                 return charge

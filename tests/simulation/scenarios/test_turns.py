@@ -3,6 +3,7 @@
 import asyncio
 import time
 from itertools import count, pairwise
+from random import Random
 
 import pytest
 
@@ -207,6 +208,48 @@ async def test_an_alarm_passes_a_full_feed(world):
         assert max(alarms.delays) < 0.3
         assert [len(one.messages) for one in (alarms, frames, recorder)] == [21, 90, 111]
         assert recorder.is_in_order()
+
+
+@pytest.mark.parametrize("seed", [11])
+@simulated
+async def test_subscriptions_account_for_everything_as_they_enter_and_leave_a_feed(world, seed):
+    random = Random(seed)
+    robot, *stations = await start_nodes(world, stations=3, multicast=True)
+    options = [("a", {}), ("b", {}), ("", {}), ("a", {"latest": True}), ("c", {"latest": True})]
+    listeners = [
+        await Listener.start(station, pattern, **chosen)
+        for station in stations
+        for pattern, chosen in random.sample(options, 3)
+    ]
+    await asyncio.sleep(0.5)
+    published = []
+
+    async def publish(seconds):
+        until = world.now + seconds
+        weights = [random.random() ** 2 for _ in "abc"]
+        while world.now < until:
+            for topic in random.choices("abc", weights, k=random.choice([1, 1, 10])):
+                size = random.choice([5, 5, 500, 30_000]) if topic != "a" else 5
+                await robot.node.publish(topic, bytes(size))
+                published.append(topic)
+            await asyncio.sleep(0.02)
+
+    for _ in range(4):
+        victim = random.choice(stations).host
+        await robot.run(publish(1.5))
+        with world.drop(lambda packet, to, victim=victim: packet.is_multicast and to is victim):
+            await robot.run(publish(random.choice([0.1, 2])))
+        if random.random() < 0.3:
+            victim.reset_connections()
+    await asyncio.sleep(3)
+    await robot.run(publish(1))
+    await robot.exit()
+    await asyncio.sleep(15)
+    for listener in listeners:
+        assert listener.is_in_order()
+        assert listener.accounted == sum(
+            topic.startswith(listener.subscription.pattern) for topic in published
+        )
 
 
 @pytest.mark.parametrize("ending", ["reset", "leaving", "unsubscribing"])
