@@ -97,6 +97,7 @@ class Completeness:
         self._changed = asyncio.Event()
         self._census = census = connections.announcer.census
         census.members = self._members_for
+        census.may_subscribe = self._may_subscribe
         census.on_census = self._wake
 
     # -- for callers
@@ -128,6 +129,14 @@ class Completeness:
         if not reasons and (late := dialing.count_connecting(self._arrivals_end())):
             reasons.append(f"{_count(late, 'announced node')} not been reached")
         return reasons
+
+    def expect_only_subscribers(self) -> None:
+        """Stop waiting for silent members, once the others confirm that they subscribe to no topic."""
+        self._census.wants_only_subscribers = True
+
+    def count_silent_members(self) -> int:
+        """Return how many members have not answered this new node, although others list them."""
+        return self._census.count_missing(self._connections.table.peers)
 
     def warn_of_missing(self, *, includes_overdue: bool = False) -> None:
         """Log, at most once, that a result may lack the nodes or servers that have not answered.
@@ -161,6 +170,13 @@ class Completeness:
                         await asyncio.sleep(left)
                     await self._connections.arrivals.wait()
 
+    async def wait_for_anybody(self) -> None:
+        """Like `wait`, but allow for a slow link before concluding that this node is alone."""
+        await self.wait()
+        if not self._connections.table.peers:
+            await self.wait_for_known()
+            await self.wait()
+
     async def wait_complete(self, timeout: float | None = None) -> None:
         """Wait until `is_complete`, or `timeout` seconds have passed. An unreachable server delays this for ever."""
         with suppress(TimeoutError):
@@ -193,7 +209,8 @@ class Completeness:
         # Without any peer, nothing shows yet how slow the link is.
         if has_unverified or self._sources.is_pending:
             return now < self._started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
-        return self._settle > 0 and now < self._started_at + _UNHEARD_AFTER
+        may_have_slow_link = self._settle > 0 and not self._sources.is_loopback_only
+        return may_have_slow_link and now < self._started_at + _UNHEARD_AFTER
 
     async def _wait(self, *, is_strict: bool) -> None:
         while not self._is_closed:
@@ -324,6 +341,10 @@ class Completeness:
             announcer.transmit()
 
     # -- for new nodes
+
+    def _may_subscribe(self, uuid: UUID) -> bool:
+        record = self._connections.table.records.get(uuid)
+        return record is None or not record.has_no_subscriptions
 
     def _members_for(self, place: Place, uses_several_links: bool) -> Sequence[UUID] | None:  # noqa: FBT001 - a callback
         """Return the nodes that a new node at a place should find; None if this node cannot tell yet."""

@@ -143,12 +143,12 @@ class Shutdown:
             is_reliable: whether to wait for nodes on a fast link too, and for evasive ones.
         """
         table = connections.table
+        discovery.expect_only_subscribers()
         await connections.arrivals.wait()
         if is_reliable:
             await discovery.wait_for_known()
-            await (
-                connections.arrivals.wait()
-            )  # Those that have answered may still be checked, or list others.
+            # Those that have answered may still be checked, or list others.
+            await connections.arrivals.wait()
         # Peers that enter later were not running when the messages were published.
         peers = {uuid for uuid in table.peers if is_reliable or _is_distant(connections, uuid)}
         while True:

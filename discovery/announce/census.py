@@ -15,7 +15,7 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 
 from ..sighting import Place
-from .wire import USES_SEVERAL_LINKS, WANTS_CENSUS, Census, Notice
+from .wire import USES_SEVERAL_LINKS, WANTS_CENSUS, WANTS_SUBSCRIBERS, Census, Notice
 
 _MAX_NODES = 1024
 """Maximum number of nodes whose request or census is remembered."""
@@ -29,8 +29,10 @@ class CensusExchange:
     Attributes:
         wanted_until: until when this node asks for a census.
         uses_several_links: whether this node looks for others on more than one interface.
+        wants_only_subscribers: whether this node no longer needs the members that subscribe to no topic.
         members: returns the peers that a node at a place should find, given whether it uses several links; None
             while this node is too new to know.
+        may_subscribe: returns whether one of those may subscribe to a topic.
         on_census: called after a census has arrived.
         links: the interfaces on which a neighbour has sent a census.
     """
@@ -38,6 +40,8 @@ class CensusExchange:
     def __init__(self) -> None:
         self.wanted_until = -inf
         self.uses_several_links = False
+        self.wants_only_subscribers = False
+        self.may_subscribe: Callable[[UUID], bool] = lambda _uuid: True
         self.members: Callable[[Place, bool], Sequence[UUID] | None] = lambda _place, _several: None
         self.on_census: Callable[[], None] = lambda: None
         self.links: set[str] = set()
@@ -51,7 +55,14 @@ class CensusExchange:
 
     def request_flags(self, now: float) -> int:
         """Return the flags to add to this node's advertisements."""
-        return WANTS_CENSUS | USES_SEVERAL_LINKS * self.uses_several_links if now < self.wanted_until else 0
+        if now >= self.wanted_until:
+            return 0
+        flags = WANTS_CENSUS
+        if self.uses_several_links:
+            flags |= USES_SEVERAL_LINKS
+        if self.wants_only_subscribers:
+            flags |= WANTS_SUBSCRIBERS
+        return flags
 
     def handle_request(self, notice: Notice) -> None:
         """Record whether the sender of an advertisement wants a census."""
@@ -69,10 +80,13 @@ class CensusExchange:
         if not (flags := self._requests.get(uuid.int, 0)) or limit < 0:
             return None
         several = bool(flags & USES_SEVERAL_LINKS)
-        audience = place.interface, place.relay, place.host * several
+        only_subscribers = bool(flags & WANTS_SUBSCRIBERS)
+        audience = place.interface, place.relay, place.host * several, only_subscribers
         if audience != self._audience or now >= self._reuse_until:
             if (members := self.members(place, several)) is None:
                 return None
+            if only_subscribers:
+                members = list(filter(self.may_subscribe, members))
             self._audience, cached = audience, self._members.get
             self._members = {member.int: cached(member.int) or fingerprint(member) for member in members}
             self._reuse_until = now + _REUSE_TIME * (len(members) >= _LARGE_MESH)

@@ -51,6 +51,8 @@ USES_SEVERAL_LINKS = 16
 """Flag, with `WANTS_CENSUS`: the sender looks for nodes on more than one interface."""
 HAS_CENSUS = 32
 """Flag: a census follows the advertisement."""
+WANTS_SUBSCRIBERS = 64
+"""Flag, with `WANTS_CENSUS`: the census may omit the nodes that subscribe to no topic."""
 
 BEHIND = 1 << 8
 """Not on the wire: the sender is a member without the newest revocation list, so it cannot read our datagrams."""

@@ -160,9 +160,14 @@ class Sources:
         return {name for one in self._running if isinstance(one, BeaconService) for name in one.links}
 
     @property
+    def is_loopback_only(self) -> bool:
+        """Whether beacons reach only the nodes on this machine."""
+        return any(isinstance(one, BeaconService) and one.is_loopback_only for one in self._running)
+
+    @property
     def mdns(self) -> DelayedMdns | None:
         """The mDNS backend, unless beacons are all that this node needs, because it has only the loopback."""
-        if any(isinstance(source, BeaconService) and source.is_loopback_only for source in self._running):
+        if self.is_loopback_only:
             return None
         return next((source for source in self._running if isinstance(source, DelayedMdns)), None)
 

@@ -179,7 +179,7 @@ class Services:
 
         async def settle() -> None:
             await asyncio.sleep(patience)
-            await self._discovery.wait()
+            await self._discovery.wait_for_anybody()
             clock = asyncio.get_running_loop().time
             while (left := self._connections.settled_at - clock()) > 0:  # noqa: ASYNC110 - new peers extend the time
                 await asyncio.sleep(left)
@@ -251,7 +251,7 @@ class Services:
         encoded_properties = encode_properties(properties)
 
         async def choose() -> list[Peer]:
-            await self._discovery.wait()
+            await self._discovery.wait_for_anybody()
             peers, providers = self._connections.membership.peers(), set(self._dispatcher.providers(service))
             offering = [peer for peer in peers if peer in providers]
             if not (chosen := recipients(peers, offering, groups, self._authority)):

@@ -48,6 +48,8 @@ class Receipt(msgspec.Struct):
     """Receivers that died or stopped answering, and may lack any number of messages."""
     unreached: list[str] = []
     """The names of the nodes that subscribe to some topic, but have not connected."""
+    silent: int = 0
+    """Members that may subscribe as well, but have not even answered."""
 
     def note(self, receivers: int) -> None:
         """Count one message."""
@@ -57,11 +59,16 @@ class Receipt(msgspec.Struct):
         self.deliveries += receivers
 
     @property
+    def unreached_count(self) -> int:
+        """The number of nodes that may subscribe, but were not reached."""
+        return len(self.unreached) + self.silent
+
+    @property
     def is_success(self) -> bool:
         """Whether each message reached a node, and no subscriber may lack one."""
         if not self.messages:
             return True
-        return self.fewest > 0 and not (self.dropped or self.lost_receivers or self.unreached)
+        return self.fewest > 0 and not (self.dropped or self.lost_receivers or self.unreached_count)
 
     def line(self) -> str:
         """Return the receipt as a line of text."""
@@ -72,8 +79,8 @@ class Receipt(msgspec.Struct):
             parts.append(f"{self.dropped} copies dropped because a receiver was too slow, cut off or gone")
         if self.lost_receivers:
             parts.append(f"{self.lost_receivers} died or stopped answering, and may lack messages")
-        if self.unreached:
-            parts.append(f"{len(self.unreached)} may subscribe, but did not connect")
+        if self.unreached_count:
+            parts.append(f"{self.unreached_count} may subscribe, but did not connect")
         return "; ".join(parts)
 
 
@@ -111,6 +118,7 @@ async def publish(
         running = node._running
         require_publish_permission(node, topic)
         if not keep:
+            running.discovery.expect_only_subscribers()
             deadline = time.monotonic() + wait
             await wait_for_subscribers(node, wait)
             await wait_for_late_subscriber(node, topic, deadline - time.monotonic())
@@ -118,6 +126,7 @@ async def publish(
             await running.shutdown.wait_for_subscribers(
                 running.connections, running.discovery, is_reliable=True
             )
+        silent = running.discovery.count_silent_members()
         receipt = await publish_all(node, topic, messages, keep=keep, wait=True)
         if keep:
             write_notice("later subscribers get the last value, too; press Ctrl-C to stop")
@@ -129,6 +138,7 @@ async def publish(
     receipt.dropped = node.statistics().publish_dropped
     receipt.lost_receivers = publisher.lost_receivers
     receipt.unreached = running.shutdown.missed
+    receipt.silent = silent
     return receipt, why
 
 
@@ -143,7 +153,7 @@ def report(receipt: Receipt, why: str, *, as_json: bool) -> None:
                 "deliveries": receipt.deliveries,
                 "dropped": receipt.dropped,
                 "lost_receivers": receipt.lost_receivers,
-                "unreached": len(receipt.unreached),
+                "unreached": receipt.unreached_count,
             }
         )
     else:

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import random
 import time
 
 import pytest
@@ -96,8 +97,6 @@ async def test_pub_succeeds_on_a_slow_path(world, layout):
 async def test_a_first_call_succeeds_at_a_round_trip_of_two_seconds(world, layout):
     site = await Site.build(world, layout, 2.0)
     caller = await site.host.start_node(**site.options)
-    if layout == "same link":  # Without a seed, nothing may arrive before a node concludes that it is alone.
-        await caller.run(caller.node.wait_for_service("echo", timeout=30))
     assert await caller.run(caller.node.call("echo", 1, timeout=60)) == 1
 
 
@@ -110,6 +109,42 @@ async def test_a_subscriber_that_cannot_connect_is_named_and_fails_the_command(w
     receipt = await site.run_pub()
     assert (receipt.fewest, receipt.is_success) == (1, False)
     assert any("'other'" in warning for warning in warnings_in(caplog))
+
+
+@pytest.mark.parametrize("subscribes", [True, False])
+@simulated
+async def test_a_busy_member_fails_the_command_only_if_it_subscribes(world, subscribes):
+    site = await Site.build(world, "same link", 0.021)
+    other = await world.host("other", site.host.interface.link).start_node(**site.options)
+    await other.enter(other.node.serve("job", lambda _: None))
+    if subscribes:
+        await other.enter(other.call(other.node.subscribe, "reading"))
+    await asyncio.sleep(5)
+
+    async def compute():
+        time.sleep(8)  # noqa: ASYNC251
+
+    other.run(compute())
+    await asyncio.sleep(0.1)
+    receipt = await site.run_pub()
+    assert receipt.fewest == 1
+    assert receipt.is_success is not subscribes
+
+
+@pytest.mark.parametrize("layout", ["same link", "public"])
+@simulated
+async def test_a_short_program_delivers_more_than_the_replay_buffer_holds(world, layout):
+    site = await Site.build(world, layout, 1.0)
+    sensor = await site.host.start_node(**site.options)
+
+    async def upload():
+        for number in range(40):
+            await sensor.node.publish("reading", random.Random(number).randbytes(100_000), wait=True)
+
+    await sensor.run(upload())
+    await sensor.exit()
+    await asyncio.sleep(10)
+    assert len(site.received) == 40
 
 
 @simulated
