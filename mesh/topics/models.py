@@ -83,9 +83,9 @@ def _is_due_to_encoding(problem: dict[str, Any]) -> bool:
     expects_other_type = problem["type"] == "is_instance_of" or problem["type"].endswith("_type")
     expects_scalar = problem["type"].removesuffix("_type") in ("bool", "int", "float", "string", "bytes")
     is_enum = problem["type"] == "is_instance_of" and isinstance(problem["input"], int)
-    return is_enum or (
-        expects_other_type and not expects_scalar and isinstance(problem["input"], (str, list, dict))
-    )
+    has_plain_input = isinstance(problem["input"], (str, list, dict))
+    is_reshaped = expects_other_type and not expects_scalar and has_plain_input
+    return is_enum or is_reshaped
 
 
 def validate_dataclasses(value: Any) -> Any:

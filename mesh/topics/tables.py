@@ -95,7 +95,9 @@ def _has_changed(column: Any, converted: Any) -> bool:
         )
     has_nan = converted.dtype.kind in "fc" and bool(numpy.isnan(converted).any())
     is_flat = converted.ndim == 1
-    if is_flat and alone.dtype == converted.dtype and converted.dtype.kind not in "SU" and not has_nan:
+    is_text = converted.dtype.kind in "SU"  # numpy drops its trailing zero bytes.
+    may_differ = alone.dtype != converted.dtype or has_nan or is_text
+    if is_flat and not may_differ:
         return False
     to_list = getattr(column, "to_list", None) or getattr(column, "to_pylist", alone.tolist)
     # Python compares integers with floats exactly, which numpy does not.
@@ -110,8 +112,10 @@ def _has_changed(column: Any, converted: Any) -> bool:
 
 
 def _flatten(value: Any) -> Iterator[Any]:
-    if isinstance(value, (list, dict)):
-        for part in value.values() if isinstance(value, dict) else value:
+    if isinstance(value, dict):
+        value = list(value.values())
+    if isinstance(value, list):
+        for part in value:
             yield from _flatten(part)
     else:
         yield value
