@@ -491,17 +491,20 @@ class Subscription(Generic[T]):
             self._reserved_bytes -= size
             self._reserved_overhead -= overhead_of(taken)
         else:
-            taken, size, waits = self._batches.popleft()
-            if time.monotonic() > self._queued_since + MAX_DELAY and not (waits or self._has_warned_of_delay):
-                self._check_age(next(iter(taken[:1])))
+            if time.monotonic() > self._queued_since + MAX_DELAY and not self._has_warned_of_delay:
+                self._check_age()
+            taken, size, _ = self._batches.popleft()
         self._batches_read += 1
         self._waiting -= len(taken)
         self._bytes -= size
         return taken
 
-    def _check_age(self, message: TopicMessage[T]) -> None:
+    def _check_age(self) -> None:
+        """Warn if the next queued message is old, unless its publisher waits for this subscription."""
+        messages, _, waits = self._batches[0]
+        message = next(iter(messages[:1]))
         age = time.time() - message.sent
-        if age > MAX_DELAY and not message.kept:
+        if age > MAX_DELAY and not (waits or message.kept):
             self.warn_of_delay(message.topic, age, "the program reads too slowly")
 
     def warn_of_delay(self, topic: str, seconds: float, reason: str) -> None:
