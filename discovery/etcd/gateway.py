@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing, asynccontextmanager
 from typing import TYPE_CHECKING, Any, ClassVar, Self
@@ -12,7 +13,7 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import force_setattr
 
-from covey import timers
+from covey import timeouts, timers
 from covey.errors import (
     AuthenticationFailed,
     EndpointError,
@@ -102,8 +103,10 @@ _NAME_MISMATCH, _NOT_VALID_NOW = (62, 63, 64), (9, 10)
 """OpenSSL's codes for certificates issued to another host, e-mail or IP address, and for those that are expired or not
 yet valid.
 """
-_REQUEST_TIMEOUT = 5.0
-"""Request timeout in seconds."""
+_RTT_SAMPLES = 4
+"""Calls of which the fastest counts as the round trip, because a new connection or a login prolongs a single one."""
+SLOW_ROUND_TRIP = 2.0
+"""Seconds of the longest round trip that has to work."""
 _UNAUTHENTICATED = 16
 _EXHAUSTED = 8
 _DENIED = 7
@@ -134,6 +137,9 @@ class HistoryLost(PeerRefused):
 class Gateway:
     """Calls one server of a cluster, from `__aenter__` to `__aexit__`.
 
+    Args:
+        round_trip: the seconds of a round trip to assume until a call has been answered.
+
     Raises:
         AuthenticationFailed: on entry or in a call, if the user, password or certificate was rejected, or the token
             expired.
@@ -143,16 +149,27 @@ class Gateway:
         PeerRefused: the server refuses a call.
     """
 
-    def __init__(self, store: EtcdStore, url: str) -> None:
+    def __init__(self, store: EtcdStore, url: str, round_trip: float = 0.0) -> None:
         self.url = url
+        self._assumed_round_trip = round_trip
+        self._durations: deque[float] = deque(maxlen=_RTT_SAMPLES)
         self._store = store
         self._session: ClientSession | None = None
+
+    @property
+    def round_trip(self) -> float:
+        """The seconds of a round trip to the server, at most; 0 until it has answered."""
+        return min(self._durations, default=0.0)
+
+    @property
+    def _timeout(self) -> float:
+        return timeouts.ETCD_REQUEST.at(self.round_trip or self._assumed_round_trip)
 
     async def __aenter__(self) -> Self:
         context = await asyncio.to_thread(_load_client, self._store, tls=self.url.startswith("https:"))
         import aiohttp
 
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=_REQUEST_TIMEOUT)
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=timeouts.ETCD_REQUEST.at(SLOW_ROUND_TRIP))
         connector = aiohttp.TCPConnector(ssl=context if context is not None else True, resolver=_resolver())
         self._session = aiohttp.ClientSession(self.url, timeout=timeout, connector=connector)
         try:
@@ -178,12 +195,16 @@ class Gateway:
         return await self._call(path, request)
 
     async def _call(self, path: str, request: Mapping[str, object]) -> dict[str, Any]:
+        clock = asyncio.get_running_loop().time
+        started_at = clock()
+        timeout = self._timeout
         try:
-            async with timers.timeout(_REQUEST_TIMEOUT), self.stream(path, request) as lines:
+            async with timers.timeout(timeout), self.stream(path, request) as lines:
                 async for line in lines:
+                    self._durations.append(clock() - started_at)
                     return decode_object(line)
         except TimeoutError:
-            raise ResourceError(self.url, f"no response within {_REQUEST_TIMEOUT:.0f} s") from None
+            raise ResourceError(self.url, f"no response within {timeout:.0f} s") from None
         raise ProtocolError(f"etcd: empty response to {path}")
 
     @asynccontextmanager

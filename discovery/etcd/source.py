@@ -11,7 +11,7 @@ from itertools import cycle
 from math import inf
 from typing import Self
 
-from covey import timers
+from covey import timeouts, timers
 from covey.errors import CoveyError, PeerRefused
 from covey.system.interface_watch import InterfaceWatch
 from covey.unexpected import contained, keep_running, run_until_one_ends, stop_task
@@ -20,7 +20,7 @@ from ..medium import Announcement, SightingSink
 from ..reach import address_towards, check_host, own_address
 from ..sighting import Sighting
 from .core import EtcdCore
-from .gateway import EtcdStore, Gateway, HistoryLost, NotPermitted, ResponseTooLarge
+from .gateway import SLOW_ROUND_TRIP, EtcdStore, Gateway, HistoryLost, NotPermitted, ResponseTooLarge
 from .records import OpenRecords, RecordCodec
 from .wire import (
     GRANT,
@@ -133,7 +133,7 @@ class EtcdSource:
         try:
             await stop_task(task)
             if self._gateway is not None and self.registered.is_set():
-                async with timers.timeout(self._farewell):
+                async with timers.timeout(self._farewell + timeouts.ETCD_GOODBYE.at(self.round_trip)):
                     await self._deregister(self._gateway)
         except Exception as failure:  # An error from the store must not keep the node from leaving.
             _logger.info(
@@ -147,6 +147,11 @@ class EtcdSource:
     def farewell(self) -> float:
         """The current timeout for the goodbye, in seconds."""
         return self._farewell if self.registered.is_set() else 0.0
+
+    @property
+    def round_trip(self) -> float:
+        """The seconds of a round trip to the current server; 0 until it has answered."""
+        return self._gateway.round_trip if self._gateway is not None else 0.0
 
     def rekey(self) -> None:
         """Register and watch under the prefix of the mesh's current secret. The old record expires with the lease."""
@@ -185,8 +190,11 @@ class EtcdSource:
 
     async def _use_server(self, url: str) -> None:
         """Use one server until it fails."""
+        # Nothing tells a slow path from a dead server. The first round is brief if there are others to try.
+        has_alternative = len(self._store.endpoints) > max(1, self._failures)
+        gateway = Gateway(self._store, url, 0.0 if has_alternative else SLOW_ROUND_TRIP)
         try:
-            self._gateway = await self._stack.enter_async_context(Gateway(self._store, url))
+            self._gateway = await self._stack.enter_async_context(gateway)
             while True:
                 self._announced = ""
                 self._renew_codec()

@@ -71,6 +71,10 @@ SERVICES = Timeout(0.3, 1)
 """The services of a peer that entered by a connection, which follow its HELLO."""
 FIRST_MESSAGE = Timeout(10.0, 24)
 """The age of the oldest message that a subscriber wants from a new publisher, which had to find it and be connected."""
+ETCD_REQUEST = Timeout(5.0, 4)
+"""The response of an etcd server, which may need a new connection with TLS."""
+ETCD_GOODBYE = Timeout(0.0, 3)
+"""The addition to the time for removing a node's record from etcd."""
 
 # -- leaving
 

@@ -1,10 +1,13 @@
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
 
+from covey import timeouts
 from covey.discovery.etcd import EtcdStore
+from covey.discovery.etcd.gateway import Gateway
 from covey.errors import UsageError
 
 
@@ -49,3 +52,20 @@ def test_certificates_mean_tls() -> None:
 def test_inconsistent_settings_are_refused(endpoints: tuple[str, ...], options: dict[str, Any]) -> None:
     with pytest.raises(UsageError):
         EtcdStore(endpoints, **options)
+
+
+async def test_the_timeout_follows_the_measured_round_trip(monkeypatch):
+    async def answer(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        await asyncio.sleep(0.05)
+        writer.write(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{}")
+        writer.close()
+
+    monkeypatch.setattr(timeouts, "ETCD_REQUEST", timeouts.Timeout(0.01, 1000))
+    server = await asyncio.start_server(answer, "127.0.0.1", 0)
+    url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    async with server, Gateway(EtcdStore((url,)), url, round_trip=0.04) as gateway:
+        assert gateway.round_trip == 0
+        for _ in range(2):  # The first call relies on the assumption, and the second on the measurement.
+            assert await gateway.call("/v3/kv/range", {}) == {}
+        assert gateway.round_trip > 0.03
