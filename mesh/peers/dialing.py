@@ -18,7 +18,7 @@ from covey.values import Value
 from ..headers import HEADER_HUB
 from .host import MembershipHost
 from .meeting import Meeting
-from .path import MAILBOX, Relay
+from .path import MAILBOX, Relay, Route
 from .ping_schedule import SLOW_RTT
 from .record import ConnectionState, PeerRecord, PeerState
 from .table import PeerTable
@@ -76,7 +76,9 @@ class Dialing:
         if record is None or not announces(uuid) or record.is_on_tipc:
             return None
         is_heard_there = record.health.interval is not None and record.path.is_direct
-        if is_heard_there and not record.is_evasive and last_direct_at == -inf:
+        # A peer that has greeted us waits for this connection, and a check has already found it at that port.
+        is_waiting_there = record.hello_size > 0 and record.path.connections is Route.DIRECT
+        if (is_heard_there or is_waiting_there) and not record.is_evasive and last_direct_at == -inf:
             return None
         return record.endpoint, uuid, timeouts.OWNER_QUERY.at(self._table.round_trip(uuid))
 
