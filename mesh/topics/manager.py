@@ -103,6 +103,7 @@ class Topics:
             linger=0,
             **socket_options,
         )
+        self.publisher.round_trip = self._round_trip
         self._reader = TopicReader(tasks, host, access, tombstones)
         self._closing: dict[asyncio.Future[None], Subscription[Any]] = {}
         """Closed subscriptions whose callback is still running. Another task may have closed them."""
@@ -177,6 +178,9 @@ class Topics:
             raise TimeoutError(
                 f"not all subscribers have the messages after {timeout:g} s: {reason}"
             ) from None
+
+    def _round_trip(self, node: bytes) -> float:
+        return self._host.round_trip(UUID(bytes=node)) if len(node) == 16 else 0.0
 
     async def drain(self) -> None:
         """Before leaving, wait until subscribers have the `wait=True` messages, for as long as they make progress."""

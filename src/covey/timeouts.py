@@ -86,6 +86,8 @@ FIRST_SUBSCRIBERS = Timeout(5.0, 16)
 """The same, when messages with `wait=True` are first about to overflow the replay buffer."""
 LAST_WHISPERS = Timeout(3.0, 12)
 """A connection to a distant peer, if whispers or shouts wait for it."""
+STALL = Timeout(0.0, 8)
+"""The addition to the time for which a subscriber may make no progress, in which it may have to connect again."""
 CLOSING = Timeout(0.0, 3)
 """The addition to `Timings.leaving` for the last messages and their acknowledgements."""
 GOODBYE = Timeout(1.0, 3)

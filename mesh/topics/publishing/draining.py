@@ -109,6 +109,7 @@ async def wait_while_progressing(
     last_progress, other = clock(), other_progress()
     delivered = {pipe: delivered_by(pipe) for pipe in pending()}
     stable_at = dict.fromkeys(delivered, last_progress)
+    pause = _ACK_POLL_INTERVAL  # On a LAN, this is enough for the acknowledgements.
     while (pipes := pending()) or is_reconnecting():
         now = clock()
         stable_at = {pipe: stable_at.get(pipe, now + _STABLE_AFTER) for pipe in pipes}
@@ -121,7 +122,8 @@ async def wait_while_progressing(
             last_progress = now
         if now >= last_progress + stall_timeout:
             return
-        await asyncio.sleep(_POLL_INTERVAL)
+        await asyncio.sleep(pause)
+        pause = min(2 * pause, _POLL_INTERVAL)
 
 
 async def finish(socket: Socket, table: TopicTable, deadline: float, last_words: LastWords) -> None:

@@ -131,10 +131,10 @@ async def test_a_busy_member_fails_the_command_only_if_it_subscribes(world, subs
     assert receipt.is_success is not subscribes
 
 
-@pytest.mark.parametrize("layout", ["same link", "public"])
+@pytest.mark.parametrize("layout", ["same link", "both behind NAT"])
 @simulated
-async def test_a_short_program_delivers_more_than_the_replay_buffer_holds(world, layout):
-    site = await Site.build(world, layout, 1.0)
+async def test_a_short_program_uploads_megabytes_at_a_round_trip_of_two_seconds(world, layout):
+    site = await Site.build(world, layout, 2.0)
     sensor = await site.host.start_node(**site.options)
 
     async def upload():
