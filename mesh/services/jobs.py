@@ -144,6 +144,7 @@ class _Worker:
         offered: the capacity in its offers; None before they arrive, and for older nodes.
         capacity: the latest capacity that it reported, in its offers or in an answer.
         running: the attempts that occupy its slots.
+        stuck: those of them that have timed out.
         paused_until: loop time before which it gets no jobs.
         alive_at: the last loop time at which it was known to be alive.
         assigned_at: the last loop time at which it got a job.
@@ -158,6 +159,7 @@ class _Worker:
         self.offered: int | None = None
         self.capacity = 1
         self.running: set[_Attempt] = set()
+        self.stuck: set[_Attempt] = set()
         self.paused_until = 0.0
         self.alive_at = now
         self.assigned_at = -inf
@@ -170,13 +172,22 @@ class _Worker:
         """Whether it is failing while others are not, and so gets only trials."""
         self.has_warned_of_failures = False
 
+    @property
+    def is_good(self) -> bool:
+        """Whether it can be expected to complete jobs."""
+        is_working = self.peer.liveness is Liveness.ALIVE and len(self.stuck) < self.capacity
+        return is_working and self.failures < _FAILURE_STREAK
+
+    def usable_slots(self, share: float) -> float:
+        """Return how many of its slots may be occupied, at most `share` unless it is restricted to one job."""
+        return min(self.capacity, len(self.stuck) + 1 if self.is_restricted else share)
+
     def is_due_for_trial(self, now: float, results: int) -> bool:
         """Whether a failing worker may show that it has recovered, given the number of all results so far."""
         factor: int = 2 ** min(self.trials, _MAX_DOUBLINGS)
         has_waited = now >= self.failed_at + factor * _TRIAL_DELAY
-        return not self.running and (
-            has_waited or results >= self.results_at_failure + factor * _TRIAL_RESULTS
-        )
+        is_idle = self.running == self.stuck
+        return is_idle and (has_waited or results >= self.results_at_failure + factor * _TRIAL_RESULTS)
 
     def update(self, peer: Peer, capacities: dict[str, int] | None, service: str) -> None:
         """Refresh the peer snapshot and its offered capacity."""
@@ -432,9 +443,7 @@ class Jobs(Generic[J, R]):
     def _restrict_failing(self) -> None:
         """Keep jobs from workers that fail them. A worker that fails at once is always free, and would get most."""
         workers = self._workers.values()
-        has_good_worker = any(
-            worker.failures < _FAILURE_STREAK and worker.peer.liveness is Liveness.ALIVE for worker in workers
-        )
+        has_good_worker = any(worker.is_good for worker in workers)
         for worker in workers:
             # If all of them fail, the jobs are to blame.
             worker.is_restricted = has_good_worker and worker.failures >= _FAILURE_STREAK
@@ -453,7 +462,7 @@ class Jobs(Generic[J, R]):
         """Assign jobs round-robin, least loaded worker first; return whether any job was sent."""
         queued = len(self._queue) + len(self._last_tries)
         free = sorted(workers, key=lambda worker: len(worker.running))
-        turns = deque((worker, 1 if worker.is_restricted else min(worker.capacity, share)) for worker in free)
+        turns = deque((worker, worker.usable_slots(share)) for worker in free)
         while turns:
             worker, limit = turns[0]
             if len(worker.running) < limit and self._assign(worker, now):
@@ -605,8 +614,9 @@ class Jobs(Generic[J, R]):
         if attempt.is_tracked:
             # The slot stays occupied until the worker confirms, as a handler may be unable to stop.
             job.attempts.remove(attempt)
+            worker.stuck.add(attempt)
         error = CallTimeout(f"no answer within {self._timeout:g} s", self._service, worker.peer.name)
-        self._finish(job, worker.name, error=error)
+        self._fail_at(worker, job, error)
         if attempt.is_tracked:
             self._caller.cancel(attempt)
 
@@ -628,24 +638,28 @@ class Jobs(Generic[J, R]):
         elif isinstance(outcome, NotStarted):
             self._handle_refusal(attempt)
         else:
-            self._finish(job, worker.name, error=outcome)
-            worker.failures += 1
-            worker.failed_at = self._loop.time()
-            worker.results_at_failure = self._result_count
+            self._fail_at(worker, job, outcome)
+
+    def _fail_at(self, worker: _Worker, job: _Job, error: Exception) -> None:
+        """Report a failure for which the worker may be to blame."""
+        self._finish(job, worker.name, error=error)
+        worker.failures += 1
+        worker.failed_at = self._loop.time()
+        worker.results_at_failure = self._result_count
 
     def _handle_answer(self, attempt: _Attempt, answer: Answer) -> None:
         job, worker = attempt.job, attempt.worker
         worker.capacity = answer.capacity or 1
-        worker.failures = worker.trials = 0
-        self._last_success = self._result_count + 1
         if attempt.is_replaced:
             self._dequeue(job)
         try:
             value = read_value(answer.encoding, answer.data, self._kind)
         except Exception as error:  # The application's type may raise anything.
-            self._finish(job, worker.name, error=error)
-        else:
-            self._finish(job, worker.name, value)
+            self._fail_at(worker, job, error)
+            return
+        self._finish(job, worker.name, value)
+        worker.failures = worker.trials = 0
+        self._last_success = self._result_count
 
     def _handle_refusal(self, attempt: _Attempt) -> None:
         job, pause = attempt.job, _POLL_INTERVAL
@@ -698,6 +712,7 @@ class Jobs(Generic[J, R]):
             attempt.timer.cancel()
             attempt.timer = None
         attempt.worker.running.discard(attempt)
+        attempt.worker.stuck.discard(attempt)
 
     def _release(self, attempt: _Attempt) -> None:
         self._vacate(attempt)
