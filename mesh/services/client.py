@@ -217,19 +217,21 @@ class Caller:
         properties: bytes,
         discover: Discover | None = None,
         on_items: ItemHandler | None = None,
+        waited: float = 0.0,
     ) -> Answer:
         """Call a service of `peer`, or of the next provider in round-robin order, and return the answer.
 
         Without `peer`, a call that a provider has not started moves on to the next one. If all known ones have
         withdrawn, `discover` may find another: a node that has just started may have met only the one that is leaving.
         With `on_items`, the call is a stream, whose reader takes charge of the timeout after the first item.
+        The seconds that the call has already `waited` for discovery are part of its timeout.
 
         Raises:
             NoService: no peer offers it.
             CallFailed: or one of its subclasses.
         """
         self.made += 1
-        deadline = inf if timeout is None else self._loop.time() + timeout
+        deadline = inf if timeout is None else self._loop.time() + timeout - waited
         tried: tuple[UUID, ...] = ()
         refusal: CallFailed | None = None
         try:

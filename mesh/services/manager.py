@@ -83,10 +83,11 @@ class Services:
         code, request = encode_content(data, encoding)
         encoded_properties = encode_properties(properties) if properties else b""
         provider = None
+        waited = 0.0
         if peer is not None or service not in self._caller.providers.snapshots:
-            provider = await self._find(service, peer, timeout)
+            provider, waited = await self._find(service, peer, timeout)
         answer = await self._caller.call(
-            service, request, provider, timeout, code, encoded_properties, self._wait_for
+            service, request, provider, timeout, code, encoded_properties, self._wait_for, None, waited
         )
         return read_value(answer.encoding, answer.data, kind)
 
@@ -109,21 +110,37 @@ class Services:
         encoded_properties = encode_properties(properties)
 
         async def make_call(on_items: ItemHandler) -> Answer:
-            provider = await self._find(service, peer, timeout)
+            provider, waited = await self._find(service, peer, timeout)
             return await self._caller.call(
-                service, request, provider, timeout, code, encoded_properties, self._wait_for, on_items
+                service,
+                request,
+                provider,
+                timeout,
+                code,
+                encoded_properties,
+                self._wait_for,
+                on_items,
+                waited,
             )
 
         return AnswerStream(self._caller, make_call, timeout, kind)
 
-    async def _find(self, service: str, peer: Peer | UUID | str | None, timeout: float | None) -> Peer | None:
-        """Wait for discovery if no provider is known. Return the provider that the caller has chosen, if any."""
-        if peer is not None:
-            return self._checked(await self.find_provider(peer, service, timeout), service)
+    async def _find(
+        self, service: str, peer: Peer | UUID | str | None, timeout: float | None
+    ) -> tuple[Peer | None, float]:
+        """Wait for discovery if no provider is known. Return the chosen provider, if any, and the seconds waited."""
+        clock = asyncio.get_running_loop().time
+        began = clock()
         providers = self._caller.providers
-        if service not in providers:
-            await self._wait_for(lambda: service in providers, timeout)
-        return None
+        if peer is None:
+            if service not in providers:
+                await self._wait_for(lambda: service in providers, timeout)
+            return None, clock() - began
+        chosen = self._checked(await self.find_provider(peer, service, timeout), service)
+        waited = clock() - began
+        if timeout and waited >= timeout and service not in chosen.services:
+            raise NoService(service, chosen.name)
+        return chosen, waited
 
     async def find_provider(
         self,

@@ -77,6 +77,23 @@ async def test_deadlines_hold_after_the_providers_clock_has_jumped(world, monkey
     assert len(started) == 1
 
 
+@pytest.mark.parametrize("peer", [None, "provider"])
+@pytest.mark.parametrize("is_stream", [False, True])
+@simulated
+async def test_the_wait_for_a_provider_is_part_of_the_timeout(world, peer, is_stream):
+    lan = world.link()
+    provider = await world.host("provider", lan).start_node("provider")
+    caller = await world.host("caller", lan).start_node()
+    began = world.now
+    if is_stream:
+        calling = caller.run(anext(caller.call(caller.node.stream, "deadline", peer=peer, timeout=5)))
+    else:
+        calling = caller.run(caller.node.call("deadline", peer=peer, timeout=5))
+    await asyncio.sleep(0.1)
+    await provider.enter(provider.node.serve("deadline", lambda call: world.now + call.remaining))
+    assert await calling <= began + 5
+
+
 @simulated
 async def test_a_job_that_has_failed_at_a_silent_worker_does_not_start_later(world):
     started = []
@@ -302,6 +319,27 @@ async def test_a_stream_ends_at_both_nodes_if_either_loses_the_other(world, lose
 
 async def read_one(stream):
     return await anext(stream)
+
+
+@pytest.mark.parametrize("fault", ["answers nonsense", "times out"])
+@simulated
+async def test_invalid_answers_and_timeouts_also_count_against_a_worker(world, caplog, fault):
+    async def work(_call):
+        await asyncio.sleep(0.5)
+        return 1
+
+    async def fail(_call):
+        await asyncio.sleep(1000 if fault == "times out" else 0)
+
+    lan = world.link()
+    for name, handler in {"good": work, "broken": fail}.items():
+        worker = await world.host(name, lan).start_node(name)
+        await worker.enter(worker.node.serve("work", handler, limit=1))
+    boss = await world.host("boss", lan).start_node()
+    await boss.run(boss.node.wait_for_service("work", 2))
+    await boss.run(read(boss.call(boss.node.map, "work", range(60), timeout=0.6, type=int), results := []))
+    assert 3 <= sum(result.error is not None for result in results) <= 8
+    assert "worker 'broken' of service 'work' has failed" in caplog.text
 
 
 @pytest.mark.parametrize("seconds", [0.01, 2, 60])
