@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey import timeouts, timers
+from covey.system.readers import poll_sockets
 from covey.values import Value
 
 from .connections.addresses import is_local_address
@@ -214,6 +215,7 @@ class Completeness:
 
     async def _wait(self, *, is_strict: bool) -> None:
         while not self._is_closed:
+            await poll_sockets()  # An announcement may have arrived already.
             gaps = self._check(now := self._loop.time())
             ends = [end for gap in gaps if (end := gap.expires if is_strict else gap.wait_until) > now]
             if not ends:

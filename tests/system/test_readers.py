@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from covey.system.readers import SocketWatcher, socket_watcher, wait_ready
+from covey.system.readers import SocketWatcher, poll_sockets, socket_watcher, wait_ready
 from tests.marks import not_on_windows
 
 
@@ -191,3 +191,29 @@ def test_a_wait_ends_with_readiness_or_its_timeout_and_leaves_no_callback(loop):
 
     with asyncio.Runner(loop_factory=loop) as runner:
         runner.run(main())
+
+
+def test_a_late_thread_hides_no_readable_socket(runner, pair, monkeypatch):
+    mine, theirs = pair
+    may_report = threading.Event()
+    real_select = select.select
+
+    def late_select(*arguments):
+        if threading.current_thread().name == "covey socket watcher":
+            may_report.wait()
+        return real_select(*arguments)
+
+    async def main():
+        loop, received = asyncio.get_running_loop(), []
+        watcher = socket_watcher(loop)
+        watcher.add_reader(mine, lambda: received.append(mine.recv(1)))
+        theirs.send(b"x")
+        real_select([mine], [], [])
+        await poll_sockets()
+        may_report.set()
+        watcher.remove_reader(mine)
+        assert received == [b"x"]
+        assert await wait_ready(mine, 0, to_write=True)
+
+    monkeypatch.setattr(select, "select", late_select)
+    runner.run(main())

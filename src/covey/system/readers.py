@@ -11,6 +11,7 @@ import select
 import socket
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import Context, copy_context
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Protocol, TypeVarTuple
@@ -62,6 +63,16 @@ def socket_watcher(loop: asyncio.AbstractEventLoop) -> SocketWatcher:
     return watcher
 
 
+async def poll_sockets() -> None:
+    """Run the callbacks of the sockets that are readable now. Call this before you conclude anything from silence.
+
+    A loop that watches sockets polls them in every iteration, so this returns at once. The thread's report can be late.
+    """
+    watcher = socket_watcher(asyncio.get_running_loop())
+    if isinstance(watcher, _ThreadWatcher) and watcher.poll():
+        await asyncio.sleep(0)
+
+
 async def wait_ready(sock: socket.socket, timeout: float | None = None, *, to_write: bool = False) -> bool:
     """Wait until a socket is readable or writable; return False after `timeout` seconds.
 
@@ -78,7 +89,9 @@ async def wait_ready(sock: socket.socket, timeout: float | None = None, *, to_wr
     (watcher.add_writer if to_write else watcher.add_reader)(fd, wake)
     timer = None if timeout is None else loop.call_later(timeout, wake, False)
     try:
-        return await ready
+        if await ready:
+            return True
+        return isinstance(watcher, _ThreadWatcher) and _is_ready(fd, to_write=to_write)
     finally:
         (watcher.remove_writer if to_write else watcher.remove_reader)(fd)
         if timer is not None:
@@ -111,6 +124,18 @@ class _ThreadWatcher:
 
     def remove_writer(self, fd: FileDescriptorLike) -> bool:
         return self._remove(self._writers, fd)
+
+    def poll(self) -> bool:
+        """Schedule the callbacks of the readable sockets ahead of the thread; return whether there are any."""
+        numbers = list(self._readers)
+        readable: list[int] = []
+        for start in range(0, len(numbers), _MAX_SOCKETS):
+            with suppress(OSError, ValueError):  # The thread reports closed sockets.
+                readable += select.select(numbers[start : start + _MAX_SOCKETS], [], [], 0)[0]
+        for number in readable:
+            call = self._readers[number]
+            self._loop.call_soon(self._call, self._readers, number, call, context=call[2])
+        return bool(readable)
 
     def _remove(self, calls: _Calls, fd: FileDescriptorLike) -> bool:
         if calls.pop(_fileno(fd), None) is None:
@@ -233,6 +258,11 @@ def _wait(
                 )
             if readable or writable or failed:
                 return readable, [*writable, *failed], set()
+
+
+def _is_ready(number: int, *, to_write: bool) -> bool:
+    reading, writing = ([], [number]) if to_write else ([number], [])
+    return any(select.select(reading, writing, writing, 0))
 
 
 def _is_closed(number: int) -> bool:
