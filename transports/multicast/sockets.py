@@ -123,7 +123,8 @@ def open_listening_sockets(
         ResourceError: the first socket cannot be opened. The second is optional (see `upstream`).
     """
     listeners: list[socket.socket] = []
-    for address in (interface.address, all_hosts(interface)):
+    addresses = [interface.address, all_hosts(interface)] if BINDS_TO_GROUPS else [interface.address]
+    for address in addresses:
         try:
             sock = _open(endpoint, interface, raw=raw)
             if listeners:
