@@ -48,10 +48,10 @@ async def test_the_error_that_ended_a_block_is_reported_while_messages_are_queue
 
 
 async def test_a_block_may_be_left_while_another_task_closes_the_socket() -> None:
-    async with Push(linger=100) as push:
+    async with Push(linger=60_000) as push:
         await push.connect(NOBODY)
         await push.send(b"nobody takes it")
-        closing = asyncio.create_task(push.close())
+        closing = asyncio.create_task(push.close(linger=100))
         await asyncio.sleep(0)
     assert push.closed
     assert await soon(closing) == 1

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from covey.messaging import Pair
-from covey.messaging.events import Disconnected, HandshakeSucceeded
+from covey.messaging.events import Disconnected
 from tests.messaging.helpers import connected, soon
+from tests.waiting import until
 
 
 async def test_both_ends_send_and_receive() -> None:
@@ -15,16 +16,6 @@ async def test_both_ends_send_and_receive() -> None:
         assert await soon(two.recv()) == b"ping"
         await two.send_multipart([b"po", b"ng"])
         assert await soon(one.recv_multipart()) == [b"po", b"ng"]
-
-
-async def _until_only(third: Pair, one: Pair) -> None:
-    """Wait until `one` has accepted the third socket, that is, until its last event is a successful handshake."""
-    events = one.events()
-    async for event in events:
-        if isinstance(event, HandshakeSucceeded) and one.connected_count() == 1:
-            await asyncio.sleep(0)
-            if one.connected_count() == 1 and third.connected_count() == 1:
-                return
 
 
 async def test_a_third_socket_is_refused_until_the_second_disconnects() -> None:
@@ -38,7 +29,11 @@ async def test_a_third_socket_is_refused_until_the_second_disconnects() -> None:
                     assert "already has a peer" in event.reason
                     break
         await two.close()
-        await soon(_until_only(third, one))
+        async with asyncio.timeout(60):
+            async for event in events:
+                if isinstance(event, Disconnected) and "already has a peer" not in event.reason:
+                    break
+        await until(lambda: one.connected_count() == 1)
         await one.send(b"now")
         assert await soon(third.recv()) == b"now"
         await third.close()

@@ -399,9 +399,16 @@ async def test_a_websocket_cannot_send_a_large_frame_before_connect(http):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(UPGRADE)
         assert b" 101 " in await reader.readuntil(b"\r\n\r\n")
-        writer.write(b"\x82\xff" + (16 << 20).to_bytes(8) + bytes(15 << 20))
+        writer.write(b"\x82\xff" + (16 << 20).to_bytes(8))
+
+        async def send_most_of_it():
+            for _ in range(240):  # Windows accepts a single write of any size.
+                writer.write(bytes(1 << 16))
+                await writer.drain()
+                await asyncio.sleep(0)
+
         with pytest.raises(ConnectionError):
-            await writer.drain()
+            await send_most_of_it()
         writer.close()
 
 

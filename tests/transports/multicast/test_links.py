@@ -16,6 +16,7 @@ from covey.transports.pgm.events import Departure, Event, SourceJoined, SourceLe
 from covey.transports.transport import StreamOptions
 from covey.transports.zmtp.events import PeerProperties
 from tests.conftest import LanFactory
+from tests.marks import linux_only, not_under_wine
 
 _ports = itertools.count(20_000)
 
@@ -149,6 +150,7 @@ async def test_a_full_receiver_applies_backpressure_to_the_sender(endpoint: str)
     receiver.close()
 
 
+@linux_only("other systems do not report which receiver has refused a datagram")
 async def test_a_receiver_that_died_is_not_waited_for(endpoint: str) -> None:
     dying, listener, owner = Owner(), Owner(), Owner()
     dead = open_receiver(endpoint, StreamOptions(rate=-1, rcvbuf=200_000), dying)
@@ -199,6 +201,7 @@ async def test_cancelling_finish_closes_immediately(endpoint: str) -> None:
     sender.close()
 
 
+@not_under_wine("under Wine, a socket also receives the groups that other sockets have joined")
 async def test_other_groups_on_the_port_are_not_received() -> None:
     port = next(_ports)
     owner, listener, other = Owner(), Owner(), Owner()
@@ -228,6 +231,7 @@ async def test_one_receiver_receives_several_groups() -> None:
         sender.close()
 
 
+@not_under_wine("under Wine, a socket also receives the groups that other sockets have joined")
 async def test_losses_in_any_group_are_requested() -> None:
     port = next(_ports)
     listener = Owner()

@@ -8,6 +8,7 @@ import pytest
 
 from covey.system.datagrams import enable_runs, receive
 from covey.transports.multicast.offload import OffloadedSender
+from tests.marks import linux_only
 
 
 def pair() -> tuple[socket.socket, socket.socket]:
@@ -100,6 +101,7 @@ class FakeSocket:
         return 0
 
 
+@linux_only("only Linux tries segmentation offload")
 def test_a_kernel_without_segmentation_gets_single_datagrams() -> None:
     sock = FakeSocket(errno.EIO)
     sender = OffloadedSender(sock, batches=True)  # type: ignore[arg-type]

@@ -13,6 +13,7 @@ from covey.transports.multicast import siblings
 from covey.transports.multicast.siblings import SiblingSocket
 from covey.transports.pgm.constants import NAK, ODATA
 from covey.transports.pgm.packet import Data, Nak, PacketHeader, encode_packet
+from tests.marks import not_on_windows
 
 HERE = "127.0.0.1"
 FIRST, SECOND = b"abcdef\x01\x02", b"ghijkl\x03\x04"
@@ -23,6 +24,7 @@ def nak_for(tsi: bytes) -> bytes:
     return encode_packet(header, Nak(1, bytes(4), bytes(4)))
 
 
+@not_on_windows("NAKs are forwarded only where there are Unix datagram sockets")
 def test_a_nak_for_another_session_is_forwarded() -> None:
     first, second = SiblingSocket(FIRST, 5555, HERE), SiblingSocket(SECOND, 5555, HERE)
     assert not first.forward(nak_for(FIRST), "10.0.0.1 7")
@@ -34,6 +36,7 @@ def test_a_nak_for_another_session_is_forwarded() -> None:
 
 
 @pytest.mark.parametrize(("address", "everywhere"), [("127.0.0.1", "0.0.0.0"), ("fe80::1%eth0", "::")])
+@not_on_windows("NAKs are forwarded only where there are Unix datagram sockets")
 def test_a_nak_for_a_foreign_session_is_forwarded_to_wildcard_listeners(
     address: str, everywhere: str
 ) -> None:
@@ -84,6 +87,7 @@ def test_downstream_packets_are_left_to_the_core() -> None:
     alone.close()
 
 
+@not_on_windows("NAKs are forwarded only where there are Unix datagram sockets")
 def test_an_empty_forwarded_datagram_is_harmless() -> None:
     first, second = SiblingSocket(FIRST, 5555, HERE), SiblingSocket(SECOND, 5555, HERE)
     first.sock.sendto(b"", second._name(SECOND))
@@ -94,6 +98,7 @@ def test_an_empty_forwarded_datagram_is_harmless() -> None:
     second.close()
 
 
+@not_on_windows("NAKs are forwarded only where there are Unix datagram sockets")
 def test_without_abstract_names_socket_files_are_used_and_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
