@@ -128,7 +128,8 @@ def bind_port(sock: socket.socket, address: tuple[Any, ...]) -> None:
 def set_traffic_class(sock: socket.socket, value: int) -> None:
     """Set the type of service of IPv4, or the traffic class of IPv6."""
     if sock.family == socket.AF_INET6:
-        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, value)
+        if sys.platform != "win32":  # Windows refuses this option.
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, value)
         with suppress(OSError):  # A dual-stack socket also carries IPv4, but macOS refuses this option on it.
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, value)
     else:
