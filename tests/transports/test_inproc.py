@@ -125,12 +125,13 @@ async def test_a_name_too_long_is_refused() -> None:
 async def test_a_refused_socket_reconnects_after_a_delay() -> None:
     async with connected(Pair(), Pair(), endpoint="inproc://pair") as (one, two), Pair() as third:
         events = one.events()
+        clock = asyncio.get_running_loop().time
+        started_at = clock()
         await third.connect("inproc://pair")
-        assert isinstance(await soon(anext(events)), HandshakeSucceeded)
-        assert "already has a peer" in (await soon(anext(events))).reason
-        for _ in range(50):
-            await asyncio.sleep(0)
-        assert not events._events
+        for _ in range(2):
+            assert isinstance(await soon(anext(events)), HandshakeSucceeded)
+            assert "already has a peer" in (await soon(anext(events))).reason
+        assert clock() - started_at >= third.reconnect_ivl / 1000 / 2  # Clocks can be coarse.
         await two.close()
         await third.send(b"now")
         assert await soon(one.recv()) == b"now"

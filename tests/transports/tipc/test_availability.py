@@ -8,6 +8,7 @@ import pytest
 from covey.errors import ResourceError
 from covey.transports.tipc import availability, sockets
 from covey.transports.tipc.availability import Availability, TipcLink, probe
+from tests.marks import linux_only
 
 
 @pytest.fixture
@@ -21,6 +22,7 @@ def _no_tipc(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("_no_tipc")
+@linux_only("only Linux has a TIPC module to load")
 def test_a_kernel_without_tipc_says_how_to_load_it() -> None:
     found = probe()
     assert not found.available
@@ -29,6 +31,7 @@ def test_a_kernel_without_tipc_says_how_to_load_it() -> None:
 
 
 @pytest.mark.usefixtures("_no_tipc")
+@linux_only("only Linux has a TIPC module to load")
 def test_opening_a_socket_without_tipc_carries_the_same_message() -> None:
     with pytest.raises(ResourceError, match="modprobe tipc") as caught:
         sockets.open_socket()
@@ -36,7 +39,7 @@ def test_opening_a_socket_without_tipc_carries_the_same_message() -> None:
 
 
 def test_a_system_without_the_family_is_distinguished(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(socket, "AF_TIPC")
+    monkeypatch.delattr(socket, "AF_TIPC", raising=False)
     with pytest.raises(ResourceError, match="Linux"):
         sockets.open_socket()
 
