@@ -151,6 +151,7 @@ def message_overtakes_its_loss_report():
     path = "covey.mesh.topics.publishing.writer:TopicWriter._write_to_full"
     _reword(path, "if lost := subscriber.lost.pop(topic, 0):", "if lost := 0:")
     _reword("covey.mesh.topics.publishing.lanes:Lanes.add_message", "if topic in lane.lost:", "if False:")
+    _reword("covey.mesh.topics.publishing.lanes:Lanes._remove_first", "self._report_lost(lane)", "pass")
 
 
 @_bug("count", "--nodes 2 --trial first-catch-up")
