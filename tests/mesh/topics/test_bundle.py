@@ -113,7 +113,7 @@ async def test_every_subscription_gets_its_messages_once_and_in_order(path, seed
 @pytest.fixture
 def steady_clock(monkeypatch):
     """Give each turn a thousand messages, however busy the machine is."""
-    monkeypatch.setattr(table, "monotonic_ns", count(1000, 1000).__next__)
+    monkeypatch.setattr(table, "perf_counter_ns", count(1000, 1000).__next__)
 
 
 async def publish_all(publisher, messages):
