@@ -9,6 +9,7 @@ from covey.errors import CoveyError
 from covey.transports.transport import StreamOptions
 from covey.transports.udp.address import parse_udp
 from covey.transports.udp.sockets import open_receiver, socket_address
+from tests.marks import not_under_wine
 
 
 @pytest.mark.parametrize("endpoint", ["udp://127.0.0.1:*", "udp://lo;239.192.1.7:5599"])
@@ -28,7 +29,11 @@ async def test_a_socket_that_sends_as_well_has_the_options_of_multicast(endpoint
     [
         ("udp://kitchen:5555", "'kitchen' is neither an address nor an interface"),
         ("udp://10.0.0.300:5555", "'10.0.0.300' is neither an address nor an interface"),
-        ("udp://192.0.2.1:5555", "no interface of this machine has that address"),
+        pytest.param(
+            "udp://192.0.2.1:5555",
+            "no interface of this machine has that address",
+            marks=not_under_wine("Wine binds a UDP socket to any address"),
+        ),
     ],
 )
 def test_an_unbindable_host_is_refused_without_a_dns_lookup(endpoint: str, reason: str) -> None:
