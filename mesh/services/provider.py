@@ -256,9 +256,12 @@ class Provider:
         """Drain all services, because the node is about to leave. Cancel: the running calls are cancelled at once."""
         self._is_leaving = True
         # The others, such as offered ports, end with the node in one step.
-        self.withdraw(*filter(_was_called, self._services.values()))
+        called = list(filter(_was_called, self._services.values()))
+        self.withdraw(*called)
+        # An idle service has nothing to drain, but may still hold a timer and threads.
+        ending = dict.fromkeys([*self._draining, *called])
         try:
-            await asyncio.gather(*[self.drain(serving, error) for serving in self._draining])
+            await asyncio.gather(*[self.drain(serving, error) for serving in ending])
         finally:
             self._cut_off(list(self._draining), error)
             self._has_left = True
