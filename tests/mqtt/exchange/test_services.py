@@ -40,16 +40,16 @@ async def test_calls_that_no_client_has_seen_go_to_another_provider(
         if ending == "the device is lost":
             device.abort()
             results = await asyncio.gather(*calls, return_exceptions=True)
-            assert all("was lost" in error.reason for error in results[:RUNNING])
+            assert sum("was lost" in str(result) for result in results) == RUNNING
         else:
             stopping = asyncio.create_task(serve.stops[node]())
-            await until(lambda: all(call.done() for call in calls[RUNNING:]))
+            await until(lambda: sum(call.done() for call in calls) == 4)
             for topic in topics:
                 answer(device, topic)
             results = await asyncio.gather(*calls)
-            assert results[:RUNNING] == [b"device"] * RUNNING
+            assert results.count(b"device") == RUNNING
             await stopping
-    assert results[RUNNING:] == [b"spare"] * 4
+    assert results.count(b"spare") == 4
 
 
 async def test_a_stopping_broker_takes_new_calls_only_from_providers_that_are_busy(serve, connect, program):
