@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -54,7 +55,7 @@ def test_a_pin_directory_writable_by_others_is_refused(tmp_path: Path) -> None:
 def test_a_missing_file_error_names_the_command_that_creates_it(tmp_path: Path) -> None:
     with pytest.raises(KeyFileError, match=r"""covey secret new (['"]).*my secret\1"""):
         Secret.load(tmp_path / "my secret")
-    with pytest.raises(KeyFileError, match=f"covey keys new {tmp_path}/key$"):
+    with pytest.raises(KeyFileError, match=f"covey keys new {re.escape(str(tmp_path / 'key'))}$"):
         CurveKeys.load(tmp_path / "key")
 
 

@@ -18,6 +18,7 @@ from covey.security.trust.membership import Membership
 from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import Permissions
 from covey.security.trust.signing import Signer
+from tests.marks import not_on_windows
 from tests.security.trust.helpers import NOW, certificate_for, keys_of
 
 CHEAP = Cost(1, 8)
@@ -45,6 +46,7 @@ def test_an_authority_approves_finds_and_revokes(tmp_path: Path) -> None:
         issuer.issue(replace(certificate_for(KEYS), mesh="home"))
 
 
+@not_on_windows("Windows has no permission bits")
 def test_its_secret_is_readable_only_by_the_owner(tmp_path: Path) -> None:
     issuer = create_authority(tmp_path)
     secret = tmp_path / "authority" / "authority_secret"
