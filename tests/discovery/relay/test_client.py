@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections import ChainMap
 from contextlib import ExitStack
 from itertools import count
 from uuid import UUID
@@ -151,7 +152,9 @@ async def test_a_hub_whose_nonce_is_unknown_states_it(network):
 @pytest.mark.parametrize("is_open", [True, False])
 async def test_no_socket_is_closed_while_the_loop_watches_it(network, is_open, monkeypatch):
     caller, _ = network.join(1, is_open=is_open), network.join(2, is_open=False)
-    watched, close, found = asyncio.get_running_loop()._selector.get_map(), socket.socket.close, []
+    loop, close, found = asyncio.get_running_loop(), socket.socket.close, []
+    watcher = socket_watcher(loop)
+    watched = loop._selector.get_map() if watcher is loop else ChainMap(watcher._readers, watcher._writers)
     monkeypatch.setattr(
         socket.socket, "close", lambda sock: (found.append(sock.fileno() in set(watched)), close(sock))
     )
