@@ -19,6 +19,9 @@ _MAX_JITTER_DELAY = 0.06
 """On a path with jitter, such as Wi-Fi, they may add this multiple of it, up to this many seconds. With less, the
 window would take jitter for a queue, and leave the link idle."""
 _JITTER_SAMPLES = 32
+_BURST_SHARE = 0.1
+"""Acknowledgements form a burst if they all arrive within this fraction of their round-trip time."""
+_BURST_DECAY = 0.8
 _MIN_WINDOW = 32 << 10
 _FIRST_WINDOW = 64 << 10
 _MAX_WINDOW = 16 << 20
@@ -37,18 +40,27 @@ class _Sent(NamedTuple):
 class Window:
     """Limits the bytes in flight to what the path delivers in its base round-trip time and a short delay.
 
+    Args:
+        covers_bursts: whether it grows for a peer that blocks its event loop. That is wrong if large data also flows
+            the other way, because acknowledgements that wait behind it arrive in bursts, too.
+
     Attributes:
         delivered: all acknowledged bytes.
         rtt: the latest round-trip time in seconds; 0 before the first.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, covers_bursts: bool = False) -> None:
+        self._covers_bursts = covers_bursts
         self.size = _FIRST_WINDOW
         self.in_flight = 0
         self.delivered = 0
         self.rtt = 0.0
         self._sent: deque[_Sent] = deque()
         self._base_rtt = inf
+        self._burst_began = -inf
+        self._burst = 0
+        self._largest_burst = 0.0
+        """The bytes in the current burst of acknowledgements, and in the largest recent one."""
         self._jitter = 0.0
         """The mean difference between consecutive round trips."""
 
@@ -66,6 +78,19 @@ class Window:
             self.in_flight -= piece.size
             self.delivered += piece.size
             self._adapt(piece, max(now - piece.time, 1e-6))
+            if self._covers_bursts:
+                self._cover_bursts(piece, now)
+
+    def _cover_bursts(self, piece: _Sent, now: float) -> None:
+        """Keep the link busy while an event loop is blocked. That delays acknowledgements too, but is no queue."""
+        if now - self._burst_began > _BURST_SHARE * self.rtt:
+            self._burst_began = now
+            self._burst = 0
+            self._largest_burst *= _BURST_DECAY
+        if piece.may_grow and self.rtt > self._base_rtt + _MAX_JITTER_DELAY:
+            self._burst += piece.size
+        self._largest_burst = max(self._largest_burst, self._burst)
+        self.size = max(self.size, min(int(2 * self._largest_burst), _MAX_WINDOW))
 
     def _adapt(self, piece: _Sent, rtt: float) -> None:
         if self.rtt:

@@ -103,7 +103,7 @@ class Lanes:
         self._held = 0
         self._unfinished = 0
         """The bytes of complete and of incomplete frames that the subscriber holds."""
-        self.window = Window()
+        self.window = Window(covers_bursts=True)
         self._unprobed = 0
         """The bytes written since the last PROBE."""
         self._is_sending = False

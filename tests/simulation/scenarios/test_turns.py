@@ -130,6 +130,19 @@ async def test_an_alarm_passes_a_backlog_or_catch_up_that_precedes_its_subscript
     assert (len(frames.messages), frames.is_in_order()) == (100, True)
 
 
+@simulated
+async def test_a_subscriber_that_blocks_its_event_loop_still_gets_most_of_the_link(world):
+    robot, station = await start_nodes(world)
+    _, frames = [await Listener.start(station, topic) for topic in ("alarm", "cam/")]
+    await asyncio.sleep(0.5)
+    began = world.now
+    robot.run(film(robot.node))
+    for seconds in (0.05, 0.2, 0.1, 0.15) * 8:
+        station.block(seconds)
+        await asyncio.sleep(seconds + 0.002)
+    assert frames.size > 0.7 * RATE * (world.now - began)
+
+
 @pytest.mark.parametrize("is_uplink_slow", [True, False])
 @simulated
 async def test_an_alarm_passes_frames_through_a_relay(world, is_uplink_slow):
