@@ -380,6 +380,11 @@ class Feeds:
         behind = {slot.subscriber for feed in self._feeds if feed.is_behind for slot in feed.admitted}
         subscribers = self._table.subscribers
         interested = {subscribers[pipe] for load in loads for pipe in load.topic.pipes if pipe in subscribers}
+        for candidate in [*interested]:
+            # A feed cannot leave out what has expired for one member, so on a full link all its messages would expire.
+            if any(candidate.has_max_age(load.topic.encoded) for load in loads):
+                interested.remove(candidate)
+                self._eligibility.explain(candidate, "it subscribes to a busy topic with max_age")
         links = self._eligibility.links(interested, behind, self._loop.time())
         audiences: defaultdict[Interface, list[tuple[set[TopicSubscriber], int]]] = defaultdict(list)
         for topic, size, _ in loads:

@@ -33,6 +33,8 @@ from .topic import Topic
 
 _MAX_BYTES = 256 << 20
 """If the lanes hold more than this together, only those with less than an equal share of it take further messages."""
+_ENTRY_BYTES = 300
+"""The memory that an entry takes in addition to its frame."""
 _PIECES_PER_WINDOW = 8
 _MAX_CACHED_TOPICS = 10_000
 _MAX_CATCH_UPS = 10
@@ -100,6 +102,8 @@ class Lanes:
         self._serials = count(1)
         self.messages = 0
         self.size = 0
+        self._entries = 0
+        """How many frames are waiting."""
         self._held = 0
         self._unfinished = 0
         """The bytes of complete and of incomplete frames that the subscriber holds."""
@@ -208,7 +212,9 @@ class Lanes:
         """Return whether a lane has reached this share of its limits."""
         max_frames = self._max_frames + (self._max_frames if lane.catch_ups else 0)
         max_bytes = share * _MAX_BYTES
-        has_its_share = self.size >= max_bytes and lane.size * len(self._lanes) >= max_bytes
+        in_total = self.size + _ENTRY_BYTES * self._entries
+        in_lane = lane.size + _ENTRY_BYTES * len(lane.entries)
+        has_its_share = in_total >= max_bytes and in_lane * len(self._lanes) >= max_bytes
         return has_its_share or len(lane.entries) >= share * max_frames
 
     def takes_bundle(self, lanes: Iterable[Lane], messages: int) -> bool:
@@ -321,6 +327,7 @@ class Lanes:
         entry.generation = self._generation if is_for_all and not self._send_behind_feed else -1
         self.messages += entry.messages
         self.size += entry.size
+        self._entries += 1
         for lane in lanes:
             lane.entries.append(entry)
             lane.size += entry.size
@@ -400,6 +407,7 @@ class Lanes:
         self._replaceable.clear()
         self.messages = 0
         self.size = 0
+        self._entries = 0
         return frames
 
     def _take_turn(self) -> None:
@@ -453,6 +461,7 @@ class Lanes:
         lane.entries.appendleft(entry)
         lane.size += entry.size
         self.size += entry.size
+        self._entries += 1
 
     def _send_piece(self, entry: Entry) -> int:
         if not entry.serial:
@@ -515,6 +524,7 @@ class Lanes:
         if not entry.lanes:
             self.messages -= entry.messages
             self.size -= entry.size
+            self._entries -= 1
         if lane.is_full and not self._exceeds(lane, 0.5):
             lane.is_full = False
             del self._full[lane]

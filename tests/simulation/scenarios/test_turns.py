@@ -300,6 +300,22 @@ async def test_a_full_lane_drops_nothing_of_the_others(world, monkeypatch):
     assert recorder.subscription.missed == robot.node.statistics().publish_dropped > 0
 
 
+@simulated
+async def test_the_limit_of_all_lanes_includes_the_overhead_of_small_messages(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.topics.publishing.lanes._MAX_BYTES", 100_000)
+    robot, station = await start_nodes(world)
+    listeners = [await Listener.start(station, topic) for topic in "ab"]
+    await robot.run(robot.node.wait_subscribed("b"))
+    station.stop()
+    await robot.run(robot.node.publish("a", bytes(80_000)))
+    for _ in range(600):
+        await robot.run(robot.node.publish("b", b""))
+    station.resume()
+    await asyncio.sleep(1)
+    assert listeners[1].subscription.missed > 0
+    assert listeners[1].accounted == 600
+
+
 @pytest.mark.parametrize("size", [20_000, 200_000, 500_000])
 @simulated
 async def test_an_overloaded_stream_with_max_age_stays_fresh(world, size):
@@ -311,6 +327,19 @@ async def test_an_overloaded_stream_with_max_age_stays_fresh(world, size):
     await asyncio.sleep(1)
     assert frames.size > 0.85 * RATE * 5
     assert (frames.accounted, frames.subscription.missed) == (published, 0)
+
+
+@simulated
+async def test_an_overloaded_stream_with_max_age_stays_fresh_where_multicast_is_possible(world):
+    robot, *stations = await start_nodes(world, stations=2, multicast=True)
+    listeners = [await Listener.start(station, "cam/", max_age=0.5) for station in stations]
+    await asyncio.sleep(0.5)
+    await robot.run(film(robot.node, frames=60))
+    ended = time.time()
+    await asyncio.sleep(1)
+    for frames in listeners:
+        assert frames.messages[-1].sent > ended - 0.5
+        assert frames.accounted == 60
 
 
 @simulated
