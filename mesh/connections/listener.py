@@ -77,6 +77,7 @@ class PeerListener:
 
     async def open(self, ports: Ports) -> None:
         """Accept connections at these ports, and take ownership of them."""
+        ports.stop_accepting()
         mailbox = ports.mailbox
         topics = ports.topics
         ports.mailbox = []
