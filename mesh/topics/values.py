@@ -250,19 +250,20 @@ def decoder(kind: Any) -> Decoder:
     Raises:
         TypeError: no message can have a value of this type.
     """
-    from . import kinds  # Most programs name no type, and inspecting one takes further imports.
+    # Most programs name no type, and inspecting one takes further imports.
+    from .kinds import check_decodable, has_pydantic_dataclass, pydantic_validator
 
-    validator = kinds.pydantic_validator(kind)
+    validator = pydantic_validator(kind)
     if validator is not None:
         untyped = Decoder(unpack, msgspec.json.decode, lambda value: value)
         return untyped.then(partial(validate_pydantic, validator))
-    kinds.check_decodable(kind)
+    check_decodable(kind)
     typed = Decoder(
         msgspec.msgpack.Decoder(kind, ext_hook=from_extension, dec_hook=_convert_other).decode,
         partial(msgspec.json.decode, type=kind, dec_hook=_convert_other),
         partial(msgspec.convert, type=kind, builtin_types=(bytes,), dec_hook=_convert_other),
     )
-    return typed.then(validate_dataclasses) if kinds.has_pydantic_dataclass(kind) else typed
+    return typed.then(validate_dataclasses) if has_pydantic_dataclass(kind) else typed
 
 
 def check_type(kind: Any) -> None:

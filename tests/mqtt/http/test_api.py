@@ -115,7 +115,9 @@ async def test_the_items_of_a_stream_are_events_until_it_fails_or_the_client_lea
         async with session.post("/services/items", json={"count": 0, "fails": True}) as answer:
             assert (answer.status, answer.headers["Covey-Error-Code"]) == (502, "a%0D%0Ab")
         async with session.post("/services/items?timeout=inf", json={"count": 1, "sleep": 300}) as answer:
-            await answer.content.readuntil(b"\n:\n")
+            # The oldest supported aiohttp misses a longer separator that spans two chunks.
+            while (line := await answer.content.readline()) != b":\n":
+                assert line
         await until(lambda: len(ended) == 4)
 
 
