@@ -3,6 +3,7 @@ from __future__ import annotations
 import ast
 import inspect
 import json
+import re
 import subprocess
 import sys
 from types import ModuleType
@@ -119,7 +120,8 @@ def test_nothing_is_raised_where_early_pythons_put_it_in_a_group() -> None:
 
 def test_no_module_uses_the_timeout_of_asyncio() -> None:
     """It fails during cleanup on Python 3.11.2; see `covey.timers.timeout`."""
-    assert [name for name, path in modules().items() if b"with asyncio.timeout" in path.read_bytes()] == []
+    use = re.compile(rb"(?<!`async )with asyncio\.timeout")  # Advice to users may quote it.
+    assert [name for name, path in modules().items() if use.search(path.read_bytes())] == []
 
 
 def test_importing_covey_imports_no_dependencies() -> None:
