@@ -88,6 +88,7 @@ class Answers(NamedTuple):
     """One call that is answered with many dicts. Compare it with the case `dict`."""
 
     count: int
+    receivers: int = 1
 
 
 CASES: dict[str, Stream | Calls | Answers] = {
