@@ -44,7 +44,7 @@ _INTERNAL = {
     "Serving": "capacity end is_full limit run start tasks",
     "Subscription": "end has_ended has_spare_room is_backlogged is_crowded is_full lose narrow_gap note_topic "
     "put put_many put_replayed put_stored read_position recover stir take_all wake_readers "
-    "has_expired without_expired",
+    "has_expired warn_of_delay without_expired",
     "TrafficWatch": "forget_publisher handle_report",
 }
 """Members that only covey itself uses."""
