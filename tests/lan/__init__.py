@@ -8,6 +8,7 @@
         line = await agent.readline()
         second.drop(20, match="udp dport 5670")
 
+The modules here are the machinery, `programs` run on the hosts, and the tests are in `scenarios`.
 By hand: `python -m tests.lan --hosts 2 shell`, then `on h2 COMMAND`; see `tests/lan/__main__.py`.
 """
 

@@ -11,7 +11,7 @@ import pytest
 
 pytestmark = pytest.mark.lan
 
-README = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
+README = (Path(__file__).parents[3] / "README.md").read_text(encoding="utf-8")
 
 
 async def test_two_machines_join_and_exchange_encrypted_messages(lan, tmp_path):

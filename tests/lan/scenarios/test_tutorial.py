@@ -8,7 +8,7 @@ import pytest
 
 pytestmark = pytest.mark.lan
 
-TUTORIAL = (Path(__file__).parents[2] / "docs" / "tutorial.md").read_text(encoding="utf-8")
+TUTORIAL = (Path(__file__).parents[3] / "docs" / "tutorial.md").read_text(encoding="utf-8")
 PROGRAMS = dict(re.findall(r"^```python\n# (\S+)\n(.*?)^```$", TUTORIAL, re.M | re.S))
 COMMANDS = re.findall(r"^(\w+)\$ (.+)$", TUTORIAL, re.M)
 

@@ -17,9 +17,9 @@ from tests.lan.program import Completed, Program
 
 pytestmark = pytest.mark.lan
 
-GUIDE = Path(__file__).parents[2] / "docs" / "authority.md"
+GUIDE = Path(__file__).parents[3] / "docs" / "authority.md"
 _LINE = re.compile(r"^(owner|kitchen|cellar)\$ (.+)$", re.M)
-TYPIST = Path(__file__).parent / "programs" / "typist.py"
+TYPIST = Path(__file__).parents[1] / "programs" / "typist.py"
 _PASSPHRASE = ("Passphrase for", "correct horse")
 PROMPTS = {
     "authority new": ("New passphrase for", "correct horse", "Repeat for confirmation", "correct horse"),

@@ -15,7 +15,7 @@ from tests.lan import Host, Program
 
 pytestmark = pytest.mark.lan
 
-PROGRAMS = Path(__file__).parents[1] / "discovery" / "programs"
+PROGRAMS = Path(__file__).parents[2] / "discovery" / "programs"
 
 
 async def covey_beacon(host: Host, uuid: UUID, port: int, *interfaces: str, modes: str = "auto") -> Program:

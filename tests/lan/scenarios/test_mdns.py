@@ -15,7 +15,7 @@ from tests.lan import Host, Program
 
 pytestmark = pytest.mark.lan
 
-PROGRAM = str(Path(__file__).parents[1] / "discovery" / "programs" / "covey_mdns.py")
+PROGRAM = str(Path(__file__).parents[2] / "discovery" / "programs" / "covey_mdns.py")
 
 SPACE = "\\032"
 """How avahi-browse writes a space in a name."""

@@ -8,8 +8,6 @@ import pytest
 
 from covey.security.secret import Secret
 
-__all__: list[str] = []
-
 
 @pytest.fixture(params=["open", "secret"])
 def security_mode(request: pytest.FixtureRequest) -> str:

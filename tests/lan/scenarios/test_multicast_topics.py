@@ -23,7 +23,7 @@ from tests.mesh.key_helpers import CertificateAuthority
 
 pytestmark = pytest.mark.lan
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 STEADY = [3000, 50]
 """Bytes per message, and messages per second."""
 

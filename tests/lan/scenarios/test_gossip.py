@@ -15,7 +15,7 @@ from tests.lan.routed import two_lans
 
 pytestmark = pytest.mark.lan
 
-PROGRAMS = Path(__file__).parents[1] / "discovery" / "programs"
+PROGRAMS = Path(__file__).parents[2] / "discovery" / "programs"
 
 
 async def covey_gossip(host: Host, uuid: str, port: int, *words: str) -> Program:

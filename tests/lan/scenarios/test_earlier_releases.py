@@ -19,8 +19,8 @@ from tests.waiting import until
 
 pytestmark = [pytest.mark.lan, pytest.mark.slow, pytest.mark.xdist_group("earlier releases")]
 
-ROOT = Path(__file__).parents[2]
-PROGRAM = Path(__file__).parent / "programs" / "any_release.py"
+ROOT = Path(__file__).parents[3]
+PROGRAM = Path(__file__).parents[1] / "programs" / "any_release.py"
 COMMITS = ("c992b84", "4ec92f87")
 RELEASES = ("current", *COMMITS)
 LAST_WITH_CHECKPOINTS = "0498adc7"

@@ -21,7 +21,7 @@ def run(arguments: str) -> dict[str, dict[str, float | None]]:
         [sys.executable, *common.split(), *arguments.split()],
         capture_output=True,
         text=True,
-        cwd=Path(__file__).parents[2],
+        cwd=Path(__file__).parents[3],
         env=environment(),
     )
     assert done.returncode == 0, done.stderr

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.lan.behind_nat import isolated_clients, no_connections, two_sites
-from tests.lan.test_relay import talk
+from tests.lan.scenarios.test_relay import talk
 from tests.mesh.conftest import remote
 
 __all__ = ["remote"]

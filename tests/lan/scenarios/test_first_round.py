@@ -12,7 +12,7 @@ from tests.lan.routed import two_lans
 
 pytestmark = pytest.mark.lan
 
-MEMBER = Path(__file__).parent / "programs" / "rotated_member.py"
+MEMBER = Path(__file__).parents[1] / "programs" / "rotated_member.py"
 NEWCOMER = """
 import asyncio, json, sys, covey
 

@@ -12,7 +12,7 @@ from tests.conftest import LanFactory
 
 pytestmark = pytest.mark.lan
 
-_PROGRAM = str(Path(__file__).with_name("programs") / "sealed_group.py")
+_PROGRAM = str(Path(__file__).parents[1] / "programs" / "sealed_group.py")
 
 
 async def test_losses_are_repaired_and_nothing_is_readable_on_the_wire(lan: LanFactory) -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lan.test_doctor import COVEY, answering, doctor
+from tests.lan.scenarios.test_doctor import COVEY, answering, doctor
 
 DENY = """nft add table inet own
 nft 'add chain inet own input { type filter hook input priority 0; policy drop; }'
@@ -69,7 +69,7 @@ async def test_topics_calls_sockets_and_multicast_pass_the_rules_of_the_doctor(l
     for host in hosts[1:]:
         host.shell(DENY + rules.replace(" accept nft", " accept\nnft"))
     server, *users = [
-        await host.start([sys.executable, "-c", PROGRAM, role], cwd=Path(__file__).parents[2])
+        await host.start([sys.executable, "-c", PROGRAM, role], cwd=Path(__file__).parents[3])
         for host, role in zip(hosts, ("serve", "use", "use"), strict=True)
     ]
     for user in users:

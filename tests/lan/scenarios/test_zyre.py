@@ -16,7 +16,7 @@ __all__ = ["remote"]
 
 pytestmark = [pytest.mark.lan, pytest.mark.interop]
 
-PROGRAM = str(Path(__file__).parents[1] / "discovery" / "programs" / "zyre_node.py")
+PROGRAM = str(Path(__file__).parents[2] / "discovery" / "programs" / "zyre_node.py")
 
 
 async def zyre(host: Host, name: str, *words: str) -> Program:

@@ -21,8 +21,8 @@ from tests.tools.cli import covey_command
 from tests.waiting import until
 
 pytestmark = [pytest.mark.lan, pytest.mark.interop, pytest.mark.slow]
-PAGE = (Path(__file__).parents[2] / "docs/catalog.md").read_text()
-SERVER = f"{sys.executable} {Path(__file__).parent / 'programs/web_server.py'}"
+PAGE = (Path(__file__).parents[3] / "docs/catalog.md").read_text()
+SERVER = f"{sys.executable} {Path(__file__).parents[1] / 'programs/web_server.py'}"
 SLOWLY = {"interval": 0.25}
 PATIENT = "--check-timeout 60"
 """Keeps a server healthy on a starved machine."""

@@ -249,7 +249,7 @@ def test_the_command_runs_programs_on_hosts() -> None:
         "-c",
         "hostname; on h2 hostname",
     ]
-    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[2], check=True)
+    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[3], check=True)
     assert done.stdout == "h1\nh2\n"
 
 
