@@ -1,4 +1,4 @@
-"""Publishes the log of an asyncio program; see `docs/recipes.md`.
+"""Publishes the log of an asyncio program, as `log_topic.py` does without asyncio.
 
 python examples/log_topic_asyncio.py
 """

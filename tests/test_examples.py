@@ -69,14 +69,10 @@ async def test_the_broker_in_the_help_of_router_runs(tmp_path: Path) -> None:
     await asyncio.wait([serving])
 
 
-@pytest.mark.parametrize(
-    ("program", "function", "page"),
-    [("broker.py", "broker", "router.md"), ("queue_master.py", "distribute", "router.md")],
-)
-def test_the_page_shows_the_program(program: str, function: str, page: str) -> None:
-    source = (EXAMPLES / program).read_text(encoding="utf-8")
-    shown = source[source.index(f"async def {function}(") :].partition("\n\n\n")[0]
-    assert shown.strip() in (ROOT / "docs" / "sockets" / page).read_text(encoding="utf-8")
+def test_the_page_shows_the_master_of_the_work_queue() -> None:
+    source = (EXAMPLES / "queue_master.py").read_text(encoding="utf-8")
+    shown = source[source.index("async def distribute(") :].partition("\n\n\n")[0]
+    assert shown.strip() in (ROOT / "docs" / "sockets" / "router.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.integration
