@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
+import itertools
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from math import inf
@@ -78,6 +79,8 @@ class Faults:
         self._scenario, self._world, self._random = scenario, scenario.world, random
         self._note = scenario.timeline.note
         self._disturbances = []
+        self._by_hosts = {}
+        """By pair of hosts, the faults that affect it, and how many of all faults have been examined for that."""
         self._taken = set()
         """Pairs of a member or host and what a fault is doing to it, so that two faults do not undo each other."""
         self._countdown = None
@@ -146,9 +149,13 @@ class Faults:
 
     def _affecting(self, first, second):
         """Return the faults on the path between two runs, or on their paths to a seed."""
-        paths = [(first.host, second.host)]
-        paths += [(run.host, seed) for run in (first, second) for seed in self._scenario.layout.seeds]
-        return [fault for fault in self._disturbances if any(fault.is_between(*path) for path in paths)]
+        hosts = first.host, second.host
+        found, examined = self._by_hosts.get(hosts, ([], 0))
+        if new := self._disturbances[examined:]:
+            paths = [hosts, *itertools.product(hosts, self._scenario.layout.seeds)]
+            found += [fault for fault in new if any(fault.is_between(*path) for path in paths)]
+            self._by_hosts[hosts] = found, len(self._disturbances)
+        return found
 
     # Choosing
 

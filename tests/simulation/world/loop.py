@@ -9,6 +9,7 @@ import selectors
 import weakref
 from asyncio.selector_events import BaseSelectorEventLoop
 from contextvars import Context, ContextVar, copy_context
+from functools import partial
 from heapq import heappop, heappush
 from inspect import iscoroutine
 from pathlib import Path
@@ -81,12 +82,13 @@ class TimerHandle(_Handle):
 
 class Loop(BaseSelectorEventLoop):
     # A loop has so many attributes that Python's fast lookup would not apply to these.
-    __slots__ = ("_closed", "_events", "_ready", "_stopping", "changed", "now", "numbers")
+    __slots__ = ("_closed", "_events", "_ready", "_stopping", "changed", "now", "numbers", "time")
 
     def __init__(self, random):
         super().__init__(selectors.SelectSelector())
         self._debug = False
         self.now = BOOT_TIME
+        self.time = partial(getattr, self, "now")  # A method would cost a Python call.
         self.numbers = itertools.count()
         self.sockets = {}
         """Open sockets by descriptor."""
@@ -104,9 +106,6 @@ class Loop(BaseSelectorEventLoop):
 
     get_debug = bool
     """Returns False without a Python call. Every handle and future asks for it."""
-
-    def time(self):
-        return self.now
 
     def call_soon(self, callback, *arguments, context=None):
         if self._closed:
