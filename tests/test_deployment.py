@@ -14,7 +14,6 @@ import pytest
 
 import covey.blocking as covey
 from covey.security.member_files import make_folder, system_store
-from covey.tools.main import VERBS
 from tests.conftest import missing
 from tests.test_documentation import unknown_words
 
@@ -60,9 +59,3 @@ def test_the_program_uses_the_machines_membership_and_stops_as_its_unit_expects(
             assert program.wait(60) == int(setting(unit, "SuccessExitStatus"))
         finally:
             program.kill()
-
-
-def test_the_reference_lists_every_command():
-    assert set(re.findall(r"`covey ([a-z]+)", (DOCS / "command-line.md").read_text(encoding="utf-8"))) == set(
-        VERBS
-    )

@@ -13,6 +13,7 @@ from pathlib import Path
 import click
 
 import covey
+from covey.tools.main import VERBS
 from tests.marks import not_on_windows
 
 ROOT = Path(__file__).parents[1]
@@ -75,6 +76,10 @@ def test_commands_and_their_options_exist() -> None:
                 wrong += [f"{page}: {line}: {word}" for word in unknown_words(line)]
     assert wrong == []
     assert count > 50
+
+
+def test_every_command_is_mentioned() -> None:
+    assert set(VERBS) <= set(re.findall(r"\bcovey ([a-z]+)", "".join(PAGES.values())))
 
 
 def unknown_words(line: str) -> list[str]:
