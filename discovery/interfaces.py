@@ -131,10 +131,13 @@ def routable_addresses(pins: Sequence[str] = ()) -> tuple[list[str], list[str]]:
     preferred: list[str] = []
     others: list[str] = []
     for row in sorted(list_interfaces(), key=lambda row: row.family):
-        if not is_pinned(row, pins) or not row.address or not row.has(Flag.UP) or row.is_link_local:
+        is_usable = row.address and row.has(Flag.UP) and not row.is_link_local
+        if not is_usable or not is_pinned(row, pins):
             continue
-        if pins or not row.has(Flag.LOOPBACK):
-            (others if not pins and why_skipped(row) else preferred).append(row.address)
+        if pins:
+            preferred.append(row.address)
+        elif not row.has(Flag.LOOPBACK):
+            (others if why_skipped(row) else preferred).append(row.address)
     return preferred, others
 
 

@@ -53,7 +53,9 @@ class NearbyNode(Value):
 
     def is_ours(self, mesh: str, *, is_open: bool) -> bool:
         """Whether it belongs to our mesh, which is open or protected."""
-        return self.kind == "ours" or (is_open and self.kind == "open" and self.mesh in (mesh, ""))
+        if self.kind == "ours":
+            return True
+        return is_open and self.kind == "open" and self.mesh in (mesh, "")
 
 
 def foreign_nodes(
@@ -142,9 +144,8 @@ class NearbyNodes:
     def record(self, datagram: Datagram, place: Place) -> None:
         """Record the sender of a datagram, if it is a node."""
         beacon = decode(datagram.data)
-        if datagram.data.startswith(_COVEY) or (
-            beacon is not None and beacon.port and announces(beacon.uuid)
-        ):
+        is_covey_beacon = beacon is not None and beacon.port and announces(beacon.uuid)
+        if is_covey_beacon or datagram.data.startswith(_COVEY):
             self.modes[datagram.mode.value] += 1
         found = self._identify(datagram, place.interface)
         if found is None or (found.key not in self._nodes and len(self._nodes) >= _MAX_NODES):

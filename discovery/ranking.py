@@ -71,14 +71,10 @@ def _rank(address: TcpAddress, interfaces: Sequence[Interface]) -> int:
         return _SAME_HOST
     if "%" in host:
         zone = host.partition("%")[2]
-        return (
-            _SAME_LINK
-            if any(zone in (interface.name, str(interface.index)) for interface in interfaces)
-            else _ELSEWHERE
-        )
+        is_on_link = any(zone in (interface.name, str(interface.index)) for interface in interfaces)
+        return _SAME_LINK if is_on_link else _ELSEWHERE
     is_ipv4 = address.is_numeric and ":" not in host
-    if is_ipv4 and any(
-        interface.family == 4 and interface.address and interface.reaches(host) for interface in interfaces
-    ):
+    with_ipv4 = (interface for interface in interfaces if interface.family == 4 and interface.address)
+    if is_ipv4 and any(interface.reaches(host) for interface in with_ipv4):
         return _SAME_NETWORK
     return _OTHER_LOOPBACK if host.startswith("127.") or host == "::1" else _ELSEWHERE

@@ -68,7 +68,9 @@ def _is_inner(address: str) -> bool:
 def source_towards(target: SocketAddress) -> str:
     """Return our source address for reaching another address, without zone; empty if there is no route."""
     host, _, *scope = target[1]
-    zoned = f"{host}%{scope[1]}" if scope and scope[1] and "%" not in str(host) else str(host)
+    zoned = str(host)
+    if scope and scope[1] and "%" not in zoned:
+        zoned = f"{host}%{scope[1]}"
     return (route_source(zoned) or "").partition("%")[0]
 
 

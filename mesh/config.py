@@ -107,18 +107,25 @@ class Discover(Value):
     def announced(self, headers: Mapping[str, str]) -> Mapping[str, str]:
         """Return the headers to announce, with covey's version. A seed or hub adds the port on which it listens."""
         bound = self.gossip_bind.rpartition(":")[2] if self.gossip_bind else _SEED_PORT
-        is_hub = (self.seeds or self.gossip_bind) and bound != "0" and "//127." not in self.gossip_bind
-        return {**headers, HEADER_VERSION: __version__, **({HEADER_HUB: bound} if is_hub else {})}
+        is_reachable = bound != "0" and "//127." not in self.gossip_bind
+        announced = {**headers, HEADER_VERSION: __version__}
+        if is_reachable and (self.seeds or self.gossip_bind):
+            announced[HEADER_HUB] = bound
+        return announced
 
     @property
     def queries_local_hubs(self) -> bool:
         """Whether to ask hubs on the link for nodes beyond it, because no seed or hub was configured."""
-        return not (self.seeds or self.gossip_bind or self.gossip_connect or self.has_explicit_media)
+        return not self._uses_gossip and not self.has_explicit_media
 
     @property
     def uses_servers(self) -> bool:
         """Whether nodes are also found through seeds, hubs or etcd."""
-        return bool(self.seeds or self.gossip_bind or self.gossip_connect or self.etcd)
+        return self._uses_gossip or bool(self.etcd)
+
+    @property
+    def _uses_gossip(self) -> bool:
+        return bool(self.seeds or self.gossip_bind or self.gossip_connect)
 
     @property
     def has_only_tipc(self) -> bool:
@@ -218,7 +225,9 @@ def as_tags(given: str | Iterable[str]) -> tuple[str, ...]:
         return as_tuple(given)
     tags = []
     for key, values in given.items():
-        for value in values if isinstance(values, list | tuple | set | frozenset) and values else (values,):
+        if not isinstance(values, list | tuple | set | frozenset) or not values:
+            values = (values,)  # An empty collection is refused below, like any other wrong value.
+        for value in values:
             if isinstance(value, bool) or not isinstance(value, str | int):
                 raise OptionError(
                     "tags", f"the value of {key!r} must be text or a whole number; got {value!r:.60}"

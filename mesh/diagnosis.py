@@ -103,13 +103,14 @@ class Diagnosis:
         """Explain in one line why there are no peers and what to do; empty if it has peers or the cause is unknown."""
         if self._has_peers():
             return ""
-        return (
-            self._own_certificate()
-            or self._network()
-            or self._refusals()
-            or "; ".join(f"{endpoint} {reason}" for endpoint, reason in [*self._unreached().items()][:3])
-            or self._foreign_meshes()
-        )
+        for cause in (self._own_certificate, self._network, self._refusals, self._failed_connections):
+            if explanation := cause():
+                return explanation
+        return self._foreign_meshes()
+
+    def _failed_connections(self) -> str:
+        first_few = [*self._unreached().items()][:3]
+        return "; ".join(f"{endpoint} {reason}" for endpoint, reason in first_few)
 
     def _listen(self) -> None:
         if not self._has_peers() and self._foreign_datagrams is None:

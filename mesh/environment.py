@@ -116,8 +116,9 @@ class MeshOptions(Value):
     def node_arguments(self) -> dict[str, Any]:
         """Load the credentials and return the arguments for `Node`. Raises like `TrustOptions.choice`."""
         credentials = self.trust.choice(self.mesh)
+        name = self.name if self.name_is_given else getattr(credentials, "name", self.name)
         return {
-            "name": self.name if self.name_is_given else getattr(credentials, "name", self.name),
+            "name": name,
             "mesh": self.mesh if self.mesh_is_given else None,
             "trust": "open" if credentials is None else credentials,
             "interface": self.interfaces,
@@ -185,7 +186,8 @@ def read_trust(
         paths = {key: _path_setting(given, key) for key in paths}
         mode = _setting(given, "mode")
     keys = _path_setting(given, "keys")
-    if mesh == PLAYBACK_MESH and mode != "open" and not any(paths.values()) and not stored_modes(mesh):
+    has_chosen_security = mode == "open" or any(paths.values())
+    if mesh == PLAYBACK_MESH and not has_chosen_security and not stored_modes(mesh):
         paths["secret_file"] = _playback_secret()
     if mode is None:
         present = [key for key, path in paths.items() if path is not None]

@@ -61,7 +61,12 @@ def size_of(headers: Mapping[str, str]) -> int:
 def list_number_in(headers: Mapping[str, str]) -> int:
     """Return the number in `HEADER_REVOCATIONS`; 0 if there is none."""
     text = headers.get(HEADER_REVOCATIONS, "")
-    return int(text) if text.isascii() and text.isdigit() and len(text) < 20 else 0
+    return int(text) if _is_number(text) else 0
+
+
+def _is_number(text: str) -> bool:
+    """Whether a peer's text is a decimal number that fits into 64 bits."""
+    return text.isascii() and text.isdigit() and len(text) < 20
 
 
 def silence_text(evasive: float, expired: float) -> str:
@@ -72,10 +77,7 @@ def silence_text(evasive: float, expired: float) -> str:
 def silence_in(headers: Mapping[str, str]) -> tuple[float, float]:
     """Return the two times in `HEADER_SILENCE` in seconds, at most `MAX_SILENCE`; zeros if it is absent or invalid."""
     fields = headers.get(HEADER_SILENCE, "").split(maxsplit=2)[:2]
-    is_valid = len(fields) == 2 and all(
-        text.isascii() and text.isdigit() and len(text) < 20 for text in fields
-    )
-    if not is_valid:
+    if len(fields) != 2 or not all(map(_is_number, fields)):
         return 0.0, 0.0
     evasive, expired = (min(int(text) / 1000, MAX_SILENCE) for text in fields)
     return evasive, expired

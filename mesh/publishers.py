@@ -38,8 +38,10 @@ class Publishers:
 
     def connect(self, peer: Peer) -> None:
         """Connect to the topics of a peer that entered or moved, unless it announces that it is silent."""
+        if self._topics is None:
+            return
         record = self._table.records.get(peer.uuid)
-        if self._topics is None or (record is not None and record.is_silent and not self._watchers):
+        if record is not None and record.is_silent and not self._watchers:
             return
         if (endpoint := topics_endpoint(peer)) is not None:
             self._topics.peer_entered(peer, endpoint)

@@ -256,10 +256,14 @@ def _permits(
     trust: Trust | None, service: str, *, client: bytes | None = None, server: bytes | None = None
 ) -> bool:
     """Whether the owners of two keys may be connected at a bound socket now; None means this node."""
-    return trust is None or all(
-        (key is None or trust.admits(key)) and trust.permissions_of(key).allow(action, service)
-        for key, action in ((client, Action.CALL), (server, Action.OFFER))
-    )
+    if trust is None:
+        return True
+    for key, action in ((client, Action.CALL), (server, Action.OFFER)):
+        if key is not None and not trust.admits(key):
+            return False
+        if not trust.permissions_of(key).allow(action, service):
+            return False
+    return True
 
 
 def _reject_call(call: Call) -> bytes:

@@ -39,7 +39,11 @@ from .waiting import TaskSet, WaitQueue
 if TYPE_CHECKING:
     from covey.transports.transport import GroupLink
 
-_STOP_REFUSED, _STOP_HANDSHAKE, _STOP_AFTER_DISCONNECT = 1, 2, 4  # bits of reconnect_stop
+# Bits of the option reconnect_stop.
+_STOP_REFUSED = 1
+_STOP_HANDSHAKE = 2
+_STOP_AFTER_DISCONNECT = 4
+
 _NOT_PERMITTED = "the mesh no longer permits this connection"
 _CLOSED = "the socket was closed"
 
@@ -234,9 +238,8 @@ class Connections:
             return security
         from covey.transports.zap import ask_handler, handler_is_bound
 
-        self._needs_handler |= (
-            handler_is_bound() or socket.zap_enforce_domain or bool(socket.zap_domain and not is_null)
-        )
+        has_domain = bool(socket.zap_domain) and not is_null
+        self._needs_handler |= handler_is_bound() or socket.zap_enforce_domain or has_domain
         return with_authenticator(security, ask_handler) if self._needs_handler else security
 
     # -- link events ----------------------------------------------------------------------------------------
@@ -340,12 +343,15 @@ class Connections:
 
     def _is_permitted(self, pipe: Pipe) -> bool:
         guard = self.guards.get((pipe.endpoint, pipe.connecting))
-        return guard is None or pipe.link is None or pipe.properties is None or guard(pipe, pipe.properties)
+        if guard is None or pipe.link is None or pipe.properties is None:
+            return True
+        return guard(pipe, pipe.properties)
 
     def close_gracefully(self, pipe: Pipe, reason: str, linger: int) -> None:
         """Detach a pipe from the socket, and keep sending its queued messages for at most `linger` milliseconds."""
         dialer = self.dialers.get(pipe)
-        if linger == 0 or (pipe.link is None and not (dialer is not None and pipe.unsent)):
+        can_still_send = pipe.link is not None or (dialer is not None and pipe.unsent)
+        if linger == 0 or not can_still_send:
             self.forget(pipe, reason)
             return
         self.dialers.pop(pipe, None)

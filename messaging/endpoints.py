@@ -104,7 +104,8 @@ class Endpoints:
         self._refuse_if_sealed(endpoint)
         direct, names = link_transport(endpoint), name_service(endpoint)
         canonical = (names or direct or stream_transport(endpoint)).check(endpoint, for_bind=False)
-        if (self._socket.connects_once or names) and direct is None and self._connects_to(canonical):
+        skips_repeats = direct is None and (self._socket.connects_once or names)
+        if skips_repeats and self._connects_to(canonical):
             return
         self._socket.check_proxy()
         named = None if names is None else NamedPeers(self._connections, canonical)

@@ -404,7 +404,9 @@ class XPub(Publisher, Receiver[Any]):
                 self._requested.add(topic, pipe)
             return True
         is_delivered = super()._subscription(pipe, message)
-        return is_delivered or self.xpub_verboser or (self.xpub_verbose and message[0] == 1)
+        if is_delivered or self.xpub_verboser:
+            return True
+        return self.xpub_verbose and message[0] == 1
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
         """Apply or report subscriptions, and pass on other messages."""

@@ -38,7 +38,9 @@ def _fast_path_peer(socket: Socket) -> tuple[Pipe, StreamLink] | None:
         return None
     pipe = next(iter(socket._pipes))
     link = pipe.link
-    if type(link) is not StreamLink or pipe.outbox or pipe.inbox or pipe.tags_messages or not link.is_plain:
+    if type(link) is not StreamLink or not link.is_plain:
+        return None
+    if pipe.outbox or pipe.inbox or pipe.tags_messages:
         return None
     if pipe.peer_max_frame_size:  # Only the queued path enforces this limit.
         return None
@@ -108,7 +110,9 @@ class Req(Probing, BalancedSender, _Lockstep):
 
     def exchange_send(self, data: bytes) -> bool:
         """Send a request directly to the only peer; return False if the caller must use `send_nowait`."""
-        if self._waiting or len(data) >= _MAX_FAST_PATH_SIZE or self._ready or self._readable:
+        if len(data) >= _MAX_FAST_PATH_SIZE:
+            return False
+        if self._waiting or self._ready or self._readable:
             return False
         found = _fast_path_peer(self)
         if found is None or self.option_values.get("req_correlate"):

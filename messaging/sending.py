@@ -291,13 +291,11 @@ def as_messages(batch: list[Payload | Sequence[Payload]]) -> list[Message]:
 
 def _append_pair(pipe: Pipe | None, message: Message) -> bool:
     """Queue a message of two small frames if a flush is already scheduled; return whether it was queued."""
-    if (
-        pipe is None
-        or len(pipe.outbox) >= pipe.open_until
-        or len(message) != 2
-        or type(message) is bytes
-        or len(message[0]) + len(message[1]) >= LARGE  # type: ignore[arg-type]
-    ):
+    if pipe is None or len(pipe.outbox) >= pipe.open_until:
+        return False
+    if len(message) != 2 or type(message) is bytes:
+        return False
+    if len(message[0]) + len(message[1]) >= LARGE:  # type: ignore[arg-type]
         return False
     pipe.outbox.append(message)
     return True

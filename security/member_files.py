@@ -138,8 +138,10 @@ def find_store(mesh: str) -> Store | None:
     Raises:
         KeyFileError: a membership cannot be read, or none was found and a store could not be searched.
     """
+    if not is_folder_name(mesh):
+        return None
     hidden: KeyFileError | None = None
-    for store in stores() if is_folder_name(mesh) else ():
+    for store in stores():
         try:
             if modes_in(store.folder(mesh)):
                 return store
@@ -312,7 +314,8 @@ def make_folder(mesh: str, store: Store | None = None) -> str:
             os.chmod(store.path, 0o755)  # Whatever the umask, all users must see which meshes are protected.
         is_new = not os.path.lexists(folder)
         make_folders(folder)
-        if store.scope == "machine" and own_uid() == 0 and (is_new or store.group is not None):
+        is_root_for_machine = store.scope == "machine" and own_uid() == 0
+        if is_root_for_machine and (is_new or store.group is not None):
             share_folder(folder, _default_group() if store.group is None else store.group)
     except OSError as error:
         raise KeyFileError(folder, _reason(error)) from error

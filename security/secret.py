@@ -334,7 +334,9 @@ def _is_time(text: str) -> bool:
 def _value(words: list[str]) -> bytes | None:
     """Return the secret in a line, 32 bytes, or None if there is none."""
     tag, digits = words
-    if tag != _TAG or len(digits) != 2 * SECRET_SIZE or not (digits.isascii() and digits.isalnum()):
+    if tag != _TAG or len(digits) != 2 * SECRET_SIZE:
+        return None
+    if not (digits.isascii() and digits.isalnum()):
         return None
     try:
         return bytes.fromhex(digits)

@@ -28,7 +28,8 @@ class Duration(IntType):
         if isinstance(value, int):
             return value
         number, unit = str(value)[:-1], str(value)[-1:]
-        if unit not in _UNITS or not (number.isascii() and number.isdigit()) or int(number) == 0:
+        is_number = number.isascii() and number.isdigit()
+        if unit not in _UNITS or not is_number or int(number) == 0:
             self.fail(f"{value!r} is not a duration such as 90d, 12h or 30m", param, ctx)
         if len(number) > 9:
             self.fail(f"{value!r} is too long", param, ctx)

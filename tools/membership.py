@@ -44,9 +44,8 @@ def member_keys(
 ) -> CurveKeys:
     """Return the keys of this machine in `folder`, creating them if they are missing or `new` is set."""
     path = os.path.join(folder, KEY_FILE)
-    passphrase = (
-        passphrases(path, is_new=True) if locked and (new or not os.path.lexists(path + "_secret")) else None
-    )
+    creates_keys = new or not os.path.lexists(path + "_secret")
+    passphrase = passphrases(path, is_new=True) if locked and creates_keys else None
     try:
         make_folders(folder)
     except OSError as error:

@@ -92,7 +92,9 @@ def write_progress(text: str) -> None:
     or notice clears the text.
     """
     global _progress
-    if not (text or _progress) or not (sys.stderr.isatty() and is_in_foreground(sys.stderr)):
+    if not text and not _progress:
+        return
+    if not sys.stderr.isatty() or not is_in_foreground(sys.stderr):
         return
     columns = os.get_terminal_size(sys.stderr.fileno()).columns or 80  # Serial consoles report no size.
     text = printable(text)[: columns - 1]

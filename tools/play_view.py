@@ -51,7 +51,12 @@ def render(player: Player, title: str, notes: list[str]) -> Group:
     """Render the title, progress bar, state and recent log lines."""
     clock = player.clock
     position = min(clock.position, player.length or inf)
-    state = "paused" if clock.is_paused else f"{clock.rate:g} times as fast" if clock.rate != 1 else "playing"
+    if clock.is_paused:
+        state = "paused"
+    elif clock.rate == 1:
+        state = "playing"
+    else:
+        state = f"{clock.rate:g} times as fast"
     bar = Table.grid()  # The bar alone has no trailing newline.
     bar.add_row(ProgressBar(total=player.length or None, completed=position))
     length = f" of {player.length:.1f}" if player.length else ""

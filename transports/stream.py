@@ -118,17 +118,16 @@ class StreamLink(StreamSender):
 
     def direct_descriptor(self) -> int:
         """Return the descriptor that a blocked thread can poll before `read`; -1 if only the event loop may read."""
-        return self._sock.fileno() if self._ready and not self._paused and not self._closed else -1
+        if not self._ready or self._paused or self._closed:
+            return -1
+        return self._sock.fileno()
 
     @property
     def is_plain(self) -> bool:
         """Whether frames are not sealed, no data is pending in either direction, and no timer is set."""
-        return (
-            self._ready
-            and not (self._unsent or self._paused or self._closed)
-            and self._timer is None
-            and self._core.is_plain
-        )
+        if not self._ready or self._paused or self._closed:
+            return False
+        return not self._unsent and self._timer is None and self._core.is_plain
 
     def read_delimited_body(self) -> bytes | memoryview | None:
         """The REQ/REP fast path: read, and return the body if exactly one `[b"", body]` message has arrived.
@@ -144,8 +143,12 @@ class StreamLink(StreamSender):
         except OSError:
             return None
         if count >= _MIN_REPLY_SIZE and view[0] == MORE and view[1] == 0:
-            begin = 4 if view[2] == 0 else 11
-            size = view[3] if begin == 4 else int.from_bytes(view[3:11]) if view[2] == LONG else -1
+            if view[2] == 0:
+                begin = 4
+                size = view[3]
+            else:
+                begin = 11
+                size = int.from_bytes(view[3:11]) if view[2] == LONG else -1
             if size == count - begin:
                 self.received += count
                 return bytes(view[begin:count])
@@ -303,11 +306,12 @@ class StreamLink(StreamSender):
         if self._closed:
             return
         self._core.state = ConnectionState.CLOSED
-        for buffer in self._core.data_to_send() if not self._unsent else ():
-            try:
-                self._sock.send(buffer)
-            except OSError:
-                break
+        if not self._unsent:  # Otherwise the final command would be written into the middle of a frame.
+            for buffer in self._core.data_to_send():
+                try:
+                    self._sock.send(buffer)
+                except OSError:
+                    break
         self._lost(error)
 
     def _on_write_error(self, error: OSError) -> None:

@@ -117,7 +117,8 @@ def _read_reply(message: Message) -> AuthenticationReply:
     if isinstance(message, bytes) or len(message) != _REPLY_FRAMES:
         return AuthenticationReply(500, "a ZAP reply must have 7 frames")
     empty, version, number, status, text, user, metadata = message
-    if empty or version != _VERSION or number != _REQUEST_ID or status not in _STATUSES:
+    answers_our_request = not empty and version == _VERSION and number == _REQUEST_ID
+    if not answers_our_request or status not in _STATUSES:
         return AuthenticationReply(500, "malformed ZAP reply")
     try:
         properties = decode_metadata(metadata)

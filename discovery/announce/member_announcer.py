@@ -32,9 +32,12 @@ _BEACON_UUID_AT, _BEACON_PORT_AT = slice(0, 16), slice(56, 58)
 """Positions in the content of a `SealedBeacon`."""
 _REDUNDANT_FOR = 3.0
 """Seconds after a neighbour's datagram in which its unchanged broadcasts are dropped unchecked during an overload."""
-_SLOW_ANSWER, _PROGRESS_TIME, _MAX_QUEUE_TIME = 0.1, 2.0, 20.0
-"""After an answer that took longer than the first, queries are not retried for the second, up to an age of the third.
-All are in seconds."""
+_SLOW_ANSWER = 0.1
+"""An answer that takes more seconds than this indicates an overload."""
+_PROGRESS_TIME = 2.0
+"""Seconds after a slow answer in which queries are not retried."""
+_MAX_QUEUE_TIME = 20.0
+"""Age in seconds at which a query is retried even during an overload."""
 _MANY_QUERIES = 6
 """With fewer outstanding queries, a slow answer more likely means a lost datagram than an overload."""
 _SETTLED_AFTER = 1.0

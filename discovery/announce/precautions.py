@@ -119,7 +119,9 @@ class ProvenNode:
     def accept(self, sequence: int, now: float) -> None:
         """Store the sequence and time of its newest datagram."""
         if now - self._marked_at > _REORDER_TIME:
-            self._past, self._recent, self._marked_at = self._recent, self.highest, now
+            self._past = self._recent
+            self._recent = self.highest
+            self._marked_at = now
         self.highest = sequence
 
     def is_past(self, sequence: int) -> bool:

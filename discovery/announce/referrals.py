@@ -96,10 +96,13 @@ class Referrals:
             may_live = referral.open_at is not None or not self._announcer.has_met(uuid)
             may_answer = may_live and (rounds == 1 or not self._announcer.has_met(uuid))
             is_at_hub = uuid in self._announcer.retries.meet  # Connections would swamp a hub that is slow.
-            if is_known or not may_answer or not (self._query(referral, now) or is_at_hub):
-                self._queried.cancel(uuid)
-                if may_live and not is_known:
-                    silent.append(referral.sighting)
+            if may_answer and not is_known:
+                was_queried = self._query(referral, now)
+                if was_queried or is_at_hub:
+                    continue
+            self._queried.cancel(uuid)
+            if may_live and not is_known:
+                silent.append(referral.sighting)
         waiting = self._waiting.finish_due(now)
         return silent + [referral.sighting for referral in waiting if not self._query(referral, now)]
 

@@ -72,7 +72,8 @@ def decode(datagram: bytes) -> Beacon | None:
         # Open meshes have no keys, so they never import the security package.
         from covey.security.z85 import is_canonical_key
 
-        if prefix == PREFIX and version == VERSION_KEYED and key != _NO_KEY and is_canonical_key(key):
+        has_header = prefix == PREFIX and version == VERSION_KEYED
+        if has_header and key != _NO_KEY and is_canonical_key(key):
             return Beacon(UUID(bytes=uuid), port, key)
     return None
 

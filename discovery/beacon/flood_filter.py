@@ -28,8 +28,11 @@ _BLOCK_TIME = 5.0
 _MAX_BLOCKED = 8
 
 _INSTRUCTION = Struct("@HBBI")
-_LOAD, _EQUAL, _ANY_BIT, _RETURN = 0x20, 0x15, 0x45, 0x06
-"""Classic BPF instructions (linux/filter.h): load a word, jump if equal, jump if any of these bits is set, return."""
+# Classic BPF instructions (linux/filter.h).
+_LOAD = 0x20  # Load a word.
+_EQUAL = 0x15  # Jump if equal.
+_ANY_BIT = 0x45  # Jump if any of these bits is set.
+_RETURN = 0x06
 _NETWORK = 0xFFF00000
 """Offset of the network header."""
 _RANDOM = 0xFFFFF000 + 56

@@ -212,7 +212,9 @@ class BeaconSockets:
 
     def _batching_delay(self, count: int) -> float:
         """Return the delay after reading `count` broadcasts. After an isolated one, it would only add a wake-up."""
-        delay, previous, self._read_at = self._read_delay(), self._read_at, asyncio.get_running_loop().time()
+        delay = self._read_delay()
+        previous = self._read_at
+        self._read_at = asyncio.get_running_loop().time()
         return delay if count > 1 or self._read_at < previous + 2 * delay else 0.0
 
     def _read_batch(self, udp: UdpSocket) -> int:

@@ -94,9 +94,12 @@ def _url(text: str, *, tls: bool) -> str:
         host, port = parts.hostname, parts.port or _PORT
     except ValueError:
         raise EndpointError(text, "an etcd endpoint must be http://HOST:PORT or https://HOST:PORT") from None
-    if parts.scheme not in ("http", "https") or not host or parts.path or parts.username or parts.query:
+    has_extras = parts.path or parts.username or parts.query
+    if parts.scheme not in ("http", "https") or not host or has_extras:
         raise EndpointError(text, "an etcd endpoint must be http://HOST:PORT or https://HOST:PORT")
-    return f"{parts.scheme}://{f'[{host}]' if ':' in host else host}:{port}"
+    if ":" in host:
+        host = f"[{host}]"
+    return f"{parts.scheme}://{host}:{port}"
 
 
 _NAME_MISMATCH, _NOT_VALID_NOW = (62, 63, 64), (9, 10)

@@ -72,8 +72,11 @@ _CLIENT_OPTIONS: dict[str, Any] = {
 """Extra client options. Only clients send heartbeats, so a busy member stays registered but leaves a stopped hub."""
 _LOOKUP_INTERVAL = 30.0
 """Seconds between DNS lookups; while no hub responds, it is 0.5 to 10 seconds instead."""
-_FIRST_VISIT, _MAX_VISIT_INTERVAL, _VISIT_TIME = 5.0, 600.0, 5.0
-"""First and longest delay in seconds between visits to a name's other addresses, and the duration of a visit."""
+_FIRST_VISIT = 5.0
+_MAX_VISIT_INTERVAL = 600.0
+"""First and longest delay in seconds between visits to a name's other addresses."""
+_VISIT_TIME = 5.0
+"""Seconds that a visit lasts."""
 _FULL_QUEUE = 2.0
 """The round trip in seconds that a long connection attempt assumes. Its timeout outlasts a queue of several seconds."""
 _LONG_ATTEMPT_EVERY = 4

@@ -275,7 +275,9 @@ class ServiceWatcher:
 
     def _update_service(self, name: str, service: Service | None) -> None:
         known = self._known.get(name)
-        if service is None or service == known or (known is None and len(self._known) >= _MAX_SERVICES):
+        if service is None or service == known:
+            return
+        if known is None and len(self._known) >= _MAX_SERVICES:
             return
         self._known[name] = service
         kind = ServiceEventKind.FOUND if known is None else ServiceEventKind.CHANGED

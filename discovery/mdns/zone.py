@@ -265,9 +265,12 @@ class Zone:
             interface.address if interface.family == 4 else interface.index for interface in self.interfaces
         ]
         families = {interface.family for interface in self.interfaces}
-        version = (
-            IPVersion.All if len(families) == 2 else IPVersion.V4Only if 4 in families else IPVersion.V6Only
-        )
+        if len(families) == 2:
+            version = IPVersion.All
+        elif 4 in families:
+            version = IPVersion.V4Only
+        else:
+            version = IPVersion.V6Only
         return {"interfaces": names, "ip_version": version}
 
 

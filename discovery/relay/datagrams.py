@@ -136,7 +136,9 @@ class DatagramSwitch:
     def handle_forward(self, place: str, message: Forward, now: float) -> None:
         """Forward a client's datagram, or return it if the recipient is unknown."""
         sender = self._connections.get(place)
-        if sender is None or message.is_returned or not sender.limit.take(now) or not sender.is_member():
+        if sender is None or message.is_returned:
+            return
+        if not sender.limit.take(now) or not sender.is_member():
             return
         if message == _RELEASE:
             self._monitor.released(sender.member)

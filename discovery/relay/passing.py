@@ -36,7 +36,9 @@ class WorkShare:
     def __init__(self) -> None:
         self.buffer = memoryview(bytearray(_CHUNK_SIZE))
         self.forwarded = 0
-        self._since, self._used, self._worked = time.perf_counter(), time.thread_time(), 0.0
+        self._since = time.perf_counter()
+        self._used = time.thread_time()
+        self._worked = 0.0
 
     def rest(self, worked: float) -> float:
         """Count seconds of CPU time that forwarding took; return for how long it should pause now."""
@@ -90,7 +92,9 @@ class Splice:
 
         Keepalive only covers idle connections, and TCP's user timeout would also end those of slow readers.
         """
-        for end in self._ends if hasattr(socket, "TCP_INFO") else ():
+        if not hasattr(socket, "TCP_INFO"):
+            return
+        for end in self._ends:
             is_silent = end not in self._at_eof and is_unacknowledged(end)
             self._silent_checks[end] = self._silent_checks[end] + 1 if is_silent else 0
         if _MAX_SILENT_CHECKS in self._silent_checks.values():

@@ -39,7 +39,8 @@ class ReplayWindow:
         """Return whether a number is new, and record it."""
         recent = self._recent.get(sender, [])
         is_evicted = len(recent) == _WINDOW_SIZE and sequence < recent[0]
-        if recent and (is_evicted or sequence in recent or sequence < recent[-1] - _WINDOW):
+        is_too_old = bool(recent) and sequence < recent[-1] - _WINDOW
+        if is_evicted or is_too_old or sequence in recent:
             return False
         insort(recent, sequence)
         self._recent[sender] = recent[-_WINDOW_SIZE:]

@@ -337,10 +337,13 @@ class Catalog:
         if home is not None:
             self._homes[uuid] = home
             self._machine_tags.setdefault(home, {})[uuid] = tags
+        has_changed = tags != former_tags or (bool(tags) and home != before)
         for place in {before, home}:
-            if place is not None and not self._machine_tags[place]:
+            if place is None:
+                continue
+            if not self._machine_tags[place]:
                 del self._machine_tags[place]
-            elif place is not None and (tags != former_tags or (tags and home != before)):
+            elif has_changed:
                 for other in self._machine_tags[place].keys() - {uuid}:
                     self._refresh(other)
         return set() if home is None else set().union(*self._machine_tags[home].values())
@@ -351,15 +354,19 @@ class Catalog:
         A certificate overrides the chosen name.
         """
         name = peer.headers.get(HEADER_HOST, "")
-        name = (details.host if name and details is not None else name) or peer.name
-        trust, permissions, key = self._config.trust, UNRESTRICTED, None
+        if name and details is not None:
+            name = details.host
+        name = name or peer.name
+        trust = self._config.trust
+        permissions = UNRESTRICTED
+        key = None
         if trust is not None and trust.enforces_permissions:
-            owner = None if peer.uuid == self._config.uuid else peer.public_key or b""
-            certificate, permissions = trust.certificate_of(owner), trust.permissions_of(owner)
-            name, key = (
-                certificate.name if certificate else "",
-                trust.keys.public_bytes if owner is None else owner,
-            )
+            is_this_node = peer.uuid == self._config.uuid
+            owner = None if is_this_node else peer.public_key or b""
+            certificate = trust.certificate_of(owner)
+            permissions = trust.permissions_of(owner)
+            name = certificate.name if certificate else ""
+            key = trust.keys.public_bytes if owner is None else owner
         return dns_label(name[:MAX_STRING]) or peer.uuid.hex, permissions, key
 
 

@@ -78,8 +78,8 @@ class Checker:
         """
         if check == "none":
             return {}, ""
-        is_program = isinstance(check, tuple)
-        listening = await self._listening() if is_local and (is_program or check == "listens") else {}
+        needs_listeners = isinstance(check, tuple) or check == "listens"
+        listening = await self._listening() if is_local and needs_listeners else {}
         if isinstance(check, tuple):
             try:
                 with _as_failure(check[0], timeout):

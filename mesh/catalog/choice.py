@@ -56,7 +56,8 @@ def choose(
         if (rank := _rank(host, details, route, networks)) is not None
         and (not is_translated or ip_address(host).is_global)
     }
-    if route.port and route.seen and route.seen not in hosts and hosts[0] in passing:
+    is_reached_at_other_address = route.port and route.seen and route.seen not in hosts
+    if is_reached_at_other_address and hosts[0] in passing:
         ranks[route.seen] = _TRANSLATED  # Such as the public address of a machine in a cloud.
     usable: list[str] = []
     spare: list[str] = []
@@ -86,7 +87,8 @@ def choose_given(host: str, details: Details, route: Route, answers: Verdict) ->
     """Decide whether to use an address that the user named, and that may belong to another device."""
     if is_loopback(host) and not route.is_local:
         return Choice(reason=f"{host} can be used only on its own machine")
-    if route.is_local or route.port or (route.is_heard and route.seen in details.hosts):
+    is_heard_at_own_address = route.is_heard and route.seen in details.hosts
+    if route.is_local or route.port or is_heard_at_own_address:
         return Choice((host,))
     address = ip_address(host)
     networks = [ip_interface(entry).network for entry in (*details.addresses, *details.inner)]
@@ -121,6 +123,7 @@ def _rank(host: str, details: Details, route: Route, networks: Networks) -> int 
             if home is None or home.interface != own.interface:
                 return None
     # Behind a firewall, a probe cannot ask who answers, and the node's home network may only look like this one.
-    if own is not None and (is_heard or route.port or route.is_on_link):
+    is_known_to_be_near = is_heard or route.port or route.is_on_link
+    if own is not None and is_known_to_be_near:
         return _IN_TUNNEL if own.is_tunnel else _ON_LINK
     return _ROUTE_OF_MESH if host == route.seen else _ROUTED

@@ -30,11 +30,13 @@ _decode = lru_cache(maxsize=4096)(wire.decode)
 
 def route_to(connections: Connections, record: PeerRecord, networks: Networks) -> Route:
     """Return how the mesh reaches a peer."""
-    (host, seen, port), is_on_link = _parse(record.endpoint), record.via == "beacon"
+    host, seen, port = _parse(record.endpoint)
+    is_on_link = record.via == "beacon"
     if connections.relays is None or not record.path.is_indirect:
-        is_local = (
-            wire.is_loopback(seen) or networks.has(seen) if seen else bool(host) and is_local_address(host)
-        )
+        if seen:
+            is_local = wire.is_loopback(seen) or networks.has(seen)
+        else:
+            is_local = bool(host) and is_local_address(host)
         return Route(seen, port, is_heard=True, is_on_link=is_on_link, is_local=is_local)
     # Datagrams pass a firewall that blocks connections. Behind NAT, they come from the router's address.
     place = connections.announcer.direct_place(record.uuid)
@@ -96,7 +98,9 @@ class NodeEntries:
         shared_tags, machine_id = tuple(sorted(tags)), self.details.id[:32] if self.details else ""
         instances, used = [], set[str]()
         for offered, extra, hosts, choice in self._choose_all(peer, offers, networks):
-            state: State = "lost" if extra.failed else live_state if offered.is_up else "down"
+            state: State = live_state if offered.is_up else "down"
+            if extra.failed:
+                state = "lost"
             reason = "" if offered.is_up else wire.printable_reason(extra.why)
             addresses = choice.addresses
             if not addresses:
@@ -179,6 +183,7 @@ def _guess(peer: Peer, route: Route, given: str) -> tuple[tuple[str], Choice] | 
     if wire.is_loopback(host) and not route.is_local:
         return (host,), Choice(reason=f"{host} can be used only on its own machine")
     # A seed knows a member behind NAT by its router's address, but one behind a firewall by its own.
-    if route.is_heard and (route.port or route.is_on_link or announced in ("", route.seen)):
+    is_own_address = route.port or route.is_on_link or announced in ("", route.seen)
+    if route.is_heard and is_own_address:
         return (host,), Choice((host,))
     return (host,), Choice(reason=BEHIND_NAT)

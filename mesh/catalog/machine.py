@@ -77,18 +77,18 @@ def scan_networks(pins: Sequence[str], *, may_block: bool) -> Networks:
     for row in interface_addresses():
         is_stated = is_pinned(row, pins)
         is_usable = row.has(Flag.UP) and row.has(Flag.RUNNING) and row.address not in tentative
-        if (
-            is_usable
-            and wire.host_address(row.address)
-            and (not row.has(Flag.LOOPBACK) or (pins and is_stated))
-        ):
-            skipped = "" if pins and is_stated else why_skipped(row)
-            network = ip_network((row.address, row.prefix_length), strict=False)
-            is_inner = skipped not in ("", TUNNEL)
-            own = LocalAddress(row.address, network, row.name, skipped == TUNNEL, is_inner, is_stated)
-            rank = is_inner, row.address in temporary, row.family, own.is_tunnel, row.address != default
-            if own.host != "::1" or "::1" in pins:
-                ranked.append((rank, own))
+        if not is_usable or not wire.host_address(row.address):
+            continue
+        is_chosen = bool(pins) and is_stated
+        if row.has(Flag.LOOPBACK) and not is_chosen:
+            continue
+        skipped = "" if is_chosen else why_skipped(row)
+        network = ip_network((row.address, row.prefix_length), strict=False)
+        is_inner = skipped not in ("", TUNNEL)
+        own = LocalAddress(row.address, network, row.name, skipped == TUNNEL, is_inner, is_stated)
+        rank = is_inner, row.address in temporary, row.family, own.is_tunnel, row.address != default
+        if own.host != "::1" or "::1" in pins:
+            ranked.append((rank, own))
     ranked.sort(key=lambda entry: entry[0])
     return Networks(tuple({own.host: own for _, own in ranked}.values()), may_block and forwards_packets())
 

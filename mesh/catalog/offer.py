@@ -309,10 +309,10 @@ class Offer:
         was_healthy, self.is_healthy = self.is_healthy, bool(passing)
         self._passing = passing or self._passing
         self.problem = problem = "" if passing else wire.printable_reason(problem)
+        is_new_state = was_healthy != self.is_healthy or self._has_failed
+        is_new_problem = problem != self._reported_problem
         # A program may print something new each time, such as the time of day.
-        if problem != self._reported_problem and (
-            was_healthy != self.is_healthy or self._has_failed or self._new_reasons.take(time.monotonic())
-        ):
+        if is_new_problem and (is_new_state or self._new_reasons.take(time.monotonic())):
             self._reported_problem, settings = problem, self._settings
             state = f"down: {problem}" if problem else "up"
             _log.warning("%s (port %d) is %s", settings.name, settings.port, state)

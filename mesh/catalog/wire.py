@@ -118,7 +118,9 @@ def host_address(text: str) -> str:
         return ""
     address = getattr(address, "ipv4_mapped", None) or address
     needs_zone = address.version == 6 and (address.is_link_local or "%" in text)
-    return "" if address.is_unspecified or address.is_multicast or needs_zone else str(address)
+    if address.is_unspecified or address.is_multicast or needs_zone:
+        return ""
+    return str(address)
 
 
 def port_key(service: str) -> str:

@@ -178,7 +178,9 @@ class PeerExchange:
         """Publish each peer that has no live tuple, at its current address."""
         now = asyncio.get_running_loop().time()
         sources = self._publishing
-        for uuid, due in list(self._unregistered.items()) if sources else ():
+        if not sources:
+            return
+        for uuid, due in list(self._unregistered.items()):
             delay = _RECONCILE_INTERVAL if now >= due else max(due - now, _REGISTRATION_GRACE / 2)
             with contained("publishing a peer"):
                 if now >= due and self._keep_published(uuid, sources):

@@ -78,7 +78,8 @@ class Dialing:
         is_heard_there = record.health.interval is not None and record.path.is_direct
         # A peer that has greeted us waits for this connection, and a check has already found it at that port.
         is_waiting_there = record.hello_size > 0 and record.path.connections is Route.DIRECT
-        if (is_heard_there or is_waiting_there) and not record.is_evasive and last_direct_at == -inf:
+        is_known_there = is_heard_there or is_waiting_there
+        if is_known_there and not record.is_evasive and last_direct_at == -inf:
             return None
         return record.endpoint, uuid, timeouts.OWNER_QUERY.at(self._table.round_trip(uuid))
 

@@ -143,16 +143,24 @@ def known(
     wall_offset: float,
 ) -> Known:
     """Return the public form of a directory record, with the peer's current data if it is a peer."""
-    headers = peer.headers if peer is not None else record.headers
+    name = record.name
+    headers = record.headers
+    last_seen = record.last_seen + wall_offset
+    liveness = None
+    if peer is not None:
+        name = peer.name
+        headers = peer.headers
+        last_seen = max(last_seen, peer.last_seen)
+        liveness = peer.liveness
     return Known(
         uuid=record.uuid,
-        name=peer.name if peer is not None else record.name,
+        name=name,
         mesh=headers.get(HEADER_MESH),
         endpoints=tuple(rank([place.endpoint for place in reversed(record.endpoints)])),
         headers=headers,
         via=record.via,
         first_seen=record.first_seen + wall_offset,
-        last_seen=max(record.last_seen + wall_offset, peer.last_seen if peer is not None else 0.0),
-        liveness=peer.liveness if peer is not None else None,
+        last_seen=last_seen,
+        liveness=liveness,
         public_key=record.public_key,
     )

@@ -51,7 +51,9 @@ def _may_claim(peer: Peer, tags: Collection[str], authority: Trust | None) -> bo
 
 
 def _is_on_agent_host(provider: Peer, agent: Peer) -> bool:
-    if HEADER_HOST not in agent.headers or HEADER_HOST in provider.headers or agent.relay or provider.relay:
+    if HEADER_HOST not in agent.headers or HEADER_HOST in provider.headers:
+        return False
+    if agent.relay or provider.relay:
         return False  # Relayed peers in different networks may have the same private address.
     return provider.endpoint.rpartition(":")[0] == agent.endpoint.rpartition(":")[0]
 
@@ -111,7 +113,8 @@ class Answers(Generic[R]):
 
     async def aclose(self) -> None:
         """Cancel the calls that are still running, and end the iteration."""
-        self._is_started, calls, self._calls = True, self._calls, set()
+        self._is_started = True
+        calls, self._calls = self._calls, set()
         for call in calls:
             call.cancel()
         await asyncio.gather(*calls, return_exceptions=True)

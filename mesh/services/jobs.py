@@ -670,7 +670,8 @@ class Jobs(Generic[J, R]):
 
     def _handle_loss(self, attempt: _Attempt, error: ProviderGone) -> None:
         job, worker = attempt.job, attempt.worker
-        if attempt.code == CANCELLED and attempt.is_recalled and attempt.is_tracked and attempt.timer is None:
+        was_recalled = attempt.is_recalled and attempt.is_tracked and attempt.timer is None
+        if attempt.code == CANCELLED and was_recalled:
             self._release(attempt)  # This is how an older worker returns a recalled job.
             self._handle_refusal(attempt)
             return

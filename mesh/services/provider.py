@@ -265,8 +265,9 @@ class Provider:
         finally:
             self._cut_off(list(self._draining), error)
             self._has_left = True
-            for uuid in self.sender.connected() if self.has_offered else ():
-                self._send_leaving(uuid)
+            if self.has_offered:
+                for uuid in self.sender.connected():
+                    self._send_leaving(uuid)
             self.sender.flush()
         await self._wait_for_callers()
 
@@ -445,7 +446,9 @@ class Provider:
         """Fail a call at once, and stop its handler."""
         if call.is_reported or call.client.calls.get(call.request.number) is not call:
             return
-        call.is_reported, serving, failure = True, call.serving, Failure(call.request.number, code, reason)
+        call.is_reported = True
+        serving = call.serving
+        failure = Failure(call.request.number, code, reason)
         if call.writer is not None:
             call.writer.flush()
         serving._runner.stop(call)
@@ -514,7 +517,8 @@ def _as_bytes(encoding: int, data: bytes) -> tuple[int, bytes] | Failure:
 
 
 def _was_called(serving: Serving) -> bool:
-    return bool(serving.answered or serving.failed or serving.refused or serving._runner.running)
+    has_finished_calls = serving.answered or serving.failed or serving.refused
+    return bool(has_finished_calls or serving._runner.running)
 
 
 def _median(durations: Collection[float]) -> float:

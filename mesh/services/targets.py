@@ -26,7 +26,9 @@ class _Machine(Value):
 
 def name_of(peer: Peer, authority: Trust | None) -> str:
     """Return the name under which a peer's answers are reported. A certificate overrides the chosen name."""
-    return peer.name if authority is None else authority.name_of(peer.public_key or b"") or peer.uuid.hex
+    if authority is None:
+        return peer.name
+    return authority.name_of(peer.public_key or b"") or peer.uuid.hex
 
 
 def matching(

@@ -73,7 +73,8 @@ class LatestSubscription(Subscription[T]):
         last = {}
         for message in messages:
             last[message.topic] = message
-            if (message.keep or message.stored) and current is not None and current.is_outdated(message):
+            is_state = message.keep or message.stored
+            if is_state and current is not None and current.is_outdated(message):
                 self.skipped += 1
                 if message.missed:
                     self._lost_before_new.add(message.missed, message.topic, message.sender.uuid)
@@ -139,5 +140,7 @@ def _is_stale(message: TopicMessage[Any], waiting: TopicMessage[Any]) -> bool:
     """Return whether a message is older than the one of its topic that is already waiting."""
     # Last words are dated when the death is noticed, which may be after a successor has published.
     may_be_late = message.kept or (waiting._died is not None and message.sent > waiting._died)
-    undoes_last_words = message.keep and may_be_late and not (message.stored or waiting.keep)
-    return message.sent < waiting.sent and not undoes_last_words
+    replaces_last_words = message.keep and not message.stored and not waiting.keep
+    if may_be_late and replaces_last_words:
+        return False
+    return message.sent < waiting.sent

@@ -152,11 +152,9 @@ class Ledger:
     def supersedes_will(self, message: TopicMessage[Any]) -> bool:
         """Return whether another live node keeps a value that is newer than last words, or replaced their author's."""
         state = self._states.get(hash(message.topic))
-        return (
-            state is not None
-            and self._is_taken_over(state, message)
-            and (message.publisher.uuid in state.predecessors or message.sent < state.sent)
-        )
+        if state is None or not self._is_taken_over(state, message):
+            return False
+        return message.publisher.uuid in state.predecessors or message.sent < state.sent
 
     def substitute_times(self, publisher: UUID, position: int) -> list[int]:
         """Return the timestamps of a publisher's current values that came from keepers and are after a position."""

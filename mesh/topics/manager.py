@@ -288,8 +288,9 @@ class Topics:
             if requested_at < entered_at + _LOOKBACK:
                 subscription.lookback = subscription.opened_at - entered_at + _LOOKBACK
             self._open(subscription)
-            for keeper in self.publisher.stored.keepers if own else ():
-                self._tasks.create_task(serve_locally(keeper, subscription), name="stored values")
+            if own:
+                for keeper in self.publisher.stored.keepers:
+                    self._tasks.create_task(serve_locally(keeper, subscription), name="stored values")
 
         options: dict[str, Any] = {"exact": exact, "own": own, "kind": kind, "max_age": max_age}
         subscription: Subscription[Any]

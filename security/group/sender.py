@@ -203,11 +203,8 @@ class GroupSender:
     def seal(self, content: bytes, now: float) -> bytes:
         """Return a record with `content`, the result of `messages.pack`."""
         self._discard_inherited_keys()
-        if (
-            self._next is not None
-            or self._number >= self._renew_at_number
-            or now >= (self._expires_at or now)
-        ):
+        is_due = self._number >= self._renew_at_number or now >= (self._expires_at or now)
+        if self._next is not None or is_due:
             self.handle_timeout(now)
         if self._expires_at is None:
             self._expires_at = now + EPOCH_LIFETIME

@@ -138,7 +138,8 @@ class NoiseOpener:
             and view[0] * 256 + view[1] == size - _HEADER_SIZE
         )
         try:
-            for sealed in (view[_HEADER_SIZE:],) if is_one_record else self._records(view):
+            records = (view[_HEADER_SIZE:],) if is_one_record else self._records(view)
+            for sealed in records:
                 if cipher.nonce >= self._end:
                     raise ProtocolError(f"NOISE: more than {RECORDS_PER_KEY} records under one key")
                 end = used + len(sealed) - self._tag_size

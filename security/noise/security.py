@@ -72,8 +72,14 @@ class NoiseClient:
             raise OptionError("server_key", "not an X25519 public key")
         self.keys = checked_keys(keys)
         self._new: type[NoiseClientMechanism] = NoiseClientMechanism
+        if psk is not None:
+            pattern = XXpsk3
+        elif known is None:
+            pattern = XX
+        else:
+            pattern = IK
         self._plan = ClientPlan(
-            pattern=XXpsk3 if psk is not None else XX if known is None else IK,
+            pattern=pattern,
             suite=suite_by_names(cipher or fast_cipher(), hash or _HASH),
             offers_aegis=(cipher or fast_stream_cipher()) == "AEGIS",
             static=StaticKey(keys.secret_bytes),

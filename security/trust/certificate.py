@@ -136,12 +136,12 @@ def key_id(curve_key: bytes) -> bytes:
 
 def permits_more(previous: Certificate, certificate: Certificate) -> bool:
     """Whether an old certificate is still valid, and grants more than its replacement or has a different name."""
-    return previous.not_after >= certificate.not_before and (
-        previous.not_after > certificate.not_after
-        or previous.name != certificate.name
-        or not set(previous.roles) <= set(certificate.roles)
-        or not certificate.permissions.includes(previous.permissions)
-    )
+    if previous.not_after < certificate.not_before:
+        return False
+    if previous.not_after > certificate.not_after or previous.name != certificate.name:
+        return True
+    keeps_roles = set(previous.roles) <= set(certificate.roles)
+    return not keeps_roles or not certificate.permissions.includes(previous.permissions)
 
 
 def certificate_id(certificate: Certificate) -> bytes:

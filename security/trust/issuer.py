@@ -251,14 +251,13 @@ class Issuer:
         files = self._files
         new_list = RevocationList(self.mesh, entry.number, entry.time, revoked)
         members = {member.curve_key: member for member in (*self.members(), *entry.members())}
-        remaining = [
-            member.curve_key
-            for member in members.values()
-            if member.signing_key not in files.public_keys  # a guest sends no announcements
-            and member.not_after >= entry.time
-            and not new_list.revokes_key(member.curve_key)
-            and files.trusts(member)
-        ]
+        remaining = []
+        for member in members.values():
+            if member.signing_key in files.public_keys:  # A guest sends no announcements.
+                continue
+            is_valid = member.not_after >= entry.time and not new_list.revokes_key(member.curve_key)
+            if is_valid and files.trusts(member):
+                remaining.append(member.curve_key)
         key_block = make_key_block(self._secret_of(entry.number), remaining)
         return replace(new_list, key_block=key_block).signed(self._signer)
 
@@ -326,14 +325,13 @@ class Issuer:
     def members_with_same_name(self, certificate: Certificate) -> list[Certificate]:
         """Return other members with the same name: another machine, or the same machine with old keys."""
         revocations = self.revocations()
-        return [
-            member
-            for member in self.find(certificate.name)
-            if member.name == certificate.name
-            and member.curve_key != certificate.curve_key
-            and member.not_after >= certificate.not_before
-            and not revocations.revokes_key(member.curve_key)
-        ]
+        others = []
+        for member in self.find(certificate.name):
+            is_namesake = member.name == certificate.name and member.curve_key != certificate.curve_key
+            has_expired = member.not_after < certificate.not_before
+            if is_namesake and not has_expired and not revocations.revokes_key(member.curve_key):
+                others.append(member)
+        return others
 
     def find(self, wanted: str) -> list[Certificate]:
         """Find members by full fingerprint, then by name, then by fingerprint prefix.

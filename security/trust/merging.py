@@ -36,7 +36,8 @@ class OtherCopy:
         theirs = max(self._lists, key=lambda revocations: revocations.number, default=current)
         updated = [member for member in self._members if self._ours.is_newer(member)]
         revoked = (_revoked_in(self._lists) | self._superseded()) - current.revoked
-        if not (updated or revoked or (theirs.number >= current.number and theirs != current)):
+        has_rival_list = theirs.number >= current.number and theirs != current
+        if not (updated or revoked or has_rival_list):
             return None
         names = tuple(
             member.name

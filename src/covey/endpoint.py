@@ -104,7 +104,13 @@ def _parse_host_port(text: str, endpoint: str, *, wildcard: bool) -> TcpAddress:
         raise EndpointError(endpoint, "the host is missing; write tcp://HOST:PORT or tcp://*:PORT")
     if host == "*" and not wildcard:
         raise EndpointError(endpoint, "* is valid only for bind; connect needs a host")
-    canonical = host if host == "*" else _ipv6(host) if ":" in host else _ipv4_or_name(host)
+    canonical: str | None
+    if host == "*":
+        canonical = host
+    elif ":" in host:
+        canonical = _ipv6(host)
+    else:
+        canonical = _ipv4_or_name(host)
     if canonical is None:
         raise EndpointError(endpoint, f"{host!r} is not a host name or address")
     return TcpAddress(canonical, _parse_port(port, endpoint, wildcard=wildcard))
@@ -145,8 +151,13 @@ def _ipv4(parts: list[str]) -> str | None:
 
 def _aton_number(text: str) -> int:
     """Parse a decimal, hexadecimal (0x) or octal (0) number. Invalid input yields an out-of-range value."""
+    base = 10
+    if text[1:2] in ("x", "X"):
+        base = 16
+    elif text.startswith("0"):
+        base = 8
     try:
-        return int(text, 16 if text[1:2] in ("x", "X") else 8 if text.startswith("0") else 10)
+        return int(text, base)
     except ValueError:
         return 1 << 32
 

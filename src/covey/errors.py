@@ -199,7 +199,8 @@ class ResourceError(CoveyError):
             error: the OS error. Its message becomes the reason unless `reasons` has its errno.
             reasons: clearer reasons by errno, each with advice, which may be empty.
         """
-        reason, advice = (reasons or {}).get(error.errno or 0, (error.strerror or str(error), ""))
+        default = error.strerror or str(error), ""
+        reason, advice = (reasons or {}).get(error.errno or 0, default)
         return cls(what, reason, error.errno, advice)
 
 

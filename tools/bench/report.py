@@ -139,7 +139,11 @@ def figure_text(value: float, unit: str) -> str:
         if abs(value) >= factor and unit.endswith("/s"):
             value, unit = value / factor, prefix + unit
             break
-    decimals = 0 if abs(value) >= 100 else 1 if abs(value) >= 10 else 2
+    decimals = 2
+    if abs(value) >= 100:
+        decimals = 0
+    elif abs(value) >= 10:
+        decimals = 1
     return f"{value:.{decimals}f} {unit}"
 
 

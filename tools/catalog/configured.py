@@ -109,7 +109,8 @@ class Configured:
             # A rejected file becomes valid when a program is installed, or a new certificate permits more.
             turn += 1
             is_new = current != handled or self._is_reload_requested
-            if current == previous and (is_new or (problem and not turn % _READS_PER_RETRY)):
+            is_retry_due = problem and turn % _READS_PER_RETRY == 0
+            if current == previous and (is_new or is_retry_due):
                 handled, self._is_reload_requested = current, False
                 problem = await self._reload(file, current, "" if is_new else problem)
             previous = current

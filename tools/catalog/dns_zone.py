@@ -205,7 +205,9 @@ class Zone:
                 machines = [machine for machine in self._catalog.index.named("") if machine.machine == label]
                 ports = self._ports(name)
                 prefers_ports = kind == rdatatype.SRV or len(healthy(machines)) > 1
-                return (ports or machines) if prefers_ports else (machines or ports)
+                if prefers_ports:
+                    return ports or machines
+                return machines or ports
             case (name, "_tcp" | "_udp"):
                 return self._ports(name[1:]) if name.startswith("_") else []
             case (label, name):

@@ -257,7 +257,8 @@ class _ServerOptions(Value):
 
         if self.certificate is None and not is_protected(options):
             return None
-        if self.certificate is None and not self.mqtt and _is_local(self.http or ""):
+        serves_only_this_machine = not self.mqtt and _is_local(self.http or "")
+        if self.certificate is None and serves_only_this_machine:
             return None
         is_optional = self.plain and self.certificate is None
         return load_tls(

@@ -77,7 +77,8 @@ def command(cases: tuple[str, ...], svg: str | None, *, as_json: bool, **setting
     group = [name for name in cases if name in MULTICAST]
     if group:
         _refuse_for_multicast(settings)
-    ordinary = [name for name in cases or CASES if name in CASES and (cases or name not in ON_REQUEST)]
+    chosen = cases or [name for name in CASES if name not in ON_REQUEST]
+    ordinary = [name for name in chosen if name in CASES]
     plans = _plans(ordinary, settings)
     if svg:
         Path(svg).touch()  # fail on an unwritable path now, not minutes later
@@ -123,7 +124,8 @@ def _refuse_for_multicast(settings: dict[str, Any]) -> None:
 
 def _plans(names: list[str], settings: dict[str, Any]) -> list[Plan]:
     """Return a plan for each case and size; print a notice if pyzmq is missing."""
-    if names and PYZMQ & set(settings["only"] or PYZMQ) and not has_pyzmq():
+    wants_pyzmq = PYZMQ & set(settings["only"] or PYZMQ)
+    if names and wants_pyzmq and not has_pyzmq():
         write_notice("pyzmq is not installed, so only covey is measured (`pip install pyzmq`)")
     plans: list[Plan] = []
     for name in _with_parts(names, settings):

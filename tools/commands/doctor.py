@@ -192,7 +192,9 @@ def _report(findings: Sequence[Finding], *, as_json: bool) -> None:
     """Print the findings; as text, the worst come last."""
     from covey.tools.advice import printable
 
-    for finding in findings if as_json else sorted(findings, key=lambda item: item.verdict):
+    if not as_json:
+        findings = sorted(findings, key=lambda item: item.verdict)
+    for finding in findings:
         if as_json:
             fields = {"check": finding.check, "verdict": finding.verdict.name.lower()}
             write_json({**fields, "text": finding.text, "remedy": finding.remedy})

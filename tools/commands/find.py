@@ -107,7 +107,10 @@ def command(
     context = click.get_current_context()
     if follow and context.meta[_COMMAND_LENGTH] > len(program):  # NAME was omitted.
         service, program = "", (service, *program)
-    name, tags, form = service and checked_name(service), checked_tags(tags), "json" if as_json else form
+    name = service and checked_name(service)
+    tags = checked_tags(tags)
+    if as_json:
+        form = "json"
     source = context.get_parameter_source
     given = {
         key for key in ("wait", "count", "form", "unhealthy") if source(key) is not ParameterSource.DEFAULT
@@ -118,7 +121,8 @@ def command(
         raise click.UsageError(
             "--follow always reports JSON; use it without --all, --wait, --count and --format"
         )
-    if all_names and (name or follow or "wait" in given):
+    asks_for_instances = name or follow or "wait" in given
+    if all_names and asks_for_instances:
         raise click.UsageError("--offers lists all names once; use it without NAME, --wait and --follow")
     program = found_program(program) if program else ()
     node = open_node(options, explains_itself=not follow)
@@ -188,9 +192,9 @@ def _reasons(instances: Sequence[Instance]) -> list[str]:
 
 def _shortage(node: Node, name: str | None, tags: Sequence[str], found: int, count: int) -> str:
     """Return the message for finding too few instances; `name` is None for the ports of all names."""
-    what = ("machine" if name == "" else f"healthy {name or 'port'}") + (
-        f" with {', '.join(tags)}" if tags else ""
-    )
+    what = "machine" if name == "" else f"healthy {name or 'port'}"
+    if tags:
+        what += f" with {', '.join(tags)}"
     if found:
         return f"found {found} of {count}: {what}"
     if name == "":

@@ -85,7 +85,8 @@ def command(name: str | None, mesh: str | None, *, system: bool, yes: bool, as_j
 
 def _store_to_leave(mesh: str, *, system: bool) -> Store:
     own = [store for store in stores() if store.scope != "machine"]
-    for store in [writable_system_store()] if system else own:
+    candidates = [writable_system_store()] if system else own
+    for store in candidates:
         if os.path.basename(store.folder(mesh)) in store.meshes():
             return store
     others = memberships()

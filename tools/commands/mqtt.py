@@ -231,7 +231,8 @@ def _run_bridge(options: MeshOptions, given: dict[str, Any]) -> None:
         if not address.password:
             _warn(["plain"], "has no effect: there is no password to send")
     route = Route(address, given["inward"] or ("#",), given["outward"] or ("",), exact=given["exact"])
-    if address.password and not (address.is_encrypted or route.is_local or given["plain"]):
+    is_private = address.is_encrypted or route.is_local
+    if address.password and not is_private and not given["plain"]:
         raise click.UsageError(
             f"mqtt:// would send the password to {address.host} in clear text; use mqtts://, or allow it with --plain"
         )

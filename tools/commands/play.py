@@ -105,7 +105,8 @@ def command(
         for text in (why, too_large, player.problem if has_view else ""):  # the view has hidden the log
             if text:
                 write_notice(printable(text))
-        return 0 if player.deliveries and not player.too_large and not player.problem else 1
+        has_failed = player.too_large or player.problem or not player.deliveries
+        return 1 if has_failed else 0
 
     return run_daemon(play) if loop else run_interruptible(play)
 
@@ -135,8 +136,8 @@ def _make_renamer(given: tuple[str, ...]) -> Callable[[str], str]:
     exact: dict[str, str] = {}
     prefixes: dict[str, str] = {}
     for rule in given:
-        old, equals, new = rule.partition("=")
-        if not old or not new or not equals or old.endswith("/") != new.endswith("/"):
+        old, _, new = rule.partition("=")
+        if not old or not new or old.endswith("/") != new.endswith("/"):
             raise click.BadParameter(
                 f"{rule!r} does not have the form old/topic=new/topic or old/=new/", param_hint="--rename"
             )

@@ -68,7 +68,8 @@ class Receipt(msgspec.Struct):
         """Whether each message reached a node, and no subscriber may lack one."""
         if not self.messages:
             return True
-        return self.fewest > 0 and not (self.dropped or self.lost_receivers or self.unreached_count)
+        may_lack_messages = self.dropped or self.lost_receivers or self.unreached_count
+        return self.fewest > 0 and not may_lack_messages
 
     def line(self) -> str:
         """Return the receipt as a line of text."""

@@ -93,7 +93,9 @@ class DemoSummary:
     @property
     def is_success(self) -> bool:
         """Whether all messages arrived, once and in order."""
-        return self.sent > 0 and self.received == self.expected and not self.lost and not self.faults
+        if self.lost or self.faults:
+            return False
+        return self.sent > 0 and self.received == self.expected
 
 
 @dataclass(slots=True)

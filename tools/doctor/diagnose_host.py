@@ -300,9 +300,15 @@ def _queue(queue: Queue) -> Finding:
         f"{queue.delay * 1000:.0f} ms delay" * (queue.delay > 0),
         f"limited to {queue.rate * 8 / 1000:.0f} kbit/s" * (queue.rate > 0),
     ]
+    if is_bad:
+        verdict = Verdict.FAULT
+    elif queue.kind == "tbf":
+        verdict = Verdict.NOTE
+    else:
+        verdict = Verdict.WARNING
     return Finding(
         "queue",
-        Verdict.FAULT if is_bad else Verdict.NOTE if queue.kind == "tbf" else Verdict.WARNING,
+        verdict,
         f"{name} has a {queue.kind} queue: {', '.join(filter(None, effects)) or 'it alters traffic'}",
         f"tc qdisc del dev {name} root",
     )

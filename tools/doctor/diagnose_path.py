@@ -117,12 +117,15 @@ def _duplicates(facts: PathFacts) -> Iterator[Finding]:
 
 def _netmasks(facts: PathFacts) -> Iterator[Finding]:
     ours, theirs = facts.networks
-    if ours and not facts.on_link and not facts.gateway and facts.tcp == "connected":
+    is_reached_directly = not facts.gateway and facts.tcp == "connected"
+    if ours and not facts.on_link and is_reached_directly:
         peer = f"{facts.peer} ({theirs or facts.target})"
         text = f"{peer} is on the link of {facts.egress_interface}, but outside {ours}"
         yield fault("netmask", text, "one of the two has a wrong address or netmask; compare `ip addr`")
         return
-    is_near = ours and theirs and (facts.on_link or ip_interface(ours).ip in ip_interface(theirs).network)
+    if not ours or not theirs:
+        return
+    is_near = facts.on_link or ip_interface(ours).ip in ip_interface(theirs).network
     if is_near and ours.partition("/")[2] != theirs.partition("/")[2]:
         text = f"the netmasks differ: this host has {ours}, {facts.peer} has {theirs}"
         remedy = "give both the same prefix length: ip addr add ADDRESS/PREFIX, ip addr del the wrong one"
@@ -265,7 +268,12 @@ def _udp(facts: PathFacts) -> Iterator[Finding]:
     if series.arrived:
         yield _loss(facts)
     elif series.sent and facts.tcp == "connected":
-        direction = f"to {peer} and back" if at_peer is None else f"from {peer}" if at_peer else f"to {peer}"
+        if at_peer is None:
+            direction = f"to {peer} and back"
+        elif at_peer:
+            direction = f"from {peer}"
+        else:
+            direction = f"to {peer}"
         remedy = f"a firewall drops UDP: accept it from the LAN, first on {'this host' if at_peer else peer}"
         yield fault("udp", f"UDP {direction} is dropped, but TCP gets through", remedy)
 

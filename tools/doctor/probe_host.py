@@ -89,8 +89,10 @@ def _port_error(port: int, families: Collection[int]) -> str:
 def _port_owners(port: int) -> tuple[str, ...]:
     """Return the programs that use the UDP port, if we have permission to see them."""
     wanted = {f"socket:[{inode}]" for table in ("udp", "udp6") for inode in _inodes(table, port)}
+    if not wanted:
+        return ()
     found = []
-    for process in Path("/proc").glob("[0-9]*") if wanted else ():
+    for process in Path("/proc").glob("[0-9]*"):
         try:
             held = {str(path.readlink()) for path in (process / "fd").iterdir()}
             if held & wanted:

@@ -312,13 +312,13 @@ async def _connect_to(node: NearbyNode, zones: Mapping[str, str]) -> PathFacts:
     target = f"{node.address}%{zone}" if node.address.startswith("fe80") else node.address
     outcome, negotiated = await try_connect(target, node.port or PORT)
     egress = egress_interface(target)
+    # Several interfaces may receive from it.
+    link = egress if egress and egress in zones else node.interface
     return PathFacts(
         node.address,
         (node.address,),
         target,
-        on_link=(
-            egress if egress and egress in zones else node.interface,
-        ),  # several interfaces may receive from it
+        on_link=(link,),
         egress_interface=egress,
         is_heard=node.kind != "silent",
         tcp=outcome,

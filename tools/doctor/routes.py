@@ -244,7 +244,9 @@ def neighbour(interface: Interface, exclude: Collection[str] = (), *, is_last: b
     network = ip_interface(f"{interface.address}/{interface.prefix_length}").network
     edge = int(interface.family == 4 and interface.prefix_length < 31)
     span = range(edge, network.num_addresses - edge)
-    for offset in reversed(span) if is_last else span:
+    if is_last:
+        span = span[::-1]
+    for offset in span:
         host = str(network[offset])
         if host != interface.address and host not in exclude:
             return host

@@ -51,7 +51,9 @@ class SamplePacket(Value):
     @property
     def family(self) -> str:
         """`ip`, `ip6` or `arp`."""
-        return "arp" if self.protocol == "arp" else "ip6" if ":" in self.target else "ip"
+        if self.protocol == "arp":
+            return "arp"
+        return "ip6" if ":" in self.target else "ip"
 
 
 def statement_matches(
@@ -129,7 +131,9 @@ def _address_type(route: Mapping[str, Any], packet: SamplePacket) -> str | None:
         return None
     if "saddr" in flags:
         return "unicast" if packet.is_incoming else "local"
-    return packet.kind if packet.kind != "host" else "local" if packet.is_incoming else "unicast"
+    if packet.kind != "host":
+        return packet.kind
+    return "local" if packet.is_incoming else "unicast"
 
 
 def _meta(key: str, packet: SamplePacket) -> str | int | None:
@@ -149,7 +153,9 @@ def _meta(key: str, packet: SamplePacket) -> str | int | None:
 def _payload(payload: Mapping[str, Any], packet: SamplePacket) -> str | int | None:
     protocol, name = payload.get("protocol"), payload.get("field")
     if protocol in (packet.protocol, "th"):
-        return packet.port if name == "dport" else "syn" if name == "flags" else None
+        if name == "dport":
+            return packet.port
+        return "syn" if name == "flags" else None
     if protocol == "ether" and name == "saddr" and packet.is_incoming:
         return packet.link or None
     if protocol == "ether" and name == "type":
@@ -187,7 +193,9 @@ def _matches_compound(value: _Value, right: Mapping[str, Any], sets: Mapping[str
         if not isinstance(parts, list) or len(parts) != len(value):
             return None
         results = {value_matches(item, part, sets) for item, part in zip(value, parts, strict=True)}
-        return False if False in results else None if None in results else True
+        if False in results:
+            return False
+        return None if None in results else True
     if isinstance(element := right.get("elem"), dict):
         return value_matches(value, element.get("val"), sets)
     try:
@@ -204,7 +212,9 @@ def _matches_compound(value: _Value, right: Mapping[str, Any], sets: Mapping[str
 def _any(results: Iterable[bool | None]) -> bool | None:
     """Three-valued OR: True if any is true, otherwise None if any is unknown."""
     found = set(results)
-    return True if True in found else None if None in found else False
+    if True in found:
+        return True
+    return None if None in found else False
 
 
 _INPUT_HOOKS: Final = ("ingress", "prerouting", "input")
@@ -303,7 +313,8 @@ def _applies(chain: Mapping[str, Any], family: str, packet: SamplePacket) -> boo
 def _follow(table: _Table, name: str, packet: SamplePacket, depth: int = 0) -> set[str]:
     """Return all possible outcomes of a packet in a chain: a final verdict, or the end of the chain."""
     outcomes: set[str] = set()
-    for statements in table.rules.get(name, ()) if depth < _MAX_DEPTH else ():
+    rules = table.rules.get(name, ()) if depth < _MAX_DEPTH else ()
+    for statements in rules:
         if _matches_only_established(statements):
             continue
         results = [statement_matches(statement, packet, table.sets) for statement in statements]
@@ -356,7 +367,9 @@ def _vmap_verdicts(
     value = value_of(vmap.get("key"), packet)
     data = vmap.get("data")
     pairs = data.get("set") if isinstance(data, dict) else sets.get(str(data).removeprefix("@"))
-    for pair in pairs if isinstance(pairs, list) else ():
+    if not isinstance(pairs, list):
+        pairs = []
+    for pair in pairs:
         if not isinstance(pair, list) or len(pair) != 2 or not isinstance(pair[1], dict):
             continue
         if value is None:

@@ -113,9 +113,12 @@ def _range(value: str) -> dict[str, Any]:
 
 
 def _ports(value: str) -> dict[str, Any]:
-    spans = [part.partition(":") for part in value.split(",")]
-    numbers = [(int(first or 0), int(last or (65535 if colon else first))) for first, colon, last in spans]
-    return {"set": [{"range": list(number)} for number in numbers]}
+    ranges = []
+    for part in value.split(","):
+        first, colon, last = part.partition(":")
+        default_last = 65535 if colon else first
+        ranges.append({"range": [int(first or 0), int(last or default_last)]})
+    return {"set": ranges}
 
 
 _OPTIONS: dict[str, tuple[_Statement, Callable[[str], Any]]] = {

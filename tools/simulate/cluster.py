@@ -105,7 +105,9 @@ class Cluster:
 
     def _heal(self, older: set[Host]) -> None:
         self.network.is_partitioned = False
-        for host in list(self.network.living) if self.network.is_routed else ():
+        if not self.network.is_routed:
+            return
+        for host in list(self.network.living):
             if host in older:
                 self._crowd.appeared(host)  # Lost peers are found by retries, without the seed.
             else:

@@ -57,7 +57,8 @@ class PageConnections:
             return True
         if not host or is_loopback(host) or is_loopback(self._place):
             return is_loopback(host)
-        if _is_address(host) or "." not in host or host.endswith(_LOCAL) or host == self._place.lower():
+        is_local_name = "." not in host or host.endswith(_LOCAL)
+        if _is_address(host) or is_local_name or host == self._place.lower():
             return True
         return host == (await asyncio.to_thread(socket.getfqdn)).lower()
 

@@ -34,7 +34,12 @@ _UDP_HEADER_SIZE: Final = 8
 _SO_FILTER: Final = 26
 """SO_ATTACH_FILTER, which is SO_GET_FILTER for reading."""
 _INSTRUCTION, _PROGRAM = struct.Struct("@HBBI"), struct.Struct("@HP")
-_LOAD, _DIVIDE, _MODULO, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x34, 0x94, 0x15, 0x06
+# Classic BPF instructions (linux/filter.h), and the verdicts of a filter.
+_LOAD = 0x20
+_DIVIDE = 0x34
+_MODULO = 0x94
+_JUMP_IF_EQUAL = 0x15
+_RETURN = 0x06
 _ACCEPT, _REJECT = 0xFFFF_FFFF, 0
 
 

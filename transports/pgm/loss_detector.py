@@ -259,9 +259,9 @@ class LossDetector:
         deadline = 0.0
         for sequence in sequences:
             missing = self._active.get(sequence)
-            if missing is not None and (
-                missing.state == _BACK_OFF or (again and missing.state == _WAIT_DATA)
-            ):
+            if missing is None:
+                continue
+            if missing.state == _BACK_OFF or (again and missing.state == _WAIT_DATA):
                 deadline = deadline or now + self._reorder + self._back_off.delay(
                     self._confirm.smoothed, factor
                 )

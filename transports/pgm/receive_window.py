@@ -73,13 +73,9 @@ class FragmentJoiner:
         fragment = piece.fragment
         if fragment.offset == 0:
             self.clear()
-        if (
-            fragment.offset != self._size
-            or fragment.size > _MAX_FRAGMENTED_APDU
-            or self._size + len(piece) > fragment.size
-            or not piece.tsdu
-            or len(self._parts) >= _MAX_FRAGMENTS
-        ):
+        is_next = fragment.offset == self._size and piece.tsdu
+        fits = self._size + len(piece) <= fragment.size <= _MAX_FRAGMENTED_APDU
+        if not is_next or not fits or len(self._parts) >= _MAX_FRAGMENTS:
             self.clear()
             raise ValueError("fragment out of place")
         self._parts.append(piece.tsdu)

@@ -257,17 +257,13 @@ class PgmReceiver:
             return False
         head, checksum, gsi, size, sequence, trail, offset = PLAIN.unpack_from(data)
         known, known_head, known_gsi, source, key = recent
-        if (
-            head != known_head
-            or gsi != known_gsi
-            or address != known
-            or sequence != (source.window.lead + 1) & c.SEQUENCE_MASK
-            or size != len(data) - c.DATA_OVERHEAD
-            or not checksum
-            or source.departure is not None
-            or word_sum(data)
-            or not source.handle_next(data, offset, trail, now)
-        ):
+        if head != known_head or gsi != known_gsi or address != known:
+            return False
+        if sequence != (source.window.lead + 1) & c.SEQUENCE_MASK or source.departure is not None:
+            return False
+        if size != len(data) - c.DATA_OVERHEAD or not checksum or word_sum(data):
+            return False
+        if not source.handle_next(data, offset, trail, now):
             return False
         self._dirty[key] = source
         return True
@@ -300,14 +296,16 @@ class PgmReceiver:
             return
         key = self._sources.key_for(address, header.tsi)
         source = self._sources.find(key) or self._admit_by_packet(key, packet, now)
-        if source is None or (
-            source.departure is not None
-            and not (
-                isinstance(body, Data) and not header.flags and self._is_revived(key, source, body.sequence)
-            )
-        ):
+        if source is None:
             self._ignored += 1
             return
+        if source.departure is not None:
+            is_revived = (
+                isinstance(body, Data) and not header.flags and self._is_revived(key, source, body.sequence)
+            )
+            if not is_revived:
+                self._ignored += 1
+                return
         source.heard_at = now
         if isinstance(body, Spm) and find_option(body.options, c.OPT_FLOW):
             self._sources.allow_moving(key)  # Only covey sends this option, and its GSIs are random.

@@ -227,9 +227,8 @@ class Repairer:
     @property
     def has_work(self) -> bool:
         """Whether there is something to send."""
-        return bool(
-            self._queue or self._parity_queue or self._ready or self._proactive or self._parity_to_make
-        )
+        has_parity_work = self._parity_queue or self._proactive or self._parity_to_make
+        return bool(self._queue or self._ready or has_parity_work)
 
     def next_datagrams(self, now: float) -> tuple[bytes, int] | None:
         """Return joined packets for the multicast group and the size at which to split them, or None."""

@@ -97,13 +97,11 @@ class WindowValidator:
         last = self._spm
         if last is not None and precedes(wire, last):
             stale, self._stale = self._stale, wire
-            far = precedes(wire + _STALE_DISTANCE, last)
-            if (
-                not far
-                or stale is None
-                or not precedes(stale, wire)
-                or not precedes(wire, stale + _STALE_DISTANCE)
-            ):
+            is_far_behind = precedes(wire + _STALE_DISTANCE, last)
+            if not is_far_behind or stale is None:
+                return False
+            follows_stale = precedes(stale, wire) and precedes(wire, stale + _STALE_DISTANCE)
+            if not follows_stale:
                 return False
         self._spm = wire
         self._stale = None

@@ -98,7 +98,8 @@ class UdpReader(BaseGroupLink):
                 data, size, source = receive(sock)
             except OSError:
                 break
-            for datagram in [data[at : at + size] for at in range(0, len(data), size)] if size else (data,):
+            datagrams = [data[at : at + size] for at in range(0, len(data), size)] if size else [data]
+            for datagram in datagrams:
                 message = self._read_datagram(datagram, source)
                 if message is None:
                     malformed += 1

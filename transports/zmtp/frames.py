@@ -104,11 +104,8 @@ def _encode_columns(columns: list[Sequence[bytes]]) -> list[bytes]:
     *heads, bodies = columns
     count, step = len(bodies), 2 * len(columns)
     sizes = [*map(len, bodies)]
-    if (
-        sizes[0] < _JOIN_LIMIT
-        and sizes.count(sizes[0]) == count
-        and all(len(head[0]) < _JOIN_LIMIT and head.count(head[0]) == count for head in heads)
-    ):
+    is_uniform = sizes[0] < _JOIN_LIMIT and sizes.count(sizes[0]) == count
+    if is_uniform and all(len(head[0]) < _JOIN_LIMIT and head.count(head[0]) == count for head in heads):
         # The messages differ only in their last frame, as is typical within one topic.
         before = [encode_frame_header(len(head[0]), MORE) + head[0] for head in heads]
         return [b"".join((*before, encode_frame_header(sizes[0]))).join((b"", *bodies))]
@@ -130,7 +127,8 @@ def encode_individually(messages: Sequence[Message]) -> list[bytes]:
     """Return the header and the body of every frame, without copying any body."""
     out: list[bytes] = []
     for message in messages:
-        for frame in (message,) if isinstance(message, bytes) else message:
+        frames = (message,) if isinstance(message, bytes) else message
+        for frame in frames:
             size = len(frame)
             out += (
                 _SHORT_HEADERS[MORE][size] if size <= SHORT_FRAME_MAX else encode_frame_header(size, MORE),
@@ -248,11 +246,9 @@ class FrameDecoder:
             ProtocolError: a frame is too large or violates ZMTP.
         """
         size = len(data)
-        if (
-            _SHORT_HEADER_SIZE <= size <= _RUN_BODY_MAX
-            and not (self._data or self._missing or self._parts)
-            and not 0 <= self.max_size < size
-        ):
+        is_mid_message = self._data or self._missing or self._parts
+        may_be_too_large = 0 <= self.max_size < size
+        if _SHORT_HEADER_SIZE <= size <= _RUN_BODY_MAX and not is_mid_message and not may_be_too_large:
             # Most small reads hold exactly one message.
             if data[0] == 0 and data[1] == size - _SHORT_HEADER_SIZE:
                 messages.append(bytes(data[_SHORT_HEADER_SIZE:]))
@@ -328,7 +324,8 @@ class FrameDecoder:
         stretch = min(limit - len(messages), _RUN_RETRY) + len(messages)
         is_bytes = type(data) is bytes
         unusual = 0xFF & ~LONG if self._is_sealed else 0xFF & ~(LONG | MORE)
-        if is_bytes and parts is None and max_body_size >= SHORT_FRAME_MAX and not self._is_sealed:
+        can_split = is_bytes and parts is None and not self._is_sealed
+        if can_split and max_body_size >= SHORT_FRAME_MAX:
             count = stretch - len(messages)
             position = split_messages(cast("bytes", data), position, messages, count, max_body_size)
         while len(messages) < stretch and position < end:
@@ -388,12 +385,8 @@ class FrameDecoder:
     def _append_body(self, piece: bytes | memoryview) -> None:
         """Store a piece of a large frame, or begin to skip the frame."""
         stored = self._body.tell()
-        if (
-            not self._skips
-            or self._more != LONG
-            or stored < _SKIP_START
-            or stored + self._missing < _SKIP_MIN
-        ):
+        is_long_enough = stored >= _SKIP_START and stored + self._missing >= _SKIP_MIN
+        if not self._skips or self._more != LONG or not is_long_enough:
             self._body.write(piece)
             return
         start = bytes(self._body.getbuffer()[:_SKIP_START])  # a buffer that fails to grow loses its content

@@ -308,17 +308,15 @@ class Feeds:
         for audience, (topic, size, until) in self._busy.items():
             load = self._loads.get(audience, 0)
             is_sending = any(feed.sender.queue for feed, _, _ in self._feeds_of(topic))
-            if is_sending or load > tuning.BUSY_LOAD or until > now:
-                # The subscribers may have changed, so that several former audiences are now one.
-                key = topic.pipes, topic.conflated
-                other = busy.get(key, _Load(topic, 0, 0.0))
-                busy[key] = _Load(
-                    topic,
-                    other.size + max(load + int(size * tuning.LOAD_DECAY), size if is_sending else 1),
-                    max(
-                        other.until, now + tuning.BUSY_FOR if is_sending or load > tuning.BUSY_LOAD else until
-                    ),
-                )
+            if is_sending or load > tuning.BUSY_LOAD:
+                until = now + tuning.BUSY_FOR
+            elif until <= now:
+                continue
+            recent_load = max(load + int(size * tuning.LOAD_DECAY), size if is_sending else 1)
+            # The subscribers may have changed, so that several former audiences are now one.
+            key = topic.pipes, topic.conflated
+            other = busy.get(key, _Load(topic, 0, 0.0))
+            busy[key] = _Load(topic, other.size + recent_load, max(other.until, until))
         self._busy = busy
         self._loads.clear()
         self._routes.clear()

@@ -130,7 +130,9 @@ class Member:
 
     def handle_complete(self, report: Report, sent: int) -> bool:
         """Fast path of `handle_report`: it has everything, and its window cannot change. Return whether it applied."""
-        if report.status or report.gaps or self._lost or self.failure is not None or not self.is_started:
+        if report.status or report.gaps or self._lost:
+            return False
+        if self.failure is not None or not self.is_started:
             return False
         has_everything = self.heard < report.heard == sent == report.received > self.received
         if not has_everything or self.window != _max_window_in(report):

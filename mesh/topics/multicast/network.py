@@ -47,12 +47,8 @@ def shared_link(pipe: Pipe, interfaces: Sequence[Interface]) -> Interface | None
         return None
     for interface in interfaces:
         is_local = _parse(interface.address) == own and zone in ("", interface.name, str(interface.index))
-        if (
-            is_local
-            and interface.has(Flag.MULTICAST)
-            and not interface.has(Flag.LOOPBACK)
-            and _contains(interface, peer)
-        ):
+        can_multicast = interface.has(Flag.MULTICAST) and not interface.has(Flag.LOOPBACK)
+        if is_local and can_multicast and _contains(interface, peer):
             return interface
     return None
 
@@ -103,7 +99,9 @@ class SendingSockets:
 
     def move(self, group: int) -> None:
         """Send to another group from now on."""
-        old, self.current, self.group = self.current, self._open(group), group
+        old = self.current
+        self.current = self._open(group)
+        self.group = group
         if old.is_busy and not old.is_blocked:
             self._former.append(old)
         else:

@@ -246,23 +246,21 @@ class FeedReceiver:
         """Fast path for a batch of datagrams that is exactly the next record. Return whether it applied."""
         first, full = self._next, (len(data) - 1) // size
         last_at, low = full * size, first & 255
-        if (
-            size != self._size
-            or first != self._heard
-            or self._pieces
-            or full >= MAX_PIECES
-            or len(data) - last_at <= _HEADER
-            or not self._has_room(first + full)
-        ):
+        if size != self._size:
+            return False
+        if first != self._heard or self._pieces:  # A gap or a partial record comes before it.
+            return False
+        if full >= MAX_PIECES or len(data) - last_at <= _HEADER:
+            return False
+        if not self._has_room(first + full):
             return False
         feed, number, flags = DATAGRAM.unpack_from(data, last_at)
-        if (
-            feed != self.feed
-            or number != first + full
-            or flags & ~ASK != LAST
-            or data[_FLAGS_AT - 1 : last_at : size] != _LOW_BYTES[low : low + full]
-            or data[_FLAGS_AT] != FIRST
-        ):
+        if feed != self.feed or number != first + full:
+            return False
+        if data[_FLAGS_AT] != FIRST or flags & ~ASK != LAST:
+            return False
+        # The low bytes of their numbers show whether the datagrams before the last one are in order.
+        if data[_FLAGS_AT - 1 : last_at : size] != _LOW_BYTES[low : low + full]:
             return False
         self._next = self._heard = end = number + 1
         if flags & ASK:

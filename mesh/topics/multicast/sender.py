@@ -368,9 +368,9 @@ class FeedSender:
     @property
     def needs_ticks(self) -> bool:
         """Whether anything is outstanding."""
-        return bool(self._held or self.queue) or any(
-            member.has_joined and not member.is_reached for member in self.members
-        )
+        if self._held or self.queue:
+            return True
+        return any(member.has_joined and not member.is_reached for member in self.members)
 
     def lagging(self) -> list[Member]:
         """Return the members whose timeouts are running."""

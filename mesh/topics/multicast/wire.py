@@ -56,8 +56,12 @@ MAX_NUMBER: Final = 1 << 63
 MAX_AHEAD: Final = 8192
 """Maximum datagrams that a member buffers while it waits for a repair or a key."""
 
-FIRST, LAST, ASK, HEARTBEAT, PROBE = 1, 2, 4, 8, 16
-"""Flags of a datagram: it begins a record, ends one, requests a report, or carries no data."""
+# Flags of a datagram.
+FIRST = 1  # It begins a record.
+LAST = 2  # It ends a record.
+ASK = 4  # It requests a report.
+HEARTBEAT = 8  # Like PROBE, it carries no data.
+PROBE = 16
 
 EPOCH_SIZE: Final = 2
 """An epoch ends whenever the members change, so a former member stops at the first record that is not meant for it."""

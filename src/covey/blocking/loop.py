@@ -204,7 +204,9 @@ class Loop(asyncio.SelectorEventLoop):
             Whether it is ready; False after a timeout, or if the loop must run first.
         """
         due = self.due
-        if self._leader or self.pollers or not due or self._is_in_greenlet():
+        if self._leader or self.pollers:
+            return False
+        if not due or self._is_in_greenlet():
             return False
         if due != _NEVER:
             left = due - monotonic()
@@ -495,7 +497,12 @@ class Loop(asyncio.SelectorEventLoop):
     def _select(self, select: Callable[[float | None], Ready], timeout: float | None) -> Ready:
         """Wait for ready descriptors on behalf of the selector."""
         self._is_woken = False
-        self.due = 0.0 if timeout == 0 else _NEVER if timeout is None else monotonic() + timeout
+        if timeout is None:
+            self.due = _NEVER
+        elif timeout == 0:
+            self.due = 0.0
+        else:
+            self.due = monotonic() + timeout
         if self._is_done is None:
             return self._select_now(select, timeout)
         if self._is_done() or (left := self._until - monotonic()) <= 0:

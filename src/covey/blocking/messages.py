@@ -126,7 +126,8 @@ def _make_publish() -> Callable[..., int]:
     ) -> int:
         node, program = self._inner, self._program
         can_wait = program.bursts.note_call(monotonic())
-        if can_wait and not (wait or encoding or properties) and program.is_usable:
+        is_plain_call = not (wait or encoding or properties)
+        if can_wait and is_plain_call and program.is_usable:
             kind, content = encode_value(data)
             with program.lock:
                 table = node._table or node._permitted_table(topic)
@@ -135,7 +136,9 @@ def _make_publish() -> Callable[..., int]:
                 program.waits += 1  # The helper leaves the batch open while this changes.
             if count is not None:
                 return count
-            data, encoding, keep = content, names[kind], keep or 0  # It is not encoded a second time.
+            data = content  # It is not encoded a second time.
+            encoding = names[kind]
+            keep = keep or 0
         elif not encoding and type(data) not in PLAIN_TYPES:
             kind, data = encode_value(data)  # This may call the application, so it happens outside the lock.
             encoding = names[kind]

@@ -284,12 +284,9 @@ class BlockingSocket(Generic[S]):
         try:
             with loop.lock:
                 link: StreamLink | None = socket.exchange_link()
-                if (
-                    link is None
-                    or link is not self._link
-                    or self._direct < 0
-                    or self.interruption is not None
-                ):
+                if link is None or link is not self._link:
+                    return None
+                if self._direct < 0 or self.interruption is not None:
                     return None
                 uses = loop.uses
                 if not loop.poll(self._poller, self._direct, timeout):

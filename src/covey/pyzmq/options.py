@@ -127,7 +127,11 @@ def get_option(core: Core, number: int) -> Any:
     value = getattr(core.socket, option.name)
     if isinstance(value, dict):
         raise ZMQError(errno.EINVAL)
-    return value.encode() if isinstance(value, str) else int(value) if isinstance(value, bool) else value
+    if isinstance(value, str):
+        return value.encode()
+    if isinstance(value, bool):
+        return int(value)
+    return value
 
 
 _COMPUTED: Final[dict[int, Callable[[Core], Any]]] = {

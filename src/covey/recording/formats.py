@@ -14,9 +14,11 @@ import msgspec
 from covey.errors import InvalidValue
 from covey.mesh.topics.values import Encoding, decode_value
 
-RAW, OBJECT, VALUE = "raw", "object", "value"
-"""Forms of messages in the file: the unchanged data; the value as a JSON object; a JSON object with the value in its
-field `value`."""
+# Forms of messages in the file.
+RAW = "raw"  # The unchanged data.
+OBJECT = "object"  # The value as a JSON object.
+VALUE = "value"  # A JSON object with the value in its field `value`.
+
 MISSED_TOPIC = "covey/missed"
 """The topic for loss reports."""
 KEPT = "covey-kept"

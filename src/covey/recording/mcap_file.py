@@ -219,9 +219,9 @@ class McapFile:
                 break
             small.append(entry.chunk)
         count = len(small)
-        if count < 2 or (
-            count < _MAX_SMALL_CHUNKS and sum(len(chunk.records) for chunk in small) < _MERGE_SIZE
-        ):
+        if count < 2:
+            return
+        if count < _MAX_SMALL_CHUNKS and sum(len(chunk.records) for chunk in small) < _MERGE_SIZE:
             return
         merged, others, begin = merge(small[::-1]), self._entries[:-count], self._entries[-count].at
         with suppress(OSError):  # If the disk is full, the file stays valid, but larger than necessary.

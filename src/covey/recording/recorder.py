@@ -133,9 +133,11 @@ class RingBuffer:
     def trim(self, now: int) -> None:
         """Evict messages that exceed the age or memory limit; `now` is in Unix nanoseconds."""
         batches = self._batches
-        while batches and (
-            batches[0][0] < now - self._span or (self.size > self._limit and len(batches) > 1)
-        ):
+        while batches:
+            is_expired = batches[0][0] < now - self._span
+            is_over_limit = self.size > self._limit and len(batches) > 1
+            if not is_expired and not is_over_limit:
+                break
             _, messages, size = batches.popleft()
             self.size -= size
             self.messages -= len(messages)

@@ -231,9 +231,11 @@ class _Messages(Recording):
         self, is_wanted: Callable[[str], bool], begin: int | None = None, end: int | None = None
     ) -> Iterator[Recorded]:
         self.missed = 0
+        first = begin or 0
+        limit = inf if end is None else end
         for message in self._messages:
             sent = max(0, int(message.sent * 1e9))
-            if is_wanted(message.topic) and (begin or 0) <= sent < (inf if end is None else end):
+            if is_wanted(message.topic) and first <= sent < limit:
                 self.missed += message.missed
                 yield Recorded(sent, message)
 

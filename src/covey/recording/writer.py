@@ -256,11 +256,8 @@ class RecordingWriter:
     def _append(self, queued: _QueuedChunk) -> None:
         """Write a chunk; roll over first if a new file is due or the current one was deleted."""
         is_deleted = self._file.is_deleted
-        if (
-            is_deleted
-            or queued.channels is not self._file.channels
-            or (not self._file.is_empty and self._needs_new_file(queued.chunk))
-        ):
+        is_unusable = is_deleted or queued.channels is not self._file.channels
+        if is_unusable or (not self._file.is_empty and self._needs_new_file(queued.chunk)):
             self._roll_over(queued)
         if is_deleted:
             self._notice(f"{self.paths[-2]} was removed; recording continues in a new file")

@@ -186,7 +186,9 @@ def _uses_wifi(device: Device, devices: list[Device]) -> bool | None:
     below = ports + [other for other in others if other.index == device.parent]
     if below or device.kind in _AGGREGATES:
         answers = {_uses_wifi(lower, others) for lower in below}
-        return True if True in answers else None if None in answers else False
+        if True in answers:
+            return True
+        return None if None in answers else False
     if device.kind:
         return False if device.kind in _VIRTUAL_LINKS else None
     return True if in_sysfs is None and device.name.startswith("wl") else in_sysfs

@@ -120,8 +120,9 @@ def why_writable_by_others(path: str, *, folders: bool = True) -> str:
         )
     if _is_writable_by_others(status):
         return f"other users can change it; fix it with: {shell_command('chmod', 'go-w', path)}"
-    for folder, reason in _writable_parents(path) if folders else ():
-        return f"other users can replace it: {shell_command(folder)} {reason}"
+    if folders:
+        for folder, reason in _writable_parents(path):
+            return f"other users can replace it: {shell_command(folder)} {reason}"
     return ""
 
 

@@ -156,7 +156,9 @@ def _kept_mode(old: os.stat_result, *, is_secret: bool) -> int:
     """Return the old mode, unless covey would refuse a secret that has it."""
     mode = old.st_mode & 0o777
     is_exposed = mode & _GROUP_AND_OTHERS and (old.st_uid, mode) != (0, GROUP_SECRET_MODE)
-    return _SECRET_MODE if is_secret and is_exposed and sys.platform != "win32" else mode
+    if is_secret and is_exposed and sys.platform != "win32":
+        return _SECRET_MODE
+    return mode
 
 
 def _copy_attributes(source: Entry, descriptor: int) -> None:

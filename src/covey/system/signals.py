@@ -85,7 +85,8 @@ class StopSignals:
             return
         # Cancelling has no effect on a forked child, on a blocked loop, or on a thread that outlives the main task.
         is_stuck = is_repeat and not self._has_cancelled
-        if os.getpid() != self._pid or is_stuck or (self._has_cancelled and self._task is None):
+        has_outlived_task = self._has_cancelled and self._task is None
+        if os.getpid() != self._pid or is_stuck or has_outlived_task:
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
             os._exit(128 + number)  # Process 1 ignores the signals that it does not handle.

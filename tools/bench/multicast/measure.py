@@ -126,7 +126,8 @@ def interpreters(wanted: tuple[str, ...]) -> dict[str, str]:
     found: dict[str, str] = {}
     for implementation in wanted:
         check = IMPORT_CHECKS.get(implementation, "")
-        for python in PYTHONS if check else (sys.executable,):
+        candidates = PYTHONS if check else (sys.executable,)
+        for python in candidates:
             if Path(python).exists() and _succeeds(python, check):
                 found[implementation] = python
                 break

@@ -488,7 +488,13 @@ class ClientSession:
         is_known = identifier in self._sent
         if is_known:
             sent = self._sent[identifier]
-            expected = (PUBREC, PUBCOMP) if sent is None else (PUBACK,) if sent[0].qos == 1 else (PUBREC,)
+            expected: tuple[int, ...]
+            if sent is None:
+                expected = (PUBREC, PUBCOMP)
+            elif sent[0].qos == 1:
+                expected = (PUBACK,)
+            else:
+                expected = (PUBREC,)
             if kind not in expected:
                 raise PacketRefused(PROTOCOL_ERROR, _WRONG_ACKNOWLEDGEMENT)
         self._forget(identifier)
