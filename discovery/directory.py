@@ -109,7 +109,8 @@ class Directory:
 
     def receive_sighting(self, sighting: Sighting, now: float) -> list[Change]:
         """Handle a sighting; return the changes."""
-        endpoint, record = sighting.endpoint, self.get(sighting.uuid)
+        endpoint = sighting.endpoint
+        record = self.get(sighting.uuid)
         if endpoint is None:
             if record is not None and record.is_connected:
                 return []  # The failure detector decides when a connected node is gone, not the backends.

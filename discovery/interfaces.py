@@ -38,7 +38,8 @@ _TUNNEL_PREFIXES = (
     *("tun", "utun", "tap", "wg", "ppp", "tailscale", "zt", "nordlynx", "proton"),
     *("gre", "erspan", "ip6", "ipip", "ip_vti", "vti", "l2tp"),
 )
-_VIRTUAL_STEMS, _TUNNEL_STEMS = ("vnet", "cbr", "ifb"), ("sit", "ham")
+_VIRTUAL_STEMS = ("vnet", "cbr", "ifb")
+_TUNNEL_STEMS = ("sit", "ham")
 """These also begin ordinary names, so they count only if just a number follows."""
 _TUNNEL_LINKS = (
     *("tun", "wireguard", "ovpn", "ovpn-dco", "ppp", "xfrm", "vxlan", "geneve", "gtp", "l2tp", "gre"),
@@ -290,7 +291,8 @@ def is_pinned(interface: Interface, pins: Sequence[str]) -> bool:
 
 
 def _is_named(interface: Interface, pin: str) -> bool:
-    address, name = interface.address, interface.name
+    address = interface.address
+    name = interface.name
     names = (name, interface.label, address, f"{address}%{name}", f"{address}%{interface.index}")
     return pin in names and pin != ""
 

@@ -158,7 +158,8 @@ class NearbyNodes:
         self.heard[datagram.source] += 1
 
     def _identify(self, datagram: Datagram, interface: str) -> NearbyNode | None:
-        data, source = datagram.data, datagram.source
+        data = datagram.data
+        source = datagram.source
         if data.startswith((SEALED, SIGNED)):
             # A node seals each datagram differently, but sends all of them from one port.
             sealed = NearbyNode(f"{source} {datagram.port}", source, "sealed", interface)

@@ -14,7 +14,8 @@ from covey.values import Value
 UUID_VERSION = 8
 """UUID version of nodes that announce (RFC 9562, section 5.8): a node that receives their plain beacon waits for the
 announcement."""
-_VERSION_SHIFT, _VARIANT_SHIFT = 76, 62
+_VERSION_SHIFT = 76
+_VARIANT_SHIFT = 62
 _VARIANT = 0b10
 """UUID variant of RFC 9562, section 4.1."""
 

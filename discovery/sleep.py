@@ -24,7 +24,8 @@ class SleepDetector:
 
     def slept(self) -> float:
         """Return the seconds that the machine has spent suspended since the last call."""
-        gap, self._gap = self._gap, self._difference()
+        gap = self._gap
+        self._gap = self._difference()
         sleep = self._gap - gap
         return sleep if sleep >= _MIN_SUSPEND else 0.0
 

@@ -135,7 +135,8 @@ class Diagnosis:
 
     def _report_unreached(self) -> None:
         """Log each persistently unreachable node once."""
-        now, unreached = asyncio.get_running_loop().time(), self._unreached()
+        now = asyncio.get_running_loop().time()
+        unreached = self._unreached()
         self._seen_at = {endpoint: self._seen_at.get(endpoint, now) for endpoint in unreached}
         for endpoint, reason in unreached.items():
             grace = _REFUSED_GRACE if reason == REFUSED else self._log_after

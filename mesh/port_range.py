@@ -103,9 +103,11 @@ def read_ports(given: PortsOption | PortRange | None = None) -> PortRange:
         return ANY_PORT
     match value:
         case str() if found := re.fullmatch(_TEXT, value):
-            first, last = int(found[1]), int(found[2] or found[1])
+            first = int(found[1])
+            last = int(found[2] or found[1])
         case range(step=1):
-            first, last = value.start, value.stop - 1
+            first = value.start
+            last = value.stop - 1
         case (int(first), int(last)) if not isinstance(value, range):
             pass
         case _:

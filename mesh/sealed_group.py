@@ -201,7 +201,8 @@ class NodeGroup:
         return False
 
     def _handle_key_message(self, peer: Peer, message: bytes) -> None:
-        who, authorization = (peer.endpoint, peer.name, peer.public_key), self._authorization()
+        who = (peer.endpoint, peer.name, peer.public_key)
+        authorization = self._authorization()
         now = asyncio.get_running_loop().time()
         try:
             if authorization is None:
@@ -230,7 +231,8 @@ class NodeGroup:
         )
 
     def _add_member(self, peer: Peer) -> None:
-        member, may_send = str(peer.uuid), self._may_send(peer.public_key)
+        member = str(peer.uuid)
+        may_send = self._may_send(peer.public_key)
         if may_send:
             self._receive_only.discard(member)
         else:
@@ -240,7 +242,8 @@ class NodeGroup:
 
     def _apply_certificate(self, public_key: bytes | None) -> None:
         """Apply the new certificate of the member with this key; None means this node."""
-        sender, now = self.keys.sender, asyncio.get_running_loop().time()
+        sender = self.keys.sender
+        now = asyncio.get_running_loop().time()
         if public_key is not None:
             for peer in self._node.peers():
                 if peer.public_key == public_key and str(peer.uuid) in sender.members:
@@ -278,7 +281,8 @@ class NodeGroup:
             self._due.clear()
             self.keys.sender.handle_timeout(loop.time())
             self._changed.set()
-            deliveries, self._outbox = self._outbox + self.keys.outgoing(), []
+            deliveries = self._outbox + self.keys.outgoing()
+            self._outbox = []
             for member, message in deliveries:
                 with contextlib.suppress(NoRoute):  # the peer is gone; handling its exit rotates the keys
                     await self._node.whisper(UUID(member), message)

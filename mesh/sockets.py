@@ -225,7 +225,8 @@ class SocketNames:
 
     def _bound_sockets(self) -> Iterator[tuple[str, Callable[[], BoundSocket]]]:
         """Yield a key for each bound socket, and a function that creates its description."""
-        node, trust = self.node, self._trust
+        node = self.node
+        trust = self._trust
         own_host = (node._running.ports.addresses or ["127.0.0.1"])[0]
         own_key = None if trust is None else trust.keys.public_bytes
         for service in self._own:

@@ -204,7 +204,8 @@ class EventBus:
                 the real events since startup instead.
         """
         if self._early is not None:
-            stream, self._early = self._early, None
+            stream = self._early
+            self._early = None
             stream.attach_reader()
             return stream
         stream = EventStream(self)

@@ -48,7 +48,8 @@ class NodeTopicHost(TopicHost):
     # ruff: noqa: D102
 
     def as_peer(self) -> Peer:
-        config, groups = self._connections.config, frozenset(self._connections.groups)
+        config = self._connections.config
+        groups = frozenset(self._connections.groups)
         return Peer(self.uuid, config.name, self._loopback, config.headers, groups, "self", time.time())
 
     def entered_at(self) -> float:

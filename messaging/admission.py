@@ -105,7 +105,8 @@ class Admission:
         self._sources[source] = known
         self._refilled(known, now).tokens = max(0.0, known.tokens - 1.0)
         if now - known.since >= _RECENT_WINDOW:
-            known.since, known.recent_failures = now, 0
+            known.since = now
+            known.recent_failures = 0
         known.recent_failures += 1
         self._failures = min(self._global_failures(now) + 1.0, 2.0 * GLOBAL_BURST)
         if len(self._sources) > self._limit:
@@ -225,7 +226,8 @@ class Handshakes:
 
     def admits(self, endpoint: str, address: str) -> bool:
         """Return whether an accepted connection may begin its handshake; refusals are reported."""
-        source, now = without_port(address), asyncio.get_running_loop().time()
+        source = without_port(address)
+        now = asyncio.get_running_loop().time()
         if self._admission.admits(source, now):
             return True
         report = self._admission.due_report(source, now)

@@ -160,7 +160,8 @@ class Connections:
                 return
             self.monitor.emit(socket_events.Accepted(endpoint, address))
             pipe = self.new_pipe(endpoint, connecting=False)
-            pipe.security, pipe.listener_id = security, listener_id
+            pipe.security = security
+            pipe.listener_id = listener_id
             self._start_link(pipe, sock, address)
 
         start: Callable[[system.socket], None] = begin

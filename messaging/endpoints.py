@@ -78,7 +78,8 @@ class Endpoints:
         if group is not None:
             return self._open_group(group, endpoint, for_bind=True)
         self._refuse_if_sealed(endpoint)
-        direct, names = link_transport(endpoint), name_service(endpoint)
+        direct = link_transport(endpoint)
+        names = name_service(endpoint)
         if names is not None:
             bindings = await self._bind_to_name(names, endpoint)
         else:
@@ -102,7 +103,8 @@ class Endpoints:
             self._open_group(group, endpoint, for_bind=False)
             return
         self._refuse_if_sealed(endpoint)
-        direct, names = link_transport(endpoint), name_service(endpoint)
+        direct = link_transport(endpoint)
+        names = name_service(endpoint)
         canonical = (names or direct or stream_transport(endpoint)).check(endpoint, for_bind=False)
         skips_repeats = direct is None and (self._socket.connects_once or names)
         if skips_repeats and self._connects_to(canonical):
@@ -220,7 +222,8 @@ class Endpoints:
         canonical = transport.check(endpoint, self._socket.socket_type, for_bind=for_bind)
         pipe = self._connections.new_pipe(canonical, connecting=not for_bind)
         self._connections.dialers[pipe] = dialer = GroupDialer(canonical)
-        settings, options = self._connections.link_settings(), self._socket.stream_options()
+        settings = self._connections.link_settings()
+        options = self._socket.stream_options()
         owner = self._sealed(canonical, settings, options, pipe) if is_sealed else pipe
         try:
             link = transport.open(canonical, settings, options, owner, for_bind=for_bind)

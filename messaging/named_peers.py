@@ -16,7 +16,8 @@ from covey.transports.names import BoundSocket, NameService
 from .connections import Connections
 from .pipe import Pipe
 
-_INITIAL_RETRY_DELAY, _MAX_RETRY_DELAY = 0.1, 10.0
+_INITIAL_RETRY_DELAY = 0.1
+_MAX_RETRY_DELAY = 10.0
 """Bounds of the retry delay, in seconds, for an announced socket that does not answer while others do."""
 _SOCKET_GONE = "the bound socket is gone"
 
@@ -99,7 +100,8 @@ class NamedPeers:
 
     def _add(self, bound: BoundSocket) -> None:
         """Connect to one more socket."""
-        connections, socket = self.connections, self.connections.socket
+        connections = self.connections
+        socket = self.connections.socket
         pipe = connections.new_pipe(self.endpoint, connecting=True)
         if not socket.refusal(pipe):
             socket.pipe_dialling(pipe)
@@ -108,7 +110,8 @@ class NamedPeers:
 
     def _retire(self, dialer: NamedDialer, other: BoundSocket) -> None:
         """Remove a pipe that has no target; `other` gets its unsent messages if the socket type allows any receiver."""
-        pipe, socket = dialer.pipe, self.connections.socket
+        pipe = dialer.pipe
+        socket = self.connections.socket
         if not pipe.unsent or not socket.sends_in_turn:
             self.connections.forget(pipe, _SOCKET_GONE)
             return
@@ -187,7 +190,8 @@ class NamedDialer:
             self._connector = None
         self.target = target
         if target is not None:
-            self.pipe.security, self.pipe.listener_id = target.security, target.listener_id
+            self.pipe.security = target.security
+            self.pipe.listener_id = target.listener_id
             self._connector = self._peers.connections.connector(
                 target.endpoint, self.pipe, lambda error, delay: self._peers.may_retry(self, error, delay)
             )

@@ -397,7 +397,8 @@ class Pipe:
 
     def wake_sent_waiter(self) -> None:
         """Wake `wait_sent` if nothing is left to send."""
-        waiter, self._sent_waiter = self._sent_waiter, None
+        waiter = self._sent_waiter
+        self._sent_waiter = None
         if waiter is not None and not waiter.done():
             waiter.set_result(None)
 
@@ -405,7 +406,8 @@ class Pipe:
 
     def inbox_consumed(self) -> None:
         """Record that the socket consumed inbox entries, and resume reading once half of the inbox is free."""
-        link, waiting = self.link, len(self.inbox)
+        link = self.link
+        waiting = len(self.inbox)
         if self.uncounted:
             self.uncounted = min(self.uncounted, waiting)
         if link is None:
@@ -489,7 +491,8 @@ class Pipe:
         """Return how many more messages fit in the inbox."""
         if not self.inbox:
             return self._limits.received
-        waiting, link = len(self.inbox), self.link
+        waiting = len(self.inbox)
+        link = self.link
         if link is not None and not self.leaving:
             if link.received - self._inbox_start >= self._limits.received_bytes:
                 self._resume_at = waiting // 2

@@ -117,7 +117,8 @@ class Proxy:
         if not _can_forward(source, target):
             await self._stopped.wait()
             return
-        received, sent = self._counters[source_counter, "received"], self._counters[target_counter, "sent"]
+        received = self._counters[source_counter, "received"]
+        sent = self._counters[target_counter, "sent"]
         while True:
             await self._may_run.wait()
             frames = await source.recv_multipart()

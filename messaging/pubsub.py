@@ -126,7 +126,8 @@ class Publisher(AddressedSender):
         return count
 
     async def _send_chunk(self, chunk: list[Message]) -> None:
-        done, has_large = 0, any_large(chunk)
+        done = 0
+        has_large = any_large(chunk)
         while done < len(chunk):
             everybody = None if self._has_custom_routing or has_large else self._table.everybody
             if everybody is not None:

@@ -185,7 +185,8 @@ class Radio(AddressedSender):
             await self._wait(self._joined)
 
     def _as_message(self, data: Payload, group: str | bytes) -> list[bytes]:
-        name, body = group_bytes(group), as_payload(data)
+        name = group_bytes(group)
+        body = as_payload(data)
         if self._max_size and len(name) + len(body) > self._max_size:
             raise MessageTooLarge(len(name) + len(body), self._max_size)
         return [name, body]

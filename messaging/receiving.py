@@ -255,9 +255,11 @@ class Receiver(Socket, Generic[Item]):
         return True
 
     def _refill_checked(self) -> bool:
-        candidates, self._unchecked = self._unchecked, None
+        candidates = self._unchecked
+        self._unchecked = None
         while candidates or self._refill():
-            arrived, candidates = candidates or self._ready, None
+            arrived = candidates or self._ready
+            candidates = None
             self._ready = deque(
                 entry for entry in arrived if self.is_wanted(entry.entry if type(entry) is Tagged else entry)
             )

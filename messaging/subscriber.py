@@ -73,7 +73,8 @@ class _Subscriber(Receiver[Any]):
         """Keep matching messages: a publisher may send others, for example just after a cancellation."""
         if self._topics.matches_all and not self.invert_matching:
             return messages
-        matches, wanted = self._topics.matches, not self.invert_matching
+        matches = self._topics.matches
+        wanted = not self.invert_matching
         return [
             message
             for message in messages

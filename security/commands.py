@@ -134,7 +134,8 @@ def decode_metadata(data: bytes) -> dict[str, bytes]:
             if begin == size:
                 break
             raise ProtocolError(f"the metadata value at byte {begin} is truncated")
-        name, value = data[start:stop].decode("latin-1"), data[begin:offset]
+        name = data[start:stop].decode("latin-1")
+        value = data[begin:offset]
         if properties.setdefault(name, value) != value and name == "Socket-Type":
             raise ProtocolError("the metadata has two socket types")
     return properties

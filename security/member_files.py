@@ -232,7 +232,8 @@ def _is_folder(path: str) -> bool:
 
 def _access_advice(folder: str) -> str:
     with suppress(OSError):
-        status, user = os.stat(folder), user_name(own_uid())
+        status = os.stat(folder)
+        user = user_name(own_uid())
         if is_shared_folder(status) and status.st_gid != 0:
             command = shell_command("sudo", "usermod", "-aG", group_name(status.st_gid), user)
             return f"only its group may use this membership: {command}, then log in again"
@@ -269,7 +270,8 @@ def membership_advice(mesh: str, *, for_python: bool = True) -> str:
     if mesh in found:
         remedy = "omit --trust, COVEY_TRUST and trust= to use that membership"
         return f"{found[mesh].holder} is a member of {mesh!r}: {remedy}"
-    names, holders = list(found), {store.holder for store in found.values()}
+    names = list(found)
+    holders = {store.holder for store in found.values()}
     holder = holders.pop() if len(holders) == 1 else "this account"
     listed = ", ".join(map(repr, names[:_MAX_LISTED])) + (", ..." if len(names) > _MAX_LISTED else "")
     which = "it" if len(names) == 1 else "one"

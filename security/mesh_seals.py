@@ -90,11 +90,9 @@ class RequestSealer(_Sealer):
         opened = super().open(data, location)
         if opened is None or len(opened) < _REQUEST_OFFSET + _UUID_SIZE:
             return None
-        key, signature, content = (
-            opened[:KEY_SIZE],
-            opened[KEY_SIZE:_REQUEST_OFFSET],
-            opened[_REQUEST_OFFSET:],
-        )
+        key = opened[:KEY_SIZE]
+        signature = opened[KEY_SIZE:_REQUEST_OFFSET]
+        content = opened[_REQUEST_OFFSET:]
         is_own = belongs_to(UUID(bytes=content[:_UUID_SIZE]), key)
         return content if is_own and is_signed(key, signature, _REQUEST, content) else None
 

@@ -62,7 +62,8 @@ def lock(content: bytes, passphrase: bytes, context: bytes, cost: Cost = DEFAULT
 
     if not passphrase:
         raise OptionError("passphrase", "is empty")
-    salt, nonce = os.urandom(_SALT_SIZE), os.urandom(_NONCE_SIZE)
+    salt = os.urandom(_SALT_SIZE)
+    nonce = os.urandom(_NONCE_SIZE)
     key = _key(passphrase, salt, cost)
     sealed = nonce + crypto_aead_xchacha20poly1305_ietf_encrypt(content, context, nonce, key)
     return "$".join((_SCHEME, str(cost.operations), str(cost.kib), salt.hex(), sealed.hex()))

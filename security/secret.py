@@ -157,7 +157,8 @@ class Secret:
         for secret in self.in_use:
             content = AeadKey(secret.derive("successor", "")).open(data[start:], _MAGIC, nonce)
             if content is not None and len(content) == SECRET_SIZE + 16:
-                rank, ends = int.from_bytes(content[32:40]), int.from_bytes(content[40:])
+                rank = int.from_bytes(content[32:40])
+                ends = int.from_bytes(content[40:])
                 successor = Successor(content[:SECRET_SIZE], rank - advance, ends - advance, advance)
                 return self._follow(secret, successor, now)
         return False
@@ -173,7 +174,9 @@ class Secret:
             return self.succeed(successor, now)
         if successor.value == self._value or not successor.is_due(now):
             return False
-        self._value, self._key, self.successor = current._value, current._key, successor
+        self._value = current._value
+        self._key = current._key
+        self.successor = successor
         return True
 
     @classmethod

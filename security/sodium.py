@@ -106,7 +106,8 @@ def new_key_pair() -> tuple[bytes, bytes]:
 
         return crypto_box_keypair()
     ffi, lib = _bound
-    public, secret = ffi.new("unsigned char[]", KEY_SIZE), ffi.new("unsigned char[]", KEY_SIZE)
+    public = ffi.new("unsigned char[]", KEY_SIZE)
+    secret = ffi.new("unsigned char[]", KEY_SIZE)
     lib.crypto_box_keypair(public, secret)
     return bytes(ffi.buffer(public, KEY_SIZE)), bytes(ffi.buffer(secret, KEY_SIZE))
 
@@ -151,7 +152,8 @@ def signing_pair_of(seed: bytes) -> tuple[bytes, bytes]:
 
         return crypto_sign_seed_keypair(seed)
     ffi, lib = _bound
-    public, secret = ffi.new("unsigned char[]", KEY_SIZE), ffi.new("unsigned char[]", 2 * KEY_SIZE)
+    public = ffi.new("unsigned char[]", KEY_SIZE)
+    secret = ffi.new("unsigned char[]", 2 * KEY_SIZE)
     lib.crypto_sign_seed_keypair(public, secret, seed)
     return bytes(ffi.buffer(public, KEY_SIZE)), bytes(ffi.buffer(secret, 2 * KEY_SIZE))
 

@@ -26,7 +26,8 @@ def scrub_traceback(function: Callable[P, R]) -> Callable[P, R]:
             return function(*args, **kwargs)
         except CoveyError as error:
             del args, kwargs
-            found, error.__context__ = error.__cause__, None
+            found = error.__cause__
+            error.__context__ = None
             cause = (
                 OSError(found.errno, found.strerror, found.filename) if isinstance(found, OSError) else None
             )

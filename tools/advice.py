@@ -34,7 +34,8 @@ def one_line(error: BaseException) -> str:
     if isinstance(error, click.ClickException):
         what, remedy = _click_message(error)
     else:
-        what, remedy = _message(error), _remedy(error)
+        what = _message(error)
+        remedy = _remedy(error)
     whole = f"{what.rstrip('.')} ({remedy})" if remedy and remedy not in what else what
     return printable(" ".join(whole.split()))
 

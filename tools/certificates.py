@@ -94,7 +94,8 @@ def save_revocation_list(data: bytes, folder: str, rotation: bytes = b"") -> Non
         click.UsageError: the folder already has a list with the same or a higher number.
         KeyFileError: the folder's authority did not sign the list, or it cannot be written.
     """
-    path, text = os.path.join(folder, REVOCATIONS_FILE), document_text(REVOCATIONS_TITLE, data, rotation)
+    path = os.path.join(folder, REVOCATIONS_FILE)
+    text = document_text(REVOCATIONS_TITLE, data, rotation)
     with locked(folder):  # a running node may write an older list
         existing = newer_list(folder, "the new revocation list", text)
         if existing is not None:
@@ -164,10 +165,8 @@ def _copy_record(issuer: Issuer) -> str:
 
 def _remember_copy(issuer: Issuer) -> None:
     """Record which copy of the authority's folder was last used on this machine, and its state."""
-    record, text = (
-        _copy_record(issuer),
-        f"{issuer.last_journal_signature().hex()} {os.path.abspath(issuer.folder)}\n",
-    )
+    record = _copy_record(issuer)
+    text = f"{issuer.last_journal_signature().hex()} {os.path.abspath(issuer.folder)}\n"
     with contextlib.suppress(KeyFileError, OSError, UnicodeError):
         # Best effort: the record is only used to detect stale copies.
         os.makedirs(os.path.dirname(record), mode=0o700, exist_ok=True)

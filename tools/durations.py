@@ -27,7 +27,8 @@ class Duration(IntType):
         """Return the duration in seconds."""
         if isinstance(value, int):
             return value
-        number, unit = str(value)[:-1], str(value)[-1:]
+        number = str(value)[:-1]
+        unit = str(value)[-1:]
         is_number = number.isascii() and number.isdigit()
         if unit not in _UNITS or not is_number or int(number) == 0:
             self.fail(f"{value!r} is not a duration such as 90d, 12h or 30m", param, ctx)

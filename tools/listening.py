@@ -51,7 +51,8 @@ async def listening(
     # Look the addresses up first, so that all of them work as soon as loopback does.
     first = await find_addresses()
     port = await listen(_LOOPBACK, port)
-    served, failed = {_LOOPBACK}, set[str]()
+    served = {_LOOPBACK}
+    failed = set[str]()
 
     async def add_new(addresses: Sequence[str]) -> None:
         for address in addresses:

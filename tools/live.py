@@ -59,7 +59,8 @@ class _PeerRow:
         self.state = gone or state_text(peer)
         self.rank = (not gone, peer.liveness is Liveness.ALIVE, peer.name, peer.uuid)
         seen = f"{max(0.0, now - peer.last_seen):.0f} s ago"
-        groups, services = " ".join(sorted(peer.groups)), " ".join(shown_services(peer))
+        groups = " ".join(sorted(peer.groups))
+        services = " ".join(shown_services(peer))
         endpoint = f"via {peer.relay}" if peer.relay else peer.endpoint
         values = (peer.name, self.state, seen, endpoint, version_of(peer), groups, services, peer.via)
         self.cells = {heading: value for (heading, _), value in zip(_COLUMNS, values, strict=True)}

@@ -83,7 +83,8 @@ class LogBuffer(io.RawIOBase):
                 self._dropped += rest.count(b"\n")
                 has_caught_up = not rest and not self._size and not self._is_mid_line
                 if self._dropped and has_caught_up:
-                    dropped, self._dropped = self._dropped, 0
+                    dropped = self._dropped
+                    self._dropped = 0
                     self._report(
                         b"covey: %d lines were dropped, because the log was not writable\n" % dropped
                     )

@@ -98,7 +98,8 @@ class _Setting(click.Option):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.envvar, self.show_envvar = VARIABLES[self.name or ""], True
+        self.envvar = VARIABLES[self.name or ""]
+        self.show_envvar = True
 
     def resolve_envvar_value(self, ctx: click.Context) -> None:
         return None

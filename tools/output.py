@@ -208,7 +208,8 @@ class LineWriter:
                     self._changed.wait()
                 if not self._lines:
                     return
-                lines, self._lines = self._lines, []
+                lines = self._lines
+                self._lines = []
             data = memoryview(b"".join(lines))
             try:
                 while data:

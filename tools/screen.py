@@ -118,7 +118,8 @@ def _logged_to(note: Callable[[str], None]) -> Iterator[None]:
                 note(" ".join(self.format(record).split()))
 
     root = logging.getLogger()
-    former, root.handlers = root.handlers, [Handler()]
+    former = root.handlers
+    root.handlers = [Handler()]
     try:
         yield
     finally:

@@ -75,7 +75,8 @@ def _run(main: Main, *, is_daemon: bool, grace: float | None) -> int:
         numbers.remove(hangup)
 
     async def run() -> int:
-        loop, reaping = asyncio.get_running_loop(), None
+        loop = asyncio.get_running_loop()
+        reaping = None
         if reloads and sys.platform != "win32":
             loop.add_signal_handler(signal.SIGHUP, _handle_hangup)
         if os.getpid() == 1:

@@ -126,14 +126,16 @@ class InprocDialer:
     def join(self, binding: InprocBinding) -> None:
         """Create the two links, if the two socket types are compatible."""
         self._connected_to = binding
-        mine, theirs = self._settings.connection, binding.settings.connection
+        mine = self._settings.connection
+        theirs = binding.settings.connection
         local = InprocLink(self._owner, takes_subscriptions=mine.takes_subscriptions)
         if theirs.socket_type not in mine.peer_types or mine.socket_type not in theirs.peer_types:
             reason = f"a {mine.socket_type} socket cannot talk to a {theirs.socket_type} socket"
             self._owner.link_closed(local, HandshakeFailed(reason))
             return
         remote = InprocLink(binding.new_owner(), takes_subscriptions=theirs.takes_subscriptions)
-        local.peer, remote.peer = remote, local
+        local.peer = remote
+        remote.peer = local
         remote.owner.link_ready(remote, _properties(self._settings))
         if not local.closed and not remote.closed:
             local.owner.link_ready(local, _properties(binding.settings))

@@ -129,7 +129,8 @@ class SealedGroupLink:
 
     def _report_refused(self, before: GroupCounts) -> None:
         counts = self._group.counts()
-        altered, replayed = counts.forged - before.forged, counts.replayed - before.replayed
+        altered = counts.forged - before.forged
+        replayed = counts.replayed - before.replayed
         if not altered + replayed:
             return
         if self._report is not None:
@@ -177,7 +178,8 @@ class SealedGroupLink:
         return batch
 
     def _push(self) -> None:
-        below, records = self._inner, self._records
+        below = self._inner
+        records = self._records
         if below is None or not records:
             return
         below.transmit(records)

@@ -13,9 +13,13 @@ import asyncio
 import ipaddress
 import socket
 
-_VERSION, _CONNECT = 5, 1
-_NO_AUTHENTICATION, _PASSWORD = 0, 2
-_IPV4, _NAME, _IPV6 = 1, 3, 4
+_VERSION = 5
+_CONNECT = 1
+_NO_AUTHENTICATION = 0
+_PASSWORD = 2
+_IPV4 = 1
+_NAME = 3
+_IPV6 = 4
 _MAX_FIELD_LENGTH = 255
 _REPLY_TEXTS = {
     1: "general failure",

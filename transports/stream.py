@@ -209,7 +209,8 @@ class StreamLink(StreamSender):
 
     def _feed(self, data: bytes | memoryview) -> None:
         """Decode and deliver messages, until none is complete or the owner accepts no more."""
-        core, owner = self._core, self._owner
+        core = self._core
+        owner = self._owner
         while True:
             messages = core.receive_data(data, self._loop.time(), owner.link_capacity() if self._ready else 1)
             if not self._ready:
@@ -221,7 +222,8 @@ class StreamLink(StreamSender):
                 owner.link_messages(self, messages)
             self._has_large = len(data) >= _LARGE_MESSAGE_SIZE * count
             if core.missed:
-                missed, core.missed = core.missed, 0
+                missed = core.missed
+                core.missed = 0
                 owner.link_missed(missed)
             if core.failure is not None:
                 raise core.failure
@@ -284,7 +286,8 @@ class StreamLink(StreamSender):
             self._timer.cancel()
             self._timer = None
         if at is not None and not self._closed:
-            self._timer, self._due = self._loop.call_at(at, self._on_timer), at
+            self._timer = self._loop.call_at(at, self._on_timer)
+            self._due = at
 
     @closes_on_error
     def _on_timer(self) -> None:

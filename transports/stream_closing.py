@@ -25,11 +25,14 @@ _MAX_POLL_INTERVAL = 0.05
 async def wait_acknowledged(sock: socket.socket, is_closed: Callable[[], bool]) -> None:
     """Wait until the remote host has acknowledged all data or stops making progress. Incoming data is discarded."""
     loop = asyncio.get_running_loop()
-    interval, lowest, progress_at = _FIRST_POLL_INTERVAL, sys.maxsize, 0.0
+    interval = _FIRST_POLL_INTERVAL
+    lowest = sys.maxsize
+    progress_at = 0.0
     while not is_closed() and (remaining := unacknowledged(sock)):
         now = loop.time()
         if remaining < lowest:
-            lowest, progress_at = remaining, now
+            lowest = remaining
+            progress_at = now
         if now - progress_at > _STALL_TIMEOUT or not discard_unread(sock):
             return
         await asyncio.sleep(interval)

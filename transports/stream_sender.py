@@ -205,7 +205,8 @@ class StreamSender:
         waiting = 0
         try:
             while outbox and not self._unsent and not self._closed:
-                waiting, limit = len(outbox), self._batch_limit
+                waiting = len(outbox)
+                limit = self._batch_limit
                 if waiting > 1 and self.memory is None and self.max_batch_bytes < sys.maxsize:
                     # Any of the messages may be larger than the last ones.
                     ends = accumulate(map(message_size, islice(outbox, limit)))
@@ -220,7 +221,8 @@ class StreamSender:
                 ):
                     return
                 buffers = self._core.encode(batch)
-                self._batch, self._written = batch, 0
+                self._batch = batch
+                self._written = 0
                 self._write(buffers)
                 if waiting > 1 or self._unsent:  # After blocking, the next batch comes from a long queue.
                     self._adapt_batches(len(batch), sum(map(len, buffers)) or 1)
@@ -343,7 +345,8 @@ class StreamSender:
 
     def reclaim_unsent(self) -> list[Message]:
         """Return the messages of the last batch that are entirely unwritten."""
-        batch, self._batch = self._batch, []
+        batch = self._batch
+        self._batch = []
         if self._core.seals_stream:
             return []
         at = 0

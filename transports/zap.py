@@ -26,7 +26,8 @@ from .zmtp.connection import ConnectionConfig
 from .zmtp.events import PeerProperties
 
 ZAP_ENDPOINT = "inproc://zeromq.zap.01"
-_VERSION, _REQUEST_ID = b"1.0", b"1"
+_VERSION = b"1.0"
+_REQUEST_ID = b"1"
 _REPLY_FRAMES = 7
 _STATUSES = {b"200": 200, b"300": 300, b"400": 400, b"500": 500}
 

@@ -19,7 +19,8 @@ from .wire import USES_SEVERAL_LINKS, WANTS_CENSUS, WANTS_SUBSCRIBERS, Census, N
 
 _MAX_NODES = 1024
 """Maximum number of nodes whose request or census is remembered."""
-_LARGE_MESH, _REUSE_TIME = 16, 0.1
+_LARGE_MESH = 16
+_REUSE_TIME = 0.1
 """A list of this many members is reused for so many seconds. Otherwise the start of a mesh would have cubic cost."""
 
 
@@ -87,7 +88,8 @@ class CensusExchange:
                 return None
             if only_subscribers:
                 members = list(filter(self.may_subscribe, members))
-            self._audience, cached = audience, self._members.get
+            self._audience = audience
+            cached = self._members.get
             self._members = {member.int: cached(member.int) or fingerprint(member) for member in members}
             self._reuse_until = now + _REUSE_TIME * (len(members) >= _LARGE_MESH)
         others = self._members.copy()
@@ -96,7 +98,8 @@ class CensusExchange:
 
     def handle_census(self, notice: Notice, link: str, now: float) -> None:
         """Store the census in a verified member's notice, if any. `link` is empty if it is not a neighbour."""
-        sender, census = notice.uuid, notice.census
+        sender = notice.uuid
+        census = notice.census
         if census is None or now >= self.wanted_until:
             return
         if (previous := self._received.get(sender)) is not None and census.count == len(census.fingerprints):

@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 _INTERVAL_AT = slice(4, 8)
 """Position of the interval in an advertisement. It changes on its own, which is not worth a query."""
 _STATUS_AT = slice(8, 12)
-_BEACON_UUID_AT, _BEACON_PORT_AT = slice(0, 16), slice(56, 58)
+_BEACON_UUID_AT = slice(0, 16)
+_BEACON_PORT_AT = slice(56, 58)
 """Positions in the content of a `SealedBeacon`."""
 _REDUNDANT_FOR = 3.0
 """Seconds after a neighbour's datagram in which its unchanged broadcasts are dropped unchecked during an overload."""
@@ -257,5 +258,6 @@ class MemberAnnouncer(Announcer):
 
 def _digest(content: bytes) -> int:
     """Return the checksum of a full advertisement, computed with the interval zeroed."""
-    start, stop = _INTERVAL_AT.start, _INTERVAL_AT.stop
+    start = _INTERVAL_AT.start
+    stop = _INTERVAL_AT.stop
     return crc32(content[:start] + bytes(stop - start) + content[stop:])

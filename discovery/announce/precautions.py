@@ -23,7 +23,8 @@ _CROSSING_TIME = 0.04
 """Seconds within which a node's query may have crossed ours in transit, and so does not imply a loss."""
 _REORDER_TIME = 5.0
 """Seconds by which datagrams may be reordered, across interfaces or in our receive buffer."""
-_QUORUM, _QUORUM_WINDOW = 3, 10.0
+_QUORUM = 3
+_QUORUM_WINDOW = 10.0
 """The number of nodes that make a `Quorum`, and the seconds within which they must be counted."""
 _TOKEN_INTERVAL = 5.0
 """Seconds after which a new token is generated."""
@@ -49,7 +50,8 @@ class Tokens:
     def current(self, now: float) -> bytes:
         """Return the token to send now."""
         if now >= self._rotate_at:
-            self._current, self._rotate_at = NO_TOKEN, now + _TOKEN_INTERVAL
+            self._current = NO_TOKEN
+            self._rotate_at = now + _TOKEN_INTERVAL
             while self._current == NO_TOKEN:
                 self._current = self._random(TOKEN_SIZE)
             self._issued[self._current] = now + _TOKEN_LIFETIME, self.version

@@ -14,7 +14,8 @@ from msgspec import Struct
 from ..sighting import Place, Sighting, announces, udp_place
 from .announcer import Announcer
 
-_STAGGER_ABOVE, _STAGGER = 100, 0.005
+_STAGGER_ABOVE = 100
+_STAGGER = 0.005
 """A node with at most this many peers queries immediately. With each further one, it waits up to this many seconds
 longer, so that a newcomer is not flooded; usually the newcomer queries first."""
 _OWNER_DELAY = 0.3
@@ -46,7 +47,8 @@ class Referrals:
 
     def take(self, sighting: Sighting, now: float) -> bool:
         """Handle the report of an unknown node; return False if we must connect to it."""
-        uuid, place = sighting.uuid, udp_place(sighting.endpoint)
+        uuid = sighting.uuid
+        place = udp_place(sighting.endpoint)
         if place is None or not announces(uuid):
             return False
         if self._announcer.knows(uuid, now) or uuid in self._waiting:
@@ -76,7 +78,8 @@ class Referrals:
         if (referral := self._queried.subject(sighting.uuid)) is not None:
             if not self.doubts_owner(sighting):
                 self._plan_check(referral, now + _OWNER_DELAY)
-            referral.sighting, referral.open_at = sighting, sighting.endpoint
+            referral.sighting = sighting
+            referral.open_at = sighting.endpoint
 
     def is_open(self, sighting: Sighting) -> bool:
         """Whether the TCP port at this endpoint has been found open since the node was queried."""
@@ -90,7 +93,8 @@ class Referrals:
         """Query the nodes that are due; return the sightings of those that we must connect to."""
         silent = []
         for uuid, rounds in self._queried.pop_due(now):
-            referral, is_known = self._queried.subject(uuid), self._announcer.knows(uuid, now)
+            referral = self._queried.subject(uuid)
+            is_known = self._announcer.knows(uuid, now)
             # After a network failure, every node that replied before is silent. Only an open TCP port shows
             # that this one is alive. If it misses a second round, too, it is not just busy: UDP is blocked.
             may_live = referral.open_at is not None or not self._announcer.has_met(uuid)

@@ -13,9 +13,11 @@ from covey.bounded import BoundedTable
 from covey.rate_limits import TokenBucket
 
 _MAX_NODES = 20_000
-_SCAN_INTERVAL, _SLOW_SCAN_INTERVAL = 0.05, 0.25
+_SCAN_INTERVAL = 0.05
+_SLOW_SCAN_INTERVAL = 0.25
 """Minimum seconds between scans for due attempts; the second value is for kinds that wait over a second anyway."""
-_SPREAD, _BATCHES = 2.0, 4
+_SPREAD = 2.0
+_BATCHES = 4
 """Seconds and batches in which `retry_all` makes all attempts of a kind. A wake-up costs more than an attempt."""
 
 
@@ -98,10 +100,13 @@ class Retries:
         needs_record: bool = False,
     ) -> None:
         self.needs_record = needs_record
-        self.first, self._longest, self._backoff = first, longest or first, backoff
+        self.first = first
+        self._longest = longest or first
+        self._backoff = backoff
         self.wake_at = inf
         self._entries: BoundedTable[UUID, _Entry] = BoundedTable(_MAX_NODES)
-        self._rate, self.budget = budget[0], TokenBucket(*budget)
+        self._rate = budget[0]
+        self.budget = TokenBucket(*budget)
         self._scan_interval = _SLOW_SCAN_INTERVAL if 1 < first < inf else _SCAN_INTERVAL
         self._scanned_at = self._unlimited_until = -inf
 
@@ -142,7 +147,8 @@ class Retries:
     def hasten(self, uuid: UUID, due: float) -> None:
         """Make a planned attempt no later than `due`."""
         if (entry := self._entries.get(uuid)) is not None:
-            entry.due, self.wake_at = min(entry.due, due), min(self.wake_at, due)
+            entry.due = min(entry.due, due)
+            self.wake_at = min(self.wake_at, due)
 
     def plan(self, uuid: UUID, due: float) -> None:
         """Make the next attempt at `due`, in place of a planned one. Its subject is the node."""
@@ -177,7 +183,8 @@ class Retries:
         """Return the nodes to try now, each with the number of its attempt from 1, and plan the next attempts."""
         if now < self.wake_at:
             return []
-        entries, ready = self._entries, []
+        entries = self._entries
+        ready = []
         overdue = sorted((entry.due, uuid) for uuid, entry in entries.items() if entry.due <= now)
         for _, uuid in overdue:
             if self._scanned_at >= self._unlimited_until and not self.budget.take(now):

@@ -38,7 +38,8 @@ _NETWORK = 0xFFF00000
 _RANDOM = 0xFFFFF000 + 56
 """Offset at which BPF reads a random word."""
 _SOURCE_OFFSET = {4: 12, 6: 8}
-_ALL, _NONE = 0xFFFF, 0
+_ALL = 0xFFFF
+_NONE = 0
 _ONE_IN = 64
 
 
@@ -67,7 +68,8 @@ class FloodFilter:
             is_next = now - self._since < 2 * _WINDOW
             self._suspected = frozenset(self._over_limit(self._counts)) if is_next else frozenset()
             self._counts.clear()
-            self._since, self._overrun = now, overrun
+            self._since = now
+            self._overrun = overrun
         self._counts.update(sources)
         self._dropped = overrun - self._overrun
         suspects = self._suspected.intersection(sources).difference(self.blocked)

@@ -35,7 +35,8 @@ _REPORT_INTERFACE = {4: (socket.IPPROTO_IP, _IP_PKTINFO), 6: (socket.IPPROTO_IPV
 _PKTINFO = struct.Struct("@i4s4s")
 _PKTINFO6 = struct.Struct("@16sI")
 _ANCILLARY = socket.CMSG_SPACE(_PKTINFO6.size) + socket.CMSG_SPACE(_OVERRUN.size)
-_FIRST_GROUP, _LAST_GROUP = 224, 239
+_FIRST_GROUP = 224
+_LAST_GROUP = 239
 
 _logger = logging.getLogger(__name__)
 
@@ -79,7 +80,9 @@ class LinuxSocket(UdpSocket):
 
     def send(self, datagram: bytes, route: Route) -> None:
         """Send to all nodes on a route, from its interface's address."""
-        index, address, to = route.interface.index, route.interface.address, (route.destination, self._port)
+        index = route.interface.index
+        address = route.interface.address
+        to = (route.destination, self._port)
         if self._is_ipv6:
             packed_info = _PKTINFO6.pack(socket.inet_pton(socket.AF_INET6, address), index)
             pktinfo = (socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, packed_info)
@@ -108,7 +111,8 @@ class LinuxSocket(UdpSocket):
         return Datagram(data, address[0].partition("%")[0], address[1], self._index, self._mode)
 
     def _read_ancillary(self, ancillary: list[tuple[int, int, bytes]]) -> None:
-        self._ancillary, self._index = ancillary, 0
+        self._ancillary = ancillary
+        self._index = 0
         self._mode = Mode.MULTICAST_V6 if self._is_ipv6 else Mode.BROADCAST
         for _, kind, content in ancillary:  # option types are unique across levels
             if kind == _SO_RXQ_OVFL and len(content) >= _OVERRUN.size:

@@ -23,7 +23,8 @@ _GROWTH = 1.5
 """If the interval grows by this factor, its first period is shortened according to the node's phase."""
 _BACKOFF = 4.0
 """Growth factor of the pauses after a start or a healed partition, until they reach the interval."""
-_MANY_NEW, _BURST_DELAY = 8, 0.1
+_MANY_NEW = 8
+_BURST_DELAY = 0.1
 """While so many nodes are new between two timeouts, the burst is postponed by these seconds. The first beacon has
 evidently arrived, and a repeat would only compete with the remaining answers."""
 _MAX_TRANSIENT_NODES = 1024
@@ -108,7 +109,8 @@ class Pace:
         """Set how many other nodes are heard regularly, how many in total, and whether all are on the ring."""
         self._heard = total
         settings = self._settings
-        needed, interval = (regular + 1) / settings.segment_rate, settings.interval
+        needed = (regular + 1) / settings.segment_rate
+        interval = settings.interval
         self._is_on_ring = on_ring and needed > interval
         if self._is_on_ring:
             needed = max(needed, (regular + 1) / settings.ring_rate)
@@ -164,7 +166,8 @@ class Pace:
         That is an interval, or a fraction of one just after the pause has grown, which spreads the nodes out. The long
         intervals of a ring are approached gradually, so that a lost beacon is soon followed by another.
         """
-        interval, previous = self.interval, self._last_pause
+        interval = self.interval
+        previous = self._last_pause
         if self._is_on_ring and (pause := self._backoff * self._round()) * _GROWTH < interval:
             self._backoff *= 1.0 if self._burst else _BACKOFF
             self._last_pause = 0.0
@@ -176,7 +179,8 @@ class Pace:
         """Remove the burst beacons that are due. Return whether to send one: not if a beacon was just sent."""
         if self._heard >= self._heard_before + _MANY_NEW:
             self._burst = [max(at, now + _BURST_DELAY) for at in self._burst]
-        due, self._heard_before = False, self._heard
+        due = False
+        self._heard_before = self._heard
         while self._burst and self._burst[0] <= now:
             due |= self._last_sent < self._burst.pop(0) - self._settings.answer_gap
         return due

@@ -62,7 +62,8 @@ _ERROR_RETRY_DELAY = 0.25
 _MAX_READ_DELAY = 0.1
 _MAX_READ_DELAY_FRACTION = 1 / 40
 """Maximum time in seconds that reads are delayed in a stable mesh, and its maximum fraction of our interval."""
-_LARGE_MESH, _LARGE_MESH_READ_DELAY = 8, 0.02
+_LARGE_MESH = 8
+_LARGE_MESH_READ_DELAY = 0.02
 """In meshes of at least this size, reads are always delayed by this many seconds, because nodes that start together
 send several datagrams.
 """
@@ -309,22 +310,26 @@ class BeaconService:
     def _receive(self, datagram: Datagram, place: Place) -> None:
         if self.overheard is not None:
             self.overheard(datagram, place)
-        now, announcer = self._clock(), self._announcer
+        now = self._clock()
+        announcer = self._announcer
         if datagram.data.startswith(PREFIX):
             if announcer is not None:
                 announcer.receive(datagram.data, place, now)
             return
         if (sighting := self._core.receive_datagram(datagram.data, place, now, datagram.mode)) is None:
             return
-        uuid, key = sighting.uuid, sighting.public_key
+        uuid = sighting.uuid
+        key = sighting.public_key
         if announcer is None or sighting.is_departure or not announcer.beacon_heard(uuid, place, now, key):
             self._sink(sighting)
 
     def _read_delay(self) -> float:
         """Return how many seconds reads may be delayed: less during churn, and 0 in small meshes."""
-        core, now = self._core, self._clock()
+        core = self._core
+        now = self._clock()
         if (count := core.node_count) != self._node_count:
-            self._node_count, self._changed_at = count, now
+            self._node_count = count
+            self._changed_at = now
         if core.is_stretched and now >= self._changed_at + self._calm_after:
             if count < _MIN_BATCHED_RATE * core.interval and core.is_all_on_ring:
                 return 0.0
@@ -347,7 +352,9 @@ class BeaconService:
             self._timer.set(now + _ERROR_RETRY_DELAY)
 
     def _transmit(self) -> None:
-        core, announcer, retry_at = self._core, self._announcer, inf
+        core = self._core
+        announcer = self._announcer
+        retry_at = inf
         if announcer is not None and announcer.reports:
             core.broadcast_reports(self._clock())
         for route, datagram in core.datagrams_to_send():

@@ -73,7 +73,8 @@ class BeaconSockets:
         self.anywhere = anywhere
         self._on_datagram = on_datagram
         self._after_batch = after_batch
-        self._read_delay, self._read_at = read_delay, -inf
+        self._read_delay = read_delay
+        self._read_at = -inf
         self._shared: dict[int, UdpSocket] = {}
         self._own: dict[int, UdpSocket] = {}
         """Private sockets by address family. If there is none, beacons are sent from the shared socket."""

@@ -91,7 +91,8 @@ def _url(text: str, *, tls: bool) -> str:
         url = f"{'https' if tls else 'http'}://{url}"
     try:
         parts = urlsplit(url)
-        host, port = parts.hostname, parts.port or _PORT
+        host = parts.hostname
+        port = parts.port or _PORT
     except ValueError:
         raise EndpointError(text, "an etcd endpoint must be http://HOST:PORT or https://HOST:PORT") from None
     has_extras = parts.path or parts.username or parts.query
@@ -102,7 +103,8 @@ def _url(text: str, *, tls: bool) -> str:
     return f"{parts.scheme}://{host}:{port}"
 
 
-_NAME_MISMATCH, _NOT_VALID_NOW = (62, 63, 64), (9, 10)
+_NAME_MISMATCH = (62, 63, 64)
+_NOT_VALID_NOW = (9, 10)
 """OpenSSL's codes for certificates issued to another host, e-mail or IP address, and for those that are expired or not
 yet valid.
 """
@@ -241,9 +243,11 @@ class Gateway:
         reason = getattr(error, "verify_message", "") or str(error)
         code = getattr(error, "verify_code", 0)
         if code in _NAME_MISMATCH:
-            what, advice = "is for another name", "use a name or address that it contains"
+            what = "is for another name"
+            advice = "use a name or address that it contains"
         elif code in _NOT_VALID_NOW:
-            what, advice = "is out of date", "renew it, or set this machine's clock"
+            what = "is out of date"
+            advice = "renew it, or set this machine's clock"
         else:
             trusted = self._store.ca_file or "the system's certificates"
             what = f"is not signed by {trusted}"

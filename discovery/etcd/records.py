@@ -91,7 +91,8 @@ class SealedRecords:
         Raises:
             OptionError: the announcement has no public key, or the host name is too long.
         """
-        raw, key = host.encode(), announcement.public_key
+        raw = host.encode()
+        key = announcement.public_key
         if key is None:
             raise OptionError("public_key", "must be given in a secret mesh")
         if len(raw) > _MAX_HOST_LENGTH:

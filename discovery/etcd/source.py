@@ -129,7 +129,8 @@ class EtcdSource:
         """Send a goodbye, waiting at most `farewell` seconds, and stop."""
         if self._task is None:
             return
-        task, self._task = self._task, None
+        task = self._task
+        self._task = None
         try:
             await stop_task(task)
             if self._gateway is not None and self.registered.is_set():
@@ -298,9 +299,11 @@ class EtcdSource:
 
     async def _read_all(self, gateway: Gateway) -> int:
         """Read all records of one revision; return its number."""
-        start, end = self._codec.prefix, end_of_prefix(self._codec.prefix)
+        start = self._codec.prefix
+        end = end_of_prefix(self._codec.prefix)
         entries: list[KeyValue] = []
-        revision, limit = 0, PAGE_SIZE
+        revision = 0
+        limit = PAGE_SIZE
         while True:
             try:
                 page = decode_page(await gateway.call(RANGE, range_request(start, end, limit, revision)))

@@ -95,7 +95,8 @@ class GossipCore:
 
     def client_message(self, client: bytes, frame: bytes, now: float) -> None:
         """Handle a frame from a client."""
-        message, is_known = self._decode(frame), client in self.clients
+        message = self._decode(frame)
+        is_known = client in self.clients
         if message is ControlMessage.HELLO:
             self._add_client(client, now)
         elif is_known and message is ControlMessage.PING:
@@ -144,7 +145,8 @@ class GossipCore:
     ) -> None:
         """Send HELLO and all tuples to a hub that has connected or reconnected."""
         remote = self._remotes.setdefault(number, Remote())
-        remote.hub_id, remote.accepts_interest = hub_id, accepts_interest
+        remote.hub_id = hub_id
+        remote.accepts_interest = accepts_interest
         remote.connected(now)
         self._introduce(number, remote, now)
         self._send_interests()
@@ -152,7 +154,8 @@ class GossipCore:
     def remote_disconnected(self, number: int) -> None:
         """Stop sending to a hub until it reconnects."""
         if (remote := self._remotes.get(number)) is not None:
-            remote.is_connected, remote.ping_at = False, inf
+            remote.is_connected = False
+            remote.ping_at = inf
             self._send_interests()
 
     def remote_removed(self, number: int) -> None:
@@ -221,7 +224,8 @@ class GossipCore:
 
     def frames_to_send(self) -> list[Outgoing]:
         """Return the queued frames, and clear the queue."""
-        outgoing, self._outgoing = self._outgoing, []
+        outgoing = self._outgoing
+        self._outgoing = []
         return outgoing
 
     def next_news(self) -> tuple[str, str | None] | None:

@@ -60,9 +60,11 @@ RELAY = "X-covey-relay"
 """Connection property of hubs that relay between mutually unreachable members. Its value is the hub's nonce."""
 FORWARDS = "X-covey-forwards"
 """Connection property of hubs that also forward datagrams. Its value is the name of the hub's mesh, if that is open."""
-ECHO, MAX_ECHO = b"CVE\x01", 8192
+ECHO = b"CVE\x01"
+MAX_ECHO = 8192
 """A hub echoes one frame with this prefix per connection, so that a client can test full-size packets."""
-_PING, _PONG = encode(ControlMessage.PING), encode(ControlMessage.PONG)
+_PING = encode(ControlMessage.PING)
+_PONG = encode(ControlMessage.PONG)
 _CLIENT_OPTIONS: dict[str, Any] = {
     "immediate": True,
     "reconnect_ivl_max": 1000,
@@ -85,7 +87,8 @@ _ADDRESS_TTL = 300.0
 """Seconds that an address stays valid after DNS omits it, because some servers return only part of the list."""
 _TARGET_HUBS = 2
 """Hubs to stay connected to, as one may fail."""
-_FIRST_TRIES, _MAX_TRIES = 2, 1024
+_FIRST_TRIES = 2
+_MAX_TRIES = 1024
 """Addresses tried concurrently; the number doubles up to the maximum until enough hubs respond."""
 _RETRY_DELAYS = (1.0, 60.0)
 """First and longest delay in seconds before a registration is repeated, or a skipped address is tried again. A load
@@ -124,7 +127,8 @@ class HubChoice:
         if len(kept) == _TARGET_HUBS:
             last = self._rank(kept[-1])
             return kept + [address for address in others if self._rank(address) < last][:_FIRST_TRIES]
-        tries, self._tries = self._tries, min(2 * self._tries, _MAX_TRIES)
+        tries = self._tries
+        self._tries = min(2 * self._tries, _MAX_TRIES)
         return kept + others[:tries]
 
     def next_timeout(self, now: float) -> float:
@@ -302,7 +306,8 @@ class HubConnections:
     async def _stay_connected(self, name: TcpAddress, choice: HubChoice) -> None:
         clients = dict[SocketAddress, _Client]()
         backoff = Backoff(0.5, 10.0, random.random)
-        visit_at, visits = inf, Backoff(_FIRST_VISIT, _MAX_VISIT_INTERVAL)
+        visit_at = inf
+        visits = Backoff(_FIRST_VISIT, _MAX_VISIT_INTERVAL)
         visit_delay = visits.next_delay()
         was_resolved = True
         while True:
@@ -326,7 +331,8 @@ class HubConnections:
             visit_at = min(visit_at, now + visit_delay) if choice.connected else inf
             if now >= visit_at:
                 self._connect(random.choice(tuple(choice.found)), choice, is_visit=True)
-                visit_at, visit_delay = inf, visits.next_delay()
+                visit_at = inf
+                visit_delay = visits.next_delay()
             delay = _LOOKUP_INTERVAL if choice.connected else backoff.next_delay()
             delay = min(delay, max(min(choice.next_timeout(now), visit_at) - now, 0.1))
             await wait_event(self._changed, delay)

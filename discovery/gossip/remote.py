@@ -6,7 +6,9 @@ from math import inf
 
 from .wire import Interest
 
-_FIRST_PING, _MIN_PING, _MAX_PING = 1.0, 0.4, 10.0
+_FIRST_PING = 1.0
+_MIN_PING = 0.4
+_MAX_PING = 10.0
 """Seconds between PINGs."""
 _INTEREST_HUB_PING = 60.0
 """The interval for hubs that accept INTEREST, which never drop a silent client."""

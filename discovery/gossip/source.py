@@ -182,13 +182,15 @@ class GossipSource:
             may_register: whether the peer can be trusted to refresh a tuple that it has. Otherwise the tuple may be
                 another node's work, so it is watched, and taken over when its refreshes stop.
         """
-        uuid, now = node.uuid, self._now()
+        uuid = node.uuid
+        now = self._now()
         if (key := self.reporter.key_of(uuid)) is not None:
             if self._codec.is_self_published(key) or (may_register and uuid not in self._shared):
                 self._stop_sharing(uuid)
                 return may_register
             if uuid not in self._shared:
-                since, left = self._guarded.setdefault(uuid, now), self._core.store.time_left(key, now)
+                since = self._guarded.setdefault(uuid, now)
+                left = self._core.store.time_left(key, now)
                 # A tuple that nobody here has watched expires in our store, although its publisher refreshes it.
                 if left > _TAKE_OVER_AT or (not left and now < since + _TTL / 2):
                     return False
@@ -306,7 +308,8 @@ class GossipSource:
                 _logger.info("gossip: this node cannot be a hub now: %s", error)
                 return
             self._stack.push_async_exit(stack.pop_all())
-            self._router, self._relay = router, relay
+            self._router = router
+            self._relay = relay
             if relay is not None and self._relays is not None:
                 self._stack.callback(relay.close)
                 self._relays.add_own_hub(relay, _local_address(self.endpoint))
@@ -424,7 +427,8 @@ def _attach_relay(router: Router, relays: RelayClient) -> RelayHub:
     """Create a relay on a hub's socket, and offer it in the handshake."""
     from ..relay.hub import RelayHub
 
-    silence, backlog = partial(unanswered_for, router), partial(queue_length, router)
+    silence = partial(unanswered_for, router)
+    backlog = partial(queue_length, router)
     relay = RelayHub(relays.own, lambda *frames: router.send_multipart_nowait(list(frames)), silence, backlog)
     relay.extend_maxrt = partial(extend_maxrt, router)
     node = relays.datagrams.listener

@@ -70,7 +70,9 @@ class TupleStore:
                 return TupleChange.KNOWN
             # Tuples that are about to expire are not passed on, so some clients may never have received this one.
             was_omitted = entry.is_withheld or entry.expires <= now + max(2 * _FRAME_CACHE_TIME, HOLD_DOWN)
-            entry.expires, entry.framed_for, entry.is_withheld = expires, -1.0, False
+            entry.expires = expires
+            entry.framed_for = -1.0
+            entry.is_withheld = False
             self.entries.move_to_end(received.key)
             return TupleChange.NEW if was_omitted else TupleChange.REFRESHED
         if entry is not None:

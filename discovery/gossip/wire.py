@@ -85,10 +85,12 @@ def encode(message: Message) -> bytes:
     if isinstance(message, Interest):
         header = _HEADER.pack(SIGNATURE, INTEREST, VERSION) + bytes((message.wants_all, len(message.hubs)))
         return b"".join((header, *message.hubs, message.watched))
-    key, value = message.key.encode(), message.value.encode()
+    key = message.key.encode()
+    value = message.value.encode()
     if len(key) > MAX_KEY or len(value) > MAX_VALUE:
         raise ValueError(f"a tuple of {len(key)} and {len(value)} bytes is too long")
-    header, ttl = _HEADER.pack(SIGNATURE, PUBLISH, VERSION), min(max(message.ttl, 0), MAX_TTL)
+    header = _HEADER.pack(SIGNATURE, PUBLISH, VERSION)
+    ttl = min(max(message.ttl, 0), MAX_TTL)
     return b"".join((header, len(key).to_bytes(1), key, len(value).to_bytes(4), value, ttl.to_bytes(4)))
 
 

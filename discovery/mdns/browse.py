@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from zeroconf import ServiceStateChange, Zeroconf
     from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo
 
-_TYPE_PTR, _CLASS_IN = 12, 1
+_TYPE_PTR = 12
+_CLASS_IN = 1
 """From RFC 1035, section 3.2."""
 _MAX_EVENTS = 4096
 """Maximum number of queued events. If they are not consumed, the oldest are dropped, but `services` stays correct."""
@@ -208,7 +209,8 @@ class ServiceWatcher:
         class Listener(RecordUpdateListener):
             def async_update_records(self, zc: Zeroconf, now: float, records: list[RecordUpdate]) -> None:
                 for update in records:
-                    record, query_type = update.new, watcher._query_type
+                    record = update.new
+                    query_type = watcher._query_type
                     if not isinstance(record, DNSPointer) or record.key != query_type.lower():
                         continue
                     is_gone = record.is_expired(now)

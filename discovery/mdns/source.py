@@ -167,7 +167,8 @@ class MdnsSource:
     async def __aexit__(self, *_: object) -> None:
         """Send a goodbye and stop; takes about 0.3 s."""
         if self._task is not None:
-            task, self._task = self._task, None
+            task = self._task
+            self._task = None
             await stop_task(task)
 
     async def wait_started(self) -> bool:

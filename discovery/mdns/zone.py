@@ -231,7 +231,8 @@ class Zone:
             interfaces = tuple(usable_interfaces(self._pins, ipv6=self._ipv6))
         except InterfaceError:
             return  # wait for the next change
-        is_same, self.interfaces = interfaces == self.interfaces, interfaces
+        is_same = interfaces == self.interfaces
+        self.interfaces = interfaces
         if is_same and (self._service is None or self._service.addresses == self._addresses()):
             return
         if (service := self._service) is not None:

@@ -27,7 +27,8 @@ from .wire import UNKNOWN_NONCE, CallAnswer, Notification, Seen, Target
 _log = logging.getLogger(__name__)
 _NEXT_HUB_DELAY = 0.25
 """Seconds before the next hub is tried as well, unless the previous one fails sooner."""
-_REFUSAL_TIME, _MAX_REFUSAL_TIME = 0.1, 1.0
+_REFUSAL_TIME = 0.1
+_MAX_REFUSAL_TIME = 1.0
 """Seconds, plus two round trips, in which a running hub refuses a call. A lost SYN makes the round trip seem long."""
 _MAX_ANSWERS = 64
 _MAX_HUBS = 1024
@@ -125,7 +126,8 @@ class RelayClient:
             return
         is_busy = len(self._answering) >= _MAX_ANSWERS
         if isinstance(message, Seen):
-            hub.uuid, hub.sees = message.uuid, message.place
+            hub.uuid = message.uuid
+            hub.sees = message.place
             hub.rtt = hub.rtt or asyncio.get_running_loop().time() - hub.added_at
             self.follow_path(hub.uuid)
             if hub.send is not None:
@@ -289,7 +291,8 @@ async def _call_through(
 async def _call_at(
     hub: Hub, callee: UUID, request: Callable[[bytes], bytes], notified: Callable[[], None], round_trip: float
 ) -> socket.socket:
-    answer, loop = None, asyncio.get_running_loop()
+    answer = None
+    loop = asyncio.get_running_loop()
     started_at = loop.time()
     async with timers.timeout(timeouts.CONNECT.at(round_trip)):
         sock = await connect(hub.address)

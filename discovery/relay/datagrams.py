@@ -16,7 +16,8 @@ from covey.rate_limits import TokenBucket
 
 from .wire import NOBODY, Forward, encode, member_digest
 
-_OPT_IN, _RELEASE = Forward(NOBODY, 0, b""), Forward(NOBODY, 1, b"")
+_OPT_IN = Forward(NOBODY, 0, b"")
+_RELEASE = Forward(NOBODY, 1, b"")
 """A member's messages to its hub: it accepts datagrams, and none of its peers is reached through a hub any more."""
 _FORWARD_LIMIT = (2000.0, 20_000.0)
 """Rate per second and burst of one member's datagrams. A newcomer sends a few to every other member."""
@@ -243,7 +244,8 @@ class DatagramClient:
 
     def _try_hub(self, message: Forward) -> None:
         member, preferred = self._recipients[message.recipient]
-        senders, is_responsive = {hub: send for send, hub in self.hubs.items()}, self.listener.is_responsive
+        senders = {hub: send for send, hub in self.hubs.items()}
+        is_responsive = self.listener.is_responsive
         order = sorted(senders, key=lambda hub: (not is_responsive(hub), hub != preferred, hub))
         if (attempt := message.attempt % _GOODBYE) < min(len(order), _MAX_ATTEMPTS):
             senders[order[attempt]](encode(message))

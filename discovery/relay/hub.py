@@ -32,7 +32,8 @@ from .wire import HEAD_SIZE, CallAnswer, CallMember, HubSealing, Invite, Target,
 
 _INVITATION_TIMEOUT = 600.0
 """Seconds for which a member can wait for a new machine."""
-_JOINING_TIMEOUT, _MAX_JOINING_BYTES = 60.0, 5 << 20
+_JOINING_TIMEOUT = 60.0
+_MAX_JOINING_BYTES = 5 << 20
 """Limits for a pair with a machine that is not a member yet."""
 _MAX_BACKLOG = 4096
 """Unsent messages for a client beyond which datagrams are dropped, which leaves room for gossip and calls."""
@@ -112,7 +113,8 @@ class RelayHub(Reception):
 
     async def _wait_for_ack(self, member: UUID, timeout: float) -> bool:
         """Return whether a member's kernel acknowledges what has just been sent to it."""
-        sent_at, waited = self._loop.time(), 0.0
+        sent_at = self._loop.time()
+        waited = 0.0
         while waited < timeout:
             await asyncio.sleep(min(_ACK_POLL_INTERVAL, timeout - waited))
             waited = self._loop.time() - sent_at

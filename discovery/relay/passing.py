@@ -48,8 +48,11 @@ class WorkShare:
         if lasted < _WINDOW:
             return 0.0
         used = time.thread_time()
-        is_busy, forwarding = used - self._used > _BUSY * lasted, self._worked
-        self._since, self._used, self._worked = now, used, 0.0
+        is_busy = used - self._used > _BUSY * lasted
+        forwarding = self._worked
+        self._since = now
+        self._used = used
+        self._worked = 0.0
         return max(0.0, forwarding / _SHARE - lasted) if is_busy else 0.0
 
 
@@ -101,7 +104,9 @@ class Splice:
             self.close()
 
     def _forward(self, source: socket.socket) -> None:
-        target, buffer, began = self._ends[source], self._share.buffer, time.thread_time()
+        target = self._ends[source]
+        buffer = self._share.buffer
+        began = time.thread_time()
         try:
             size = source.recv_into(buffer)
         except (BlockingIOError, InterruptedError):

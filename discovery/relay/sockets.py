@@ -108,7 +108,8 @@ async def send_request(
 
 async def read_exactly(sock: socket.socket, size: int) -> bytes:
     """Return the next `size` bytes. Raises EOFError or OSError if the connection ends before."""
-    loop, data = asyncio.get_running_loop(), b""
+    loop = asyncio.get_running_loop()
+    data = b""
     while len(data) < size:
         more = await loop.sock_recv(sock, size - len(data))
         if not more:

@@ -177,12 +177,14 @@ class Unsealed:
 def encode(message: Message, sealing: HubSealing | None = None) -> bytes:
     """Encode a message. A `Sealed` one needs `sealing`."""
     if isinstance(message, bytes):
-        kind, content = HubMessage.ANSWER, message
+        kind = HubMessage.ANSWER
+        content = message
     elif isinstance(message, Forward):
         kind = HubMessage.FORWARD
         content = message.recipient + bytes((message.attempt, message.is_returned)) + message.datagram
     elif isinstance(message, JoinByCode):
-        kind, content = HubMessage.JOIN, bytes((message.number,))
+        kind = HubMessage.JOIN
+        content = bytes((message.number,))
     else:
         assert sealing is not None, "all other messages are sealed"
         kind, content = _content(message)
@@ -218,7 +220,8 @@ def content_size(head: bytes) -> int:
 def decode(data: bytes, sealing: HubSealing) -> Message:
     """Decode a message. Raises ProtocolError if it is malformed, or its sender is not a member."""
     size = content_size(data[:HEAD_SIZE])
-    kind, content = data[4], data[HEAD_SIZE:]
+    kind = data[4]
+    content = data[HEAD_SIZE:]
     if len(content) != size:
         raise ProtocolError(f"a relay message has {len(content)} bytes, not {size}")
     if kind not in _READERS:
@@ -234,19 +237,27 @@ def decode(data: bytes, sealing: HubSealing) -> Message:
 
 
 def _read_call(fields: Fields) -> CallMember:
-    sender, callee = _sender(fields), UUID(bytes=fields.take(16))
-    target, ticket, port = Target(fields.count(1, max(Target))), fields.take(TICKET_SIZE), fields.number(2)
+    sender = _sender(fields)
+    callee = UUID(bytes=fields.take(16))
+    target = Target(fields.count(1, max(Target)))
+    ticket = fields.take(TICKET_SIZE)
+    port = fields.number(2)
     return CallMember(*sender, callee, target, ticket, port, _nonce(fields, HubMessage.CALL))
 
 
 def _read_notification(fields: Fields) -> Notification:
-    sender, ticket, target = _sender(fields), fields.take(TICKET_SIZE), Target(fields.count(1, max(Target)))
-    caller, port = UUID(bytes=fields.take(16)), fields.number(2)
+    sender = _sender(fields)
+    ticket = fields.take(TICKET_SIZE)
+    target = Target(fields.count(1, max(Target)))
+    caller = UUID(bytes=fields.take(16))
+    port = fields.number(2)
     return Notification(*sender, ticket, target, caller, port, _address(fields, _ADDRESS))
 
 
 def _read_forward(fields: Fields) -> Forward:
-    recipient, attempt, is_returned = fields.take(_DIGEST_SIZE), fields.number(1), bool(fields.number(1))
+    recipient = fields.take(_DIGEST_SIZE)
+    attempt = fields.number(1)
+    is_returned = bool(fields.number(1))
     if fields.left > _MAX_DATAGRAM:
         raise ProtocolError(f"a forwarded datagram has more than {_MAX_DATAGRAM} bytes")
     return Forward(recipient, attempt, fields.take(fields.left), is_returned)

@@ -154,7 +154,8 @@ class Catalog:
         self, name: str, tags: str | Iterable[str], count: int, timeout: float | None, *, unhealthy: bool
     ) -> list[Instance]:
         """Implement `Node.find`."""
-        name, tags = name and wire.checked_name(name), checked_tags(tags)
+        name = name and wire.checked_name(name)
+        tags = checked_tags(tags)
         deadline = None if timeout is None else self._loop.time() + timeout
         while True:
             found = await self._probed(name, partial(self.index.named, name, tags, lost=unhealthy), deadline)
@@ -177,7 +178,8 @@ class Catalog:
         deadline = min(self._loop.time() + _PROBE_WAIT, inf if deadline is None else deadline)
         while True:
             self._update()
-            found, fresh = read(), self._paths.fresh_nodes()
+            found = read()
+            fresh = self._paths.fresh_nodes()
             is_probing = any(instance.node in fresh or instance.reason == CHECKING for instance in found)
             if not (is_probing and await self._wait_change_until(name, deadline)):
                 return found
@@ -199,7 +201,8 @@ class Catalog:
         self, name: str | None, tags: Collection[str], timeout: float
     ) -> list[Instance]:
         """Return the instances of a name, or all ports, in any state. After `timeout` seconds, some may be missing."""
-        deadline, index = self._loop.time() + timeout, self.index
+        deadline = self._loop.time() + timeout
+        index = self.index
         read = partial(index.ports, tags) if name is None else partial(index.named, name, tags, lost=True)
         while True:
             found = await self._probed(name or "", read, deadline)
@@ -296,7 +299,8 @@ class Catalog:
     def warn_of_shared_names(self) -> None:
         """Log each name that several machines have begun to use."""
         if self._have_machines_changed:
-            known, self._have_machines_changed = self._shared_names, False
+            known = self._shared_names
+            self._have_machines_changed = False
             self._shared_names = shared = shared_names(self.index.named(""))
             for name in shared.keys() - known:
                 addresses = ", ".join(shared[name][:8])
@@ -305,10 +309,12 @@ class Catalog:
     # -- from nodes to instances
 
     def _instances_of(self, uuid: UUID) -> list[Instance]:
-        config, connections = self._config, self._connections
+        config = self._config
+        connections = self._connections
         peer: Peer | None = connections.table.peer(uuid)
         if is_own := uuid == config.uuid:
-            groups, services = frozenset(connections.groups), self._services.provider.names
+            groups = frozenset(connections.groups)
+            services = self._services.provider.names
             peer = Peer(uuid, config.name, "", config.headers, groups, services=services)
         if peer is None or not (
             HEADER_HOST in peer.headers or any(service.startswith(wire.PREFIX) for service in peer.services)
@@ -319,7 +325,8 @@ class Catalog:
             return []
         entries = self._entries[uuid] = self._entries.get(uuid) or NodeEntries(self._paths)
         if is_own:
-            entries.route, entries.details = _OWN_ROUTE, self._machine.details
+            entries.route = _OWN_ROUTE
+            entries.details = self._machine.details
         else:
             entries.route = route_to(connections, record := connections.table.records[uuid], self.networks)
             entries.read_details(record.details)
@@ -390,7 +397,8 @@ class InstanceWatch:
     async def __anext__(self) -> list[Instance]:
         """Return the instances once they differ from the previous result. Cancel: no change is lost."""
         check_loop(self._loop)
-        catalog, read = self._catalog, partial(self._catalog.index.named, self._name, self._tags)
+        catalog = self._catalog
+        read = partial(self._catalog.index.named, self._name, self._tags)
         with suppress(StateError):
             while True:
                 is_first = self._reported is None

@@ -188,7 +188,8 @@ async def _get(target: TcpAddress, path: str, *, uses_tls: bool) -> int:
 def _tls_context() -> ssl.SSLContext:
     """Return a context that accepts any certificate: the check sends no secret, and knows no name to verify."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     return context
 
 

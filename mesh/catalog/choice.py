@@ -49,7 +49,8 @@ def choose(
     """Choose among the addresses of a node at which a port is up: the best of each family, and other near ones."""
     if route.is_local:
         return Choice(tuple(passing))
-    hosts, is_translated = details.hosts, _is_behind_nat(details, route)
+    hosts = details.hosts
+    is_translated = _is_behind_nat(details, route)
     ranks = {
         host: rank
         for host in passing

@@ -95,8 +95,10 @@ class NodeEntries:
         if HEADER_HOST in peer.headers:
             offers.append(("", wire.OfferedPort("", 0, is_up=True)))
         live_state: State = "up" if peer.liveness is Liveness.ALIVE else "silent"
-        shared_tags, machine_id = tuple(sorted(tags)), self.details.id[:32] if self.details else ""
-        instances, used = [], set[str]()
+        shared_tags = tuple(sorted(tags))
+        machine_id = self.details.id[:32] if self.details else ""
+        instances = []
+        used = set[str]()
         for offered, extra, hosts, choice in self._choose_all(peer, offers, networks):
             state: State = live_state if offered.is_up else "down"
             if extra.failed:
@@ -108,9 +110,11 @@ class NodeEntries:
                 # Behind a firewall, only a port that is up can show that its address works.
                 is_untested = not (offered.is_up or self.route.port or choice.reason == BEHIND_NAT)
                 if not (addresses or is_untested):
-                    state, reason = "hidden", choice.reason
+                    state = "hidden"
+                    reason = choice.reason
                 elif state == "up":
-                    state, reason = "down", choice.reason
+                    state = "down"
+                    reason = choice.reason
             used.update(addresses)
             own_tags = list(filter(permissions.may_shout_to, offered.tags))
             all_tags = tuple(sorted({*tags, *own_tags})) if own_tags else shared_tags
@@ -125,7 +129,8 @@ class NodeEntries:
         self, peer: Peer, offers: list[tuple[str, wire.OfferedPort]], networks: Networks
     ) -> Iterator[tuple[wire.OfferedPort, wire.PortDetails, tuple[str, ...], Choice]]:
         """Yield each offer with its details, its addresses, and the choice among them."""
-        details, route = self.details, self.route
+        details = self.details
+        route = self.route
         if details is None:
             for _, offered in offers:
                 if (guess := _guess(peer, route, offered.address)) is not None:

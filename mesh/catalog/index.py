@@ -39,10 +39,12 @@ class InstanceIndex:
 
     def update(self, node: UUID, instances: Iterable[Instance]) -> set[str]:
         """Replace the instances of a node; return the names that changed."""
-        old, new = self._by_node.pop(node, frozenset()), frozenset(instances)
+        old = self._by_node.pop(node, frozenset())
+        new = frozenset(instances)
         if new:
             self._by_node[node] = new
-        removed, added = old - new, new - old
+        removed = old - new
+        added = new - old
         for instance in added:
             self._by_name.setdefault(instance.name, set()).add(instance)
             for address in instance.addresses:

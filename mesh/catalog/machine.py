@@ -194,7 +194,9 @@ class OwnMachine:
                 callback()
 
     async def _follow(self) -> None:
-        loop, changed, scan_at = asyncio.get_running_loop(), asyncio.Event(), 0.0
+        loop = asyncio.get_running_loop()
+        changed = asyncio.Event()
+        scan_at = 0.0
         async with InterfaceWatch(changed.set):
             while True:
                 await wait_event(changed, _POLL_INTERVAL)
@@ -216,5 +218,6 @@ class OwnMachine:
         seen = [host for host in seen if not wire.is_loopback(host)]
         is_direct = all(host in self.hosts for host in seen) if seen else self._is_direct
         if (name, is_direct) != (self._name, self._is_direct):
-            self._name, self._is_direct = name, is_direct
+            self._name = name
+            self._is_direct = is_direct
             self._handle_change()

@@ -159,7 +159,8 @@ class Offer:
     _was_entered = True  # `__del__` runs even if `__init__` raised.
 
     def __init__(self, offers: OwnOffers, settings: OfferSettings) -> None:
-        self.is_healthy, self.problem = False, ""
+        self.is_healthy = False
+        self.problem = ""
         self._offers = offers
         self._settings = offers.authorize(settings)
         self._reported_tags: tuple[str, ...] = ()
@@ -196,7 +197,8 @@ class Offer:
         """Change the tags and the check, but keep the state; the name, address and port must be the same."""
         kept = tuple(tag for tag in self._reported_tags if tag.partition("=")[0] in settings.check_tags)
         replace(settings, tags=(*settings.tags, *kept)).service(is_up=False)
-        self._settings, self._reported_tags = self._offers.authorize(settings), kept
+        self._settings = self._offers.authorize(settings)
+        self._reported_tags = kept
         if self._task is not None:
             self._announce()
 
@@ -210,7 +212,8 @@ class Offer:
         self._was_entered = True
         check_loop(self._loop)
         self._health = {}
-        active, settings = self._offers.active, self._settings
+        active = self._offers.active
+        settings = self._settings
         if settings.key in active:
             raise StateError(f"this node already offers port {settings.port} as {settings.name!r}")
         active[settings.key] = self
@@ -240,7 +243,8 @@ class Offer:
 
     async def stop_checks(self) -> None:
         """Stop checking, and terminate any running check program."""
-        task, self._task = self._task, None
+        task = self._task
+        self._task = None
         if task is not None:
             await stop_task(task)
 
@@ -253,7 +257,8 @@ class Offer:
     # -- checks
 
     async def _check_periodically(self) -> None:
-        clock, machine = asyncio.get_running_loop().time, self._offers.machine
+        clock = asyncio.get_running_loop().time
+        machine = self._offers.machine
         while True:
             # All offers wake up together, so that they share one snapshot of the listening ports.
             interval = self._settings.check_interval
@@ -272,7 +277,9 @@ class Offer:
         return (self._settings.address,) if self._settings.address else self._offers.machine.hosts
 
     async def _check(self) -> None:
-        settings, offers, hosts = self._settings, self._offers, self._hosts
+        settings = self._settings
+        offers = self._offers
+        hosts = self._hosts
         self._checked_version = offers.machine.version
         failures, output = await offers.checker.run(
             settings.check,
@@ -306,14 +313,16 @@ class Offer:
     def _conclude(self, problem: str) -> None:
         """Derive the port's state from that of its addresses, and log a change."""
         passing = tuple(host for host, health in self._health.items() if health.is_up)
-        was_healthy, self.is_healthy = self.is_healthy, bool(passing)
+        was_healthy = self.is_healthy
+        self.is_healthy = bool(passing)
         self._passing = passing or self._passing
         self.problem = problem = "" if passing else wire.printable_reason(problem)
         is_new_state = was_healthy != self.is_healthy or self._has_failed
         is_new_problem = problem != self._reported_problem
         # A program may print something new each time, such as the time of day.
         if is_new_problem and (is_new_state or self._new_reasons.take(time.monotonic())):
-            self._reported_problem, settings = problem, self._settings
+            self._reported_problem = problem
+            settings = self._settings
             state = f"down: {problem}" if problem else "up"
             _log.warning("%s (port %d) is %s", settings.name, settings.port, state)
 
@@ -334,7 +343,9 @@ class Offer:
 
     def _describe(self) -> tuple[str, wire.PortDetails]:
         """Return the name of the service, and its details."""
-        settings, offers, hosts = replace(self._settings, tags=self.tags), self._offers, self._hosts
+        settings = replace(self._settings, tags=self.tags)
+        offers = self._offers
+        hosts = self._hosts
         service = settings.service(is_up=self.is_healthy)
         details = wire.PortDetails(why=self._reported_problem, failed=self._has_failed)
         if settings.address:
@@ -355,7 +366,8 @@ class Offer:
 
     def _announce(self) -> None:
         """Announce the current state if it has changed, or if a new certificate has withdrawn the service."""
-        machine, serving = self._offers.machine, self._serving
+        machine = self._offers.machine
+        serving = self._serving
         is_offered = serving is not None and serving.is_offered
         state = self._settings, self._reported_tags, self.is_healthy, self._reported_problem, self._passing
         if is_offered and (*state, machine.version) == self._announced and not self._has_failed:
@@ -391,13 +403,16 @@ class _Health:
         is_conclusive = not self._was_up if failure is None else failure.is_conclusive
         self._streak = self._streak + 1 if (failure is not None) == self.is_up else 0
         if self._streak >= (1 if is_conclusive else _THRESHOLD):
-            self.is_up, self._was_up, self._streak = failure is None, True, 0
+            self.is_up = failure is None
+            self._was_up = True
+            self._streak = 0
 
 
 async def report_failure(offer: Offer, reason: str) -> None:
     """Announce that the program behind a port has failed, so that readers keep it as lost when this node leaves."""
     await offer.stop_checks()
-    offer._health, offer._has_failed = {}, True
+    offer._health = {}
+    offer._has_failed = True
     offer._conclude(reason)
     offer._announce()
     await asyncio.sleep(_FAILURE_NOTICE)

@@ -25,7 +25,8 @@ _TIMEOUT = 1.2
 """Seconds per connection, which allows for one retransmission."""
 _ROUND_TRIP = 0.3
 """Seconds for which a query waits for a first probe, although it has another address to offer."""
-_INTERVAL, _MAX_INTERVAL = 5.0, 60.0
+_INTERVAL = 5.0
+_MAX_INTERVAL = 60.0
 """Seconds between probes. The longer one applies to addresses that have never answered, and to offered ports on systems
 where their programs notice a probe."""
 _MAX_RATE = 5.0
@@ -87,7 +88,8 @@ class Paths:
                 self._fresh[path] = node
                 self._loop.call_later(_ROUND_TRIP, self._settle, node, path)
         elif (path.mailbox, path.ports) != (mailbox, ports):
-            path.mailbox, path.ports = mailbox, ports
+            path.mailbox = mailbox
+            path.ports = ports
             if path.verdict is False and path.task is None:
                 self._start(node, host, path)
         return path.verdict
@@ -131,13 +133,15 @@ class Paths:
             self._changed(node)
 
     async def _probe(self, node: UUID, host: str, path: _Path) -> None:
-        before, ports = path.verdict, path.ports
+        before = path.verdict
+        ports = path.ports
         with contained("a probe of an address"):
             try:
                 async with self._slots:
                     port = await _answering_port(node, host, path)
             except OSError:  # The process is out of descriptors, which says nothing about the address.
-                path.verdict, delay = bool(before), _INTERVAL
+                path.verdict = bool(before)
+                delay = _INTERVAL
             else:
                 path.verdict, path.failures = bool(port), 0 if port else min(path.failures + 1, 8)
                 path.has_answered |= path.verdict

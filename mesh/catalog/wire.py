@@ -77,7 +77,8 @@ class Details(Value, omit_defaults=True):
 def encode(offered: OfferedPort) -> str:
     """Return the name of the service. Raises OptionError if it is too long."""
     endpoint = f"{offered.address}:{offered.port}" if offered.address else str(offered.port)
-    head, tags = f"{PREFIX}{offered.name} {endpoint}", [quote(tag, safe="=/:,@+") for tag in offered.tags]
+    head = f"{PREFIX}{offered.name} {endpoint}"
+    tags = [quote(tag, safe="=/:,@+") for tag in offered.tags]
     # Measure with "down", the longer state, so that a change of state never exceeds the limit.
     if (excess := len(" ".join((head, "down", *tags))) - MAX_STRING) > 0:
         raise OptionError(

@@ -38,9 +38,11 @@ _MAX_DEALER_BYTES = 64 << 20
 """Maximum bytes that the DEALER queues."""
 _HARD_LIMIT = 2 * QUEUE_LIMIT
 """Queue length at which the peer exits as not responding: it requests replies but reads nothing."""
-_MAX_RETAINED, _MAX_RETAINED_BYTES = 1000, 1 << 18
+_MAX_RETAINED = 1000
+_MAX_RETAINED_BYTES = 1 << 18
 """Maximum messages and bytes retained for retransmission after the kernel has accepted them."""
-_HELLO_ID, _ID_FIELD = b"\1", slice(2, 3)
+_HELLO_ID = b"\1"
+_ID_FIELD = slice(2, 3)
 """The id of HELLO, and its position in the first frame."""
 _BUSY_AFTER = 3.0
 """Seconds of silence after which a missing connection is attributed to a busy peer rather than a firewall."""

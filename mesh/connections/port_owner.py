@@ -18,7 +18,8 @@ from covey.errors import EndpointError
 from covey.transports.lookup import lookup
 
 _HEAD = MAGIC + b"\x08\x00\x08"
-_YES, _NO = b"\x01", b"\x02"
+_YES = b"\x01"
+_NO = b"\x02"
 
 
 async def has_other_owner(endpoint: str, uuid: UUID, timeout: float) -> bool:

@@ -40,7 +40,8 @@ _FOUND_LOCALLY = frozenset({"beacon", "mdns", "etcd"})
 _MAX_PEER_HUBS = 2
 """Number of peers used as hubs at a time; two, because one may leave."""
 _MAX_RELAYS = 16
-_QUERY_INTERVAL, _QUERY_ROUNDS = 2.0, 3
+_QUERY_INTERVAL = 2.0
+_QUERY_ROUNDS = 3
 """Seconds between member queries, and how many follow once a hub is connected."""
 
 
@@ -89,7 +90,8 @@ class PeerExchange:
         """The peers that are not known to keep their own tuples alive, and until when each may register itself."""
         self._members: MemberQueries | None = None
         self._query_timer = EarliestTimer(self._query_members)
-        self._queried_at, self._rounds_left = asyncio.get_running_loop().time(), 0
+        self._queried_at = asyncio.get_running_loop().time()
+        self._rounds_left = 0
         self._timer = EarliestTimer(self._reconcile)
         self._on_link_hubs: dict[UUID, str] = {}
         """Hubs on the same link; if there are any, others are asked only once they relay for this node."""
@@ -132,7 +134,8 @@ class PeerExchange:
 
     def entered(self, peer: Peer) -> None:
         """Publish a peer unless it soon registers itself; ask it for others if it is a hub."""
-        now, announcer = asyncio.get_running_loop().time(), self._announcement.announcer
+        now = asyncio.get_running_loop().time()
+        announcer = self._announcement.announcer
         due = now + _REGISTRATION_GRACE + (announcer.rtt.delay(now) if announcer else 0.0)
         self._peers[peer.uuid], self._unregistered[peer.uuid] = peer, due
         if self._context.wants_hubs and HEADER_HUB in peer.headers:

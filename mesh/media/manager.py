@@ -36,7 +36,8 @@ _MDNS_DELAY = 5.0
 _MDNS_ROUND = 1.4
 """Seconds for two queries and their answers. The answer to the first is a unicast, which another process may get."""
 _MDNS_GOODBYE_TIME = 0.3
-_JITTER, _MAX_JITTER = 0.05, 1800.0
+_JITTER = 0.05
+_MAX_JITTER = 1800.0
 """mDNS starts after a random delay of up to `_JITTER` seconds times the number of peers squared, because
 every node answers every other. `_MAX_JITTER` caps the delay."""
 
@@ -259,7 +260,8 @@ class DelayedMdns:
 
         context = self._context
         codec = SealedText(context.sealing.beacons()) if context.sealing else OpenText(context.mesh)
-        ours, names = self._announcement, context.interfaces
+        ours = self._announcement
+        names = context.interfaces
         self.farewell = _MDNS_GOODBYE_TIME
         source = MdnsSource(ours, self._sink, codec=codec, name=context.name, interfaces=names)
         async with source as self.source:
@@ -269,7 +271,8 @@ class DelayedMdns:
     async def _wait_jitter(self) -> None:
         import random
 
-        fraction, loop = random.random(), asyncio.get_running_loop()
+        fraction = random.random()
+        loop = asyncio.get_running_loop()
         started = loop.time()
         while (remaining := started + fraction * self._max_jitter() - loop.time()) > 0:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(remaining)

@@ -50,8 +50,10 @@ class ConnectionState(enum.Enum):
 
 
 # Every message is tested for these, and an enum's members are slow to look up.
-_READY, _UNCONNECTED = (PeerState.ALIVE, PeerState.EVASIVE), ConnectionState.NONE
-_EVASIVE, _OFF_LINK = PeerState.EVASIVE, (Datagrams.UDP, Datagrams.HUB)
+_READY = (PeerState.ALIVE, PeerState.EVASIVE)
+_UNCONNECTED = ConnectionState.NONE
+_EVASIVE = PeerState.EVASIVE
+_OFF_LINK = (Datagrams.UDP, Datagrams.HUB)
 
 
 class Connection:
@@ -106,7 +108,8 @@ class Health(Struct, eq=False):
 class Leaving:
     """The verification of a peer's goodbye."""
 
-    said_at, confirm_at = -inf, inf
+    said_at = -inf
+    confirm_at = inf
     """When the goodbye arrived, and when it counts unless the peer refutes it; infinite if none is being verified."""
     refuting_ping = 0
     """The number of the PING whose reply refutes it; 0 without a connection, when any packet does."""

@@ -57,12 +57,14 @@ _MAX_FORMER = 1024
 """Maximum sessions of departed peers that are remembered."""
 _GRACEFUL = frozenset({"goodbye", "withdrawn"})
 """The exit reasons of a graceful departure."""
-_MAX_EARLY, _MAX_EARLY_BYTES = 10_000, 16 << 20
+_MAX_EARLY = 10_000
+_MAX_EARLY_BYTES = 16 << 20
 """Maximum messages and bytes buffered from a node that we have not reached yet. Beyond that, it enters anyway."""
 _UNKNOWN_SUBSCRIBER_GRACE = 1.0
 """Seconds for which a peer that does not say whether it subscribes is waited for. A subscriber connects by then."""
 _NOBODY = UUID(int=0)
-_ALIVE, _GONE = Liveness.ALIVE, PeerState.GONE
+_ALIVE = Liveness.ALIVE
+_GONE = PeerState.GONE
 
 
 class PeerTable:

@@ -147,7 +147,8 @@ class ServiceDispatcher:
 
     def set_details(self, details: str) -> None:
         """Set what this node states for the catalog. It is sent with the next change of services, or soon."""
-        self.provider.details, self.provider.has_offered = details, True
+        self.provider.details = details
+        self.provider.has_offered = True
         asyncio.get_running_loop().call_soon(self.announce_details)
 
     def announce_details(self) -> None:
@@ -157,7 +158,8 @@ class ServiceDispatcher:
 
     def _changed(self) -> None:
         """Send this node's current services to connected peers, and announce them to the others."""
-        offers, own = self.provider.offers, self._connections.announcer.advertisement
+        offers = self.provider.offers
+        own = self._connections.announcer.advertisement
         changes = (
             {"headers": {**own.headers, HEADER_DETAILS: offers.details}} if own and offers.details else {}
         )
@@ -176,7 +178,8 @@ class ServiceDispatcher:
 
     def heard(self, event: Whisper) -> None:
         """Handle a whisper with service messages. What can be answered at once goes back in one whisper."""
-        peer, sender = event.peer, self._sender
+        peer = event.peer
+        sender = self._sender
         try:
             if (messages := decode_bundle(event.frames)) is not None:
                 sender.use_bundles(peer.uuid)

@@ -114,7 +114,8 @@ class Answers(Generic[R]):
     async def aclose(self) -> None:
         """Cancel the calls that are still running, and end the iteration."""
         self._is_started = True
-        calls, self._calls = self._calls, set()
+        calls = self._calls
+        self._calls = set()
         for call in calls:
             call.cancel()
         await asyncio.gather(*calls, return_exceptions=True)

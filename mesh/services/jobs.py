@@ -196,7 +196,8 @@ class _Worker:
             self.has_reported = True
             offered = capacities.get(service)
             if offered != self.offered:
-                self.offered, self.capacity = offered, offered or 1
+                self.offered = offered
+                self.capacity = offered or 1
 
 
 @asynchronous
@@ -297,7 +298,8 @@ class Jobs(Generic[J, R]):
 
     def _take_ready(self) -> list[JobResult[J, R]]:
         """Return the further results that have arrived, for `covey.blocking`, where each wait is costly."""
-        results, self._results = list(self._results), deque()
+        results = list(self._results)
+        self._results = deque()
         return results
 
     async def aclose(self) -> None:
@@ -375,7 +377,8 @@ class Jobs(Generic[J, R]):
         return len(self._queue) < self._wanted
 
     def _end_source(self, error: BaseException | None) -> None:
-        self._source, self._source_error = None, error
+        self._source = None
+        self._source_error = error
         self._changed.set()
 
     def _add(self, request: J) -> None:
@@ -610,7 +613,8 @@ class Jobs(Generic[J, R]):
             attempt.timer = self._loop.call_later(self._timeout, self._handle_timeout, attempt)
 
     def _handle_timeout(self, attempt: _Attempt) -> None:
-        job, worker = attempt.job, attempt.worker
+        job = attempt.job
+        worker = attempt.worker
         if attempt.is_tracked:
             # The slot stays occupied until the worker confirms, as a handler may be unable to stop.
             job.attempts.remove(attempt)
@@ -623,7 +627,8 @@ class Jobs(Generic[J, R]):
     def _handle_outcome(self, attempt: _Attempt, outcome: Answer | Exception) -> None:
         if attempt not in self._attempts or self._caller.is_closed:
             return
-        job, worker = attempt.job, attempt.worker
+        job = attempt.job
+        worker = attempt.worker
         self._schedule()
         if isinstance(outcome, ProviderGone) and job in self._open and not attempt.is_replaced:
             self._handle_loss(attempt, outcome)
@@ -648,7 +653,8 @@ class Jobs(Generic[J, R]):
         worker.results_at_failure = self._result_count
 
     def _handle_answer(self, attempt: _Attempt, answer: Answer) -> None:
-        job, worker = attempt.job, attempt.worker
+        job = attempt.job
+        worker = attempt.worker
         worker.capacity = answer.capacity or 1
         if attempt.is_replaced:
             self._dequeue(job)
@@ -662,14 +668,17 @@ class Jobs(Generic[J, R]):
         self._last_success = self._result_count
 
     def _handle_refusal(self, attempt: _Attempt) -> None:
-        job, pause = attempt.job, _POLL_INTERVAL
+        job = attempt.job
+        pause = _POLL_INTERVAL
         if attempt.is_recalled:
-            pause, job.patience = _PATIENCE, 2 * job.patience
+            pause = _PATIENCE
+            job.patience = 2 * job.patience
         attempt.worker.paused_until = self._loop.time() + pause
         self._requeue(job)
 
     def _handle_loss(self, attempt: _Attempt, error: ProviderGone) -> None:
-        job, worker = attempt.job, attempt.worker
+        job = attempt.job
+        worker = attempt.worker
         was_recalled = attempt.is_recalled and attempt.is_tracked and attempt.timer is None
         if attempt.code == CANCELLED and was_recalled:
             self._release(attempt)  # This is how an older worker returns a recalled job.

@@ -269,7 +269,8 @@ class Services:
 
         async def choose() -> list[Peer]:
             await self._discovery.wait_for_anybody()
-            peers, providers = self._connections.membership.peers(), set(self._dispatcher.providers(service))
+            peers = self._connections.membership.peers()
+            providers = set(self._dispatcher.providers(service))
             offering = [peer for peer in peers if peer in providers]
             if not (chosen := recipients(peers, offering, groups, self._authority)):
                 raise self._caller.no_service(service)

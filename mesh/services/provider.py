@@ -335,7 +335,8 @@ class Provider:
 
     def handle_call(self, peer: Peer, request: Request) -> None:
         """Start a call, or refuse it."""
-        uuid, number = peer.uuid, request.number
+        uuid = peer.uuid
+        number = request.number
         client = self._clients.get(uuid.int)
         if client is None:
             client = self._clients[uuid.int] = _Client(uuid)
@@ -406,7 +407,9 @@ class Provider:
 
     def reply(self, call: _Incoming, outcome: Outcome) -> None:
         """Send the outcome of a call; in JSON if the caller supports only bytes."""
-        client, request, serving = call.client, call.request, call.serving
+        client = call.client
+        request = call.request
+        serving = call.serving
         del client.calls[request.number]
         if call.writer is not None:
             call.writer.flush()

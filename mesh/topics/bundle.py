@@ -30,7 +30,8 @@ class Columns(NamedTuple):
     contents: Sequence[bytes]
 
 
-_encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(Columns).decode
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(Columns).decode
 
 
 def encode_bundle(columns: Columns) -> bytes:

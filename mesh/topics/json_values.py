@@ -206,7 +206,8 @@ def _measure_msgpack(data: bytes) -> tuple[int, int]:
     may_overflow = _escapes_too_much(data)  # Numbers look like control characters, too.
     position = items = overhead = 0
     while position < len(data) and items <= MAX_ITEMS:
-        kind, items = data[position], items + 1
+        kind = data[position]
+        items = items + 1
         start = position = position + 1
         if 0xA0 <= kind < 0xC0:
             position += kind - 0xA0

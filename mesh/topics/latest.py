@@ -112,9 +112,11 @@ class LatestSubscription(Subscription[T]):
 
     async def _yield_to_loop(self) -> None:
         """Let everything that was sent before this call arrive."""
-        quiet, deadline = 0, time.monotonic() + self._max_wait
+        quiet = 0
+        deadline = time.monotonic() + self._max_wait
         while quiet < _QUIET_ITERATIONS and time.monotonic() < deadline:
-            before, is_arriving = self._arrived, self._may_be_replaced()
+            before = self._arrived
+            is_arriving = self._may_be_replaced()
             await asyncio.sleep(_POLL_INTERVAL if is_arriving else 0)
             quiet = quiet + 1 if self._arrived == before and not is_arriving else 0
             if not quiet and all(message.sent >= self._called_at for message in self._newest.values()):

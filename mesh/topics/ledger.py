@@ -178,7 +178,8 @@ class Ledger:
 
     def note_all_kept(self, messages: Sequence[TopicMessage[Any]]) -> None:
         """Record one or more messages that one publisher keeps."""
-        publisher, states = messages[0].sender.uuid, self._states
+        publisher = messages[0].sender.uuid
+        states = self._states
         self._present.add(publisher)
         if self.current is not None:
             self.current.add(messages)

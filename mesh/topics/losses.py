@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from .message import MessageBlock, Messages
 
-_MAX_TOPICS, _MAX_TOPIC_LENGTH = 10_000, 1000
+_MAX_TOPICS = 10_000
+_MAX_TOPIC_LENGTH = 1000
 """Limits on the number and length of topics tracked separately. Other losses are reported by the next message on any
 topic."""
 _ANY = ("", None)

@@ -424,7 +424,8 @@ class Topics:
 
     def counters(self) -> TopicCounters:
         """Return the numbers of messages so far."""
-        table, reader = self.publisher.table, self._reader
+        table = self.publisher.table
+        reader = self._reader
         dropped = self.publisher.statistics().dropped
         by_multicast = 0 if table.writer.multicast is None else table.writer.multicast.subscriber_count()
         return TopicCounters(

@@ -16,9 +16,11 @@ MAX_TOPIC_BYTES = 0xFFFF
 """The limit for a topic or a prefix."""
 MAX_PATTERN_BYTES = 4096
 """The limit for a pattern with wildcards."""
-_PATTERN_OVERHEAD, _STAR_OVERHEAD = 500, 500
+_PATTERN_OVERHEAD = 500
+_STAR_OVERHEAD = 500
 """Bytes of memory for a pattern without its text, and for each of its wildcards."""
-_MAX_KEYS, _MAX_TAIL_BYTES = 8, 256
+_MAX_KEYS = 8
+_MAX_TAIL_BYTES = 256
 _MAX_WARNED = 1000
 _Level = Callable[[bytes], bool]
 P = TypeVar("P", bound=Hashable)
@@ -57,7 +59,8 @@ class TopicPattern:
         self.text = text
         encoded = text.encode()
         is_plain = b"*" not in encoded
-        self.is_prefix, self.is_exact = is_plain and not exact, is_plain and bool(exact)
+        self.is_prefix = is_plain and not exact
+        self.is_exact = is_plain and bool(exact)
         self.ends_in_level = self.is_prefix and encoded[-1:] not in b"/"
         self.keys: tuple[bytes, ...] = ()
         self.end_keys: tuple[bytes, ...] = ()
@@ -233,14 +236,16 @@ def _match(pattern: Sequence[_Level | None], topic: Sequence[bytes]) -> bool:
     while position < len(topic):
         level = pattern[at] if at < len(pattern) else _match_nothing
         if level is None:
-            star, star_position = at, position
+            star = at
+            star_position = position
             at += 1
         elif level(topic[position]):
             at += 1
             position += 1
         elif star >= 0:
             star_position += 1
-            at, position = star + 1, star_position
+            at = star + 1
+            position = star_position
         else:
             return False
     return all(level is None for level in pattern[at:])
@@ -262,7 +267,8 @@ def _level(pattern: bytes) -> _Level:
     def matches(level: bytes) -> bool:
         if len(level) < shortest or not (level.startswith(first) and level.endswith(last)):
             return False
-        at, end = len(first), len(level) - len(last)
+        at = len(first)
+        end = len(level) - len(last)
         for part in parts:
             at = level.find(part, at, end)
             if at < 0:

@@ -98,7 +98,8 @@ def split(encoding: int, content: bytes) -> Parts:
     properties = b""
     if encoding & _HAS_PROPERTIES:
         end = _LENGTH.size + int.from_bytes(content[: _LENGTH.size])
-        properties, content = content[_LENGTH.size : end], content[end:]
+        properties = content[_LENGTH.size : end]
+        content = content[end:]
         read_properties(properties)
     return Parts(encoding & ~FLAGS, content, bool(encoding & KEEP), properties)
 

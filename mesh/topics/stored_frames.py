@@ -27,10 +27,12 @@ _SENT = Struct("!Q")
 
 def stored_frame(number: int, message: StoredMessage, *, is_legacy: bool) -> Message:
     """Encode a STORED frame; a legacy subscriber gets it without flags and properties."""
-    encoding, data = message.encoding, message.data
+    encoding = message.encoding
+    data = message.data
     if is_legacy:
         encoding, data, *_ = split(encoding, data)
-    topic, name = message.topic.encode(), message.name.encode()[:255]
+    topic = message.topic.encode()
+    name = message.name.encode()[:255]
     origin = _STORED.pack(message.uuid.bytes, len(name)) + name + _SENT.pack(message.sent)
     head = HEAD.pack(Kind.MESSAGE, len(topic)) + topic + STAMP.pack(message.published, encoding)
     return bytes((Kind.STORED,)) + _ID.pack(number) + origin + head + data
@@ -106,7 +108,8 @@ def read_history(
 
 def as_message(message: StoredMessage) -> TopicMessage[Any]:
     """Convert a stored message for a subscription of this node."""
-    peer, shift = _peer(message.uuid.bytes, message.name), message.sent - message.published
+    peer = _peer(message.uuid.bytes, message.name)
+    shift = message.sent - message.published
     return message_of(
         message.topic, message.data, peer, message.published, shift, message.encoding, kept=True, stored=True
     )

@@ -40,7 +40,8 @@ _MAX_QUEUED_BYTES = 256 << 20
 """Queue limits of one subscription. Beyond them, the oldest messages are dropped and counted."""
 _HIGH_WATER_MARK = MESSAGES_LIMIT // 4
 """Queue length above which publishers with `wait=True` are paused."""
-_MAX_UNREAD_FACTOR, _EXTRA_MESSAGES = 1.4, 3
+_MAX_UNREAD_FACTOR = 1.4
+_EXTRA_MESSAGES = 3
 """While it is not being read, a subscription takes `wait=True` messages up to this multiple of its size, plus a few of
 the largest. Programs rely on being able to publish 320 MiB before they start to read."""
 _MAX_RELIABLE_BYTES = 640 << 20
@@ -165,7 +166,8 @@ class Subscription(Generic[T]):
         self._callback_task: asyncio.Future[None] | None = None
         """Done when the task or thread that runs the callback has ended."""
         self._drain_time = DEFAULT_DRAIN
-        self._lost_before_new, self._lost_before_queued = Losses(), Losses()
+        self._lost_before_new = Losses()
+        self._lost_before_queued = Losses()
         """Losses still to be reported: messages lost in transit, and messages dropped from the queue."""
         self._lost_before_expired = Losses()
         """Losses that expired messages were going to report."""
@@ -197,7 +199,8 @@ class Subscription(Generic[T]):
             at_once: whether a waiting task may run before this returns.
             waits: whether they must not be dropped, because their publisher waits for this subscription.
         """
-        is_expected, self._is_expected = self._is_expected, False
+        is_expected = self._is_expected
+        self._is_expected = False
         try:
             if self._lost_before_new:
                 messages = self._lost_before_new.report(messages)
@@ -259,7 +262,8 @@ class Subscription(Generic[T]):
                 self._reserved_bytes += size
                 self._batches.popleft()
                 continue
-            evicted, rest = messages[:count], messages[count:]
+            evicted = messages[:count]
+            rest = messages[count:]
             freed = size_of(evicted)
             self._lost_before_queued.add_all(evicted)
             self.dropped += count
@@ -467,7 +471,8 @@ class Subscription(Generic[T]):
 
     def _read_batch(self) -> list[TopicMessage[T]]:
         """Remove the next messages from the queue, and return those with the expected type."""
-        is_reported, batch = bool(self._reserved), self._next_batch()
+        is_reported = bool(self._reserved)
+        batch = self._next_batch()
         try:
             taken = [*(batch if is_reported or not self._lost_before_queued else self._report_dropped(batch))]
             if self._converts:
@@ -520,7 +525,8 @@ class Subscription(Generic[T]):
 
     def _read_all(self, messages: list[TopicMessage[T]]) -> list[TopicMessage[T]]:
         """Return the messages whose values have the expected type, with those values."""
-        decode, replace = decoder(self._kind).decode, msgspec.structs.replace
+        decode = decoder(self._kind).decode
+        replace = msgspec.structs.replace
         with suppress(Exception):  # `_read` finds the message, and reports why.
             typed = [replace(one, _value=decode(one.data)) for one in messages if one.encoding == MSGPACK]
             if len(typed) == len(messages):

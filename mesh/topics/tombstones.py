@@ -16,7 +16,8 @@ from uuid import UUID
 from ..peer import Peer
 from .wire import Kind
 
-_MAX_TOMBSTONES, _MAX_BYTES = 10_000, 16 << 20
+_MAX_TOMBSTONES = 10_000
+_MAX_BYTES = 16 << 20
 """The number and total size of the tombstones that a node holds. Beyond that, the oldest are evicted."""
 _PURPOSE = "forgot 1"
 _HEAD = Struct("!BQ16s")
@@ -97,10 +98,14 @@ class TombstoneLog:
             ValueError, struct.error: the frame is malformed.
         """
         _, until, uuid = _HEAD.unpack_from(frame)
-        publisher, head, topic, proof = UUID(bytes=uuid), frame[: _HEAD.size], frame[_HEAD.size :], b""
+        publisher = UUID(bytes=uuid)
+        head = frame[: _HEAD.size]
+        topic = frame[_HEAD.size :]
+        proof = b""
         if self._signatures is not None:
             end = _LENGTH.size + int.from_bytes(topic[: _LENGTH.size])
-            proof, topic = topic[_LENGTH.size : end], topic[end:]
+            proof = topic[_LENGTH.size : end]
+            topic = topic[end:]
         known = self._held.get((publisher, topic))
         if known is not None and known.until >= until:
             return None

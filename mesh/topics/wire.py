@@ -243,7 +243,8 @@ class Block(msgspec.Struct, frozen=True, gc=False):
 
     def part(self, first: int, end: int) -> Block:
         """Return the messages from index `first` up to but excluding `end`."""
-        times_at, contents_at = self.times_at + 8 * first, self.contents_at + self.size * first
+        times_at = self.times_at + 8 * first
+        contents_at = self.contents_at + self.size * first
         return Block(self.frame, self.encoding, self.begin, self.size, end - first, times_at, contents_at)
 
     @property

@@ -67,7 +67,8 @@ class Audit:
             and self._global_limit.take(now)
         ):
             self._report(Refused(offence, source, who, reason, suppressed + 1, self._counts[offence]))
-            reported_at, suppressed = now, 0
+            reported_at = now
+            suppressed = 0
         else:
             suppressed += 1
         self._reported[key] = (reported_at, suppressed)

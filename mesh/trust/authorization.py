@@ -244,7 +244,8 @@ class Authorization:
 
     def add_counters(self, counters: NodeStatistics) -> NodeStatistics:
         """Return a node's statistics with the refusal counters and certificate expiry filled in."""
-        audit, heard = self._audit, self.trust.members_heard()
+        audit = self._audit
+        heard = self.trust.members_heard()
         counters = replace(counters, offences=audit.counts(), refusals=audit.refusals(), members_heard=heard)
         own = self.trust.certificate
         if own is None:

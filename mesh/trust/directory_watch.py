@@ -136,7 +136,8 @@ def _link_targets(path: str) -> list[tuple[str, int, int, int]]:
 
 def _masks(events: bytes) -> list[int]:
     """Return the masks of inotify events, each of which is: watch(4) mask(4) cookie(4) length(4) name."""
-    masks, at = [], 0
+    masks = []
+    at = 0
     while at + 16 <= len(events):
         masks.append(int.from_bytes(events[at + 4 : at + 8], sys.byteorder))
         at += 16 + int.from_bytes(events[at + 12 : at + 16], sys.byteorder)

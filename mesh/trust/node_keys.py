@@ -42,7 +42,9 @@ _RESPONSE_TIMEOUT = 0.8
 """Seconds within which an announced member should respond; it is queried three times in that period."""
 _HEARD_TTL = 10.0
 """Seconds of silence after which a member is no longer counted."""
-_UUID_SIZE, _LENGTH_SIZE, _KEY_SIZE = 16, 2, 32
+_UUID_SIZE = 16
+_LENGTH_SIZE = 2
+_KEY_SIZE = 32
 _REQUEST = b"request"
 
 
@@ -152,7 +154,8 @@ class KeyTrust(Trust):
         return self.keys.public_bytes + self._signer.sign(purpose, message) + self.encoded_certificate()
 
     def signer_of(self, uuid: UUID, proof: bytes, purpose: str, message: bytes) -> bytes | None:
-        key, end = proof[:_KEY_SIZE], _KEY_SIZE + SIGNATURE_SIZE
+        key = proof[:_KEY_SIZE]
+        end = _KEY_SIZE + SIGNATURE_SIZE
         if len(proof) < end or not belongs_to(uuid, key):
             return None
         self.introduce(proof[end:])
@@ -235,7 +238,8 @@ class _SignedRequests:
         self._trust.introduce(opened.body[_LENGTH_SIZE:content_at])
         if opened.sender is None and (opened := self._sealer.open_from(data, _REQUEST)) is None:
             return None
-        content, sender = opened.body[content_at:], opened.sender
+        content = opened.body[content_at:]
+        sender = opened.sender
         if sender is None or len(content) < _UUID_SIZE or not self._trust.is_member(sender):
             return None
         return content if belongs_to(UUID(bytes=content[:_UUID_SIZE]), sender) else None

@@ -67,7 +67,9 @@ class PinnedTrust(KeyTrust):
             pins, faults = await asyncio.to_thread(self._pinned.read)
         except OptionError as error:
             # An unreadable directory pins no key, so no node is accepted.
-            pins, faults, read_error = {}, self._faults, str(error)
+            pins = {}
+            faults = self._faults
+            read_error = str(error)
             if read_error != self._read_error:  # A missing folder is polled twice a second; log it once.
                 _log.warning("%s; no node is accepted", read_error)
         self._read_error = read_error
@@ -83,7 +85,8 @@ class PinnedTrust(KeyTrust):
         for fault in faults:
             if fault not in self._faults:
                 _log.warning("an invalid file among the pinned certificates: %s", fault)
-        self._pins, self._faults = pins, faults
+        self._pins = pins
+        self._faults = faults
         self._pin_keys.use(pins)
         # Certificates of covey nodes contain a signing key; those of libzmq programs do not.
         self.guests = frozenset(key for key, pin in pins.items() if pin.signing_key is None)

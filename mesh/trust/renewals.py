@@ -71,7 +71,8 @@ class Renewals:
 
     def _apply_own(self) -> None:
         """Enforce our new certificate, send it to all peers, and advertise groups and services again."""
-        connections, dispatcher = self._connections, self._dispatcher()
+        connections = self._connections
+        dispatcher = self._dispatcher()
         for group in sorted(connections.groups):
             if not self._is_permitted(Action.GROUP, group):
                 connections.change_group(group, is_member=False)

@@ -125,7 +125,8 @@ class RevocationExchange:
 
     def _send_if_outdated(self, uuid: UUID) -> None:
         rotation = self._trust.rotation
-        theirs, ours = self._known.get(uuid, 0), self._trust.list_number
+        theirs = self._known.get(uuid, 0)
+        ours = self._trust.list_number
         is_current = theirs >= ours if self._trust.has_ordered_numbers else ours in (0, theirs)
         if is_current or (rotation and uuid in self._legacy_peers):
             return

@@ -137,7 +137,8 @@ class SecretTrust(MeshTrust, Trust):
 
     def _turn(self, now: float) -> None:
         self._secret.turn(now)
-        former, self._used = self._used, self._secret.in_use
+        former = self._used
+        self._used = self._secret.in_use
         if self._used is former:
             return
         if self._used[0] != former[0]:

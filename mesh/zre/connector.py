@@ -27,7 +27,8 @@ from ..peers.session import PeerSession
 from .outbound import Outbound
 
 _log = logging.getLogger(__name__)
-_IDLE_CHECK, _UNACKED_CHECK = 15.0, 0.1
+_IDLE_CHECK = 15.0
+_UNACKED_CHECK = 0.1
 """Idle seconds after which a connection is checked. The second value applies while application messages are
 unacknowledged; they count as undelivered if the peer is lost."""
 _REMOTE_CHECK = 2.0

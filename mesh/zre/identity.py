@@ -24,7 +24,8 @@ IDENTITY_PREFIX = b"\x01"
 IDENTITY_LENGTH = 17
 """Length of a routing ID in bytes."""
 
-SMALL_HELLO, HELLO_BUDGET = 4096, 64 << 20
+SMALL_HELLO = 4096
+HELLO_BUDGET = 64 << 20
 """HELLOs up to the first size in bytes are always accepted; larger ones share a budget of the second size."""
 
 MAX_PEERS = 4096

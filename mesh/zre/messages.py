@@ -47,7 +47,8 @@ SIGNATURE = 0xAAA1
 """First two bytes of every message, network order."""
 VERSION = 2
 """Byte after the message id. Zyre sends 2 even if its beacons have version 3."""
-ELECT, LEADER = 8, 9
+ELECT = 8
+LEADER = 9
 _HEADER = struct.Struct("!HBBH")
 _U32 = struct.Struct("!I")
 _SESSION = struct.Struct("!II")

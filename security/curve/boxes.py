@@ -96,7 +96,9 @@ class BufferedBox(CheckedBox):
 
     def seal_in_place(self, buffer: bytearray, regions: list[tuple[int, int, bytes]]) -> None:
         """Seal parts of `buffer`; see `CheckedBox`."""
-        base, key, seal = _ffi.from_buffer(buffer), self._key, _seal
+        base = _ffi.from_buffer(buffer)
+        key = self._key
+        seal = _seal
         for start, size, nonce in regions:
             at = base + start
             seal(at, at, size, nonce, key)  # cannot fail for 32 bytes or more

@@ -94,7 +94,8 @@ class CurveMechanism(CommandHandshake):
         """
         if self._box is None:
             raise StateError("CURVE: the handshake is not complete")
-        value, prefix = self._next, self._prefixes[0]
+        value = self._next
+        prefix = self._prefixes[0]
         if value + len(payloads) - 1 > _MAX_NONCE:
             raise ProtocolError("this connection has exhausted its nonces")
         parts: list[bytes] = []
@@ -122,7 +123,8 @@ class CurveMechanism(CommandHandshake):
         """
         if self._box is None:
             raise StateError("CURVE: the handshake is not complete")
-        open_box, prefix = self._box.open, self._prefixes[1]
+        open_box = self._box.open
+        prefix = self._prefixes[1]
         last = self._last.to_bytes(_SHORT_NONCE, "big") if self._last >= 0 else b""
         try:
             for body in bodies:
@@ -192,9 +194,11 @@ class CurveClientMechanism(CurveMechanism):
     def _receive_welcome(self, data: bytes) -> None:
         if len(data) != _WELCOME_SIZE:
             raise HandshakeFailed(f"CURVE: WELCOME has {len(data)} bytes of data, not {_WELCOME_SIZE}")
-        nonce, box = data[:_LONG_NONCE], data[_LONG_NONCE:]
+        nonce = data[:_LONG_NONCE]
+        box = data[_LONG_NONCE:]
         content = open_box(box, b"WELCOME-" + nonce, shared_key(self._server_key, self._secret))
-        server_connection_key, cookie = content[:KEY_SIZE], content[KEY_SIZE:]
+        server_connection_key = content[:KEY_SIZE]
+        cookie = content[KEY_SIZE:]
         key = shared_key(server_connection_key, self._secret)
         nonce = self._random(_LONG_NONCE)
         # RFC 26 seals the vouch from the client's long-term key to the server's *connection* key.
@@ -268,15 +272,18 @@ class CurveServerMechanism(CurveMechanism):
             raise HandshakeFailed(
                 f"CURVE: INITIATE has {len(data)} bytes of data, at least {_MIN_INITIATE_SIZE} needed"
             )
-        nonce, box = data[:_LONG_NONCE], data[_LONG_NONCE:_COOKIE_SIZE]
+        nonce = data[:_LONG_NONCE]
+        box = data[_LONG_NONCE:_COOKIE_SIZE]
         try:
             cookie = crypto_secretbox_open(box, b"COOKIE--" + nonce, self._cookie_key)
         except CryptoError as error:
             raise HandshakeFailed("CURVE: a cookie that this connection did not issue") from error
-        client_connection_key, secret = cookie[:KEY_SIZE], cookie[KEY_SIZE:]
+        client_connection_key = cookie[:KEY_SIZE]
+        secret = cookie[KEY_SIZE:]
         self._key = shared_key(client_connection_key, secret)
         content = self._open(data[_COOKIE_SIZE:], b"CurveZMQINITIATE", self._key)
-        client_key, nonce = content[:KEY_SIZE], content[KEY_SIZE:_VOUCH_OFFSET]
+        client_key = content[:KEY_SIZE]
+        nonce = content[KEY_SIZE:_VOUCH_OFFSET]
         vouch_key = shared_key(client_key, secret)
         plaintext = open_box(content[_VOUCH_OFFSET:_METADATA_OFFSET], b"VOUCH---" + nonce, vouch_key)
         if plaintext != client_connection_key + self._keys.public_bytes:

@@ -22,7 +22,8 @@ CHAIN_SIZE: Final = 32
 EPOCH_SIZE: Final = 8
 
 _LABEL = b"covey sealed multicast 1"
-_KEY_SIZE, _SALT_SIZE = 32, 12
+_KEY_SIZE = 32
+_SALT_SIZE = 12
 
 
 class Generation:
@@ -38,7 +39,8 @@ class Generation:
             chain, _LABEL + b" keys" + bytes((cipher,)) + group, _KEY_SIZE + _SALT_SIZE + KEY_ID_SIZE
         )
         aead = aead_by_code(cipher, keys[:_KEY_SIZE])
-        self._encrypt, self._decrypt = aead.encrypt, aead.decrypt
+        self._encrypt = aead.encrypt
+        self._decrypt = aead.decrypt
         self._salt = int.from_bytes(keys[_KEY_SIZE : _KEY_SIZE + _SALT_SIZE], "big")
         self._group = group
         self.chain = chain

@@ -49,8 +49,11 @@ def pack(messages: Sequence[Sequence[bytes]]) -> bytes:
 def unpack(content: bytes) -> list[Message]:
     """Return the messages of a record. Raises ProtocolError if it ends in the middle of a message."""
     messages: list[Message] = []
-    position, end = 0, len(content)
-    header, group, size = b"", b"", 0
+    position = 0
+    end = len(content)
+    header = b""
+    group = b""
+    size = 0
     while position < end:
         begin = position + len(header)
         if not header or content[position:begin] != header:
@@ -69,7 +72,9 @@ def unpack(content: bytes) -> list[Message]:
 
 
 MAGIC = b"CVG\x01"
-_KEY, _HAVE, _WANT = 1, 2, 3
+_KEY = 1
+_HAVE = 2
+_WANT = 3
 _KEY_LAYOUT = Struct(f">B{EPOCH_SIZE}sQ{CHAIN_SIZE}s32s")
 _CIPHERS = (1, 2)
 _NO_KEY = bytes(32)
@@ -118,9 +123,11 @@ def encode(group: bytes, message: KeyMessage) -> bytes:
             message.cipher, message.epoch, message.first, message.chain, message.verifying_key
         )
     elif isinstance(message, Have):
-        kind, content = _HAVE, message.key_id
+        kind = _HAVE
+        content = message.key_id
     else:
-        kind, content = _WANT, b""
+        kind = _WANT
+        content = b""
     return head + bytes((kind, len(group))) + group + content
 
 

@@ -256,7 +256,8 @@ class GroupReceiver:
             self._index_generation(epoch, generation)
 
     def _verify_signature(self, header: bytes, content: bytes, verifying_key: bytes) -> bytes:
-        body, signature = content[:-SIGNATURE_SIZE], content[-SIGNATURE_SIZE:]
+        body = content[:-SIGNATURE_SIZE]
+        signature = content[-SIGNATURE_SIZE:]
         if len(signature) < SIGNATURE_SIZE or not self._verify(
             verifying_key, signature, _LABEL + header + body
         ):

@@ -71,7 +71,8 @@ class GroupSender:
         self._random = random
         self._signer = signer
         self._number = 0
-        self._original, self._process = weakref.ref(self), _process
+        self._original = weakref.ref(self)
+        self._process = _process
         self._members: dict[str, None] = {}
         self._outgoing: deque[tuple[str, bytes]] = deque()
         self._current = self._new_epoch()
@@ -126,8 +127,11 @@ class GroupSender:
     def _discard_inherited_keys(self) -> None:
         """Begin a new epoch in a forked process or a copy: the original continues to use the current keys."""
         if self._process is not _process or self._original() is not self:
-            self._original, self._process = weakref.ref(self), _process
-            self._members, self._unacknowledged, self._outgoing = dict(self._members), set(), deque()
+            self._original = weakref.ref(self)
+            self._process = _process
+            self._members = dict(self._members)
+            self._unacknowledged = set()
+            self._outgoing = deque()
             self._restart()
 
     # -- members
@@ -211,7 +215,8 @@ class GroupSender:
             self.on_key_message()
         if self._on_sealed_while_suspended is not None:
             self._on_sealed_while_suspended()
-        current, number = self._current, self._number
+        current = self._current
+        number = self._number
         self._number = number + 1
         current.is_used = True
         header = current.generation.header(number, is_signed=self._signer is not None)
@@ -235,7 +240,8 @@ class GroupSender:
 
     def _switch(self) -> None:
         if self._next is not None:
-            self._current, self._next = self._next, None
+            self._current = self._next
+            self._next = None
         self._unacknowledged.clear()
         self._renew_at_number = self._number + EPOCH_RECORDS
         self._expires_at = None

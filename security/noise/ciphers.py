@@ -127,7 +127,8 @@ class SodiumAead:
         self._decrypt = getattr(_lib, f"crypto_aead_{name}_decrypt")
 
     def encrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None) -> bytes:
-        sealed, associated = bytearray(len(data) + TAG_SIZE), associated or b""
+        sealed = bytearray(len(data) + TAG_SIZE)
+        associated = associated or b""
         _check_short_nonce(nonce)
         self._encrypt(
             _pointer(sealed),
@@ -143,7 +144,8 @@ class SodiumAead:
         return bytes(sealed)
 
     def decrypt(self, nonce: bytes, data: BytesLike, associated: bytes | None) -> bytes:
-        opened, associated = bytearray(max(len(data) - TAG_SIZE, 0)), associated or b""
+        opened = bytearray(max(len(data) - TAG_SIZE, 0))
+        associated = associated or b""
         _check_short_nonce(nonce)
         if len(data) < TAG_SIZE or self._decrypt(
             _pointer(opened),
@@ -228,7 +230,8 @@ class Aegis:
         return bytes(opened)
 
     def encrypt_into(self, nonce: bytes, data: BytesLike, associated: bytes | None, buf: memoryview) -> int:
-        size, associated = len(data), associated or b""
+        size = len(data)
+        associated = associated or b""
         if len(nonce) != _NONCE_SIZE or len(buf) != size + AEGIS_TAG_SIZE:
             raise ValueError(_WRONG_SIZES)
         _lib.crypto_aead_aegis128l_encrypt(
@@ -237,7 +240,8 @@ class Aegis:
         return size + AEGIS_TAG_SIZE
 
     def decrypt_into(self, nonce: bytes, data: BytesLike, associated: bytes | None, buf: memoryview) -> int:
-        size, associated = len(data), associated or b""
+        size = len(data)
+        associated = associated or b""
         if size < AEGIS_TAG_SIZE:
             raise InvalidTag
         if len(nonce) != _NONCE_SIZE or len(buf) != size - AEGIS_TAG_SIZE:

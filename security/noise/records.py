@@ -47,7 +47,8 @@ class NoiseSealer:
         size = sum(map(len, plaintext))
         if size > _MAX_CONTIGUOUS_SIZE:
             return [*self._seal_separately(plaintext)]
-        cipher, overhead = self._cipher, self._overhead
+        cipher = self._cipher
+        overhead = self._overhead
         if 0 < size <= MAX_RECORD_CONTENT and cipher.nonce < self._last:  # Most flushes are one record.
             out = get_buffer(size + overhead)[: size + overhead]
             _LENGTH.pack_into(out, 0, size + overhead - _HEADER_SIZE)
@@ -61,7 +62,8 @@ class NoiseSealer:
                 out[end : end + overhead] = self._rekey()
                 end += overhead
             piece = content[start : start + MAX_RECORD_CONTENT]
-            begin, end = end, end + len(piece) + overhead
+            begin = end
+            end = end + len(piece) + overhead
             _LENGTH.pack_into(out, begin, end - begin - _HEADER_SIZE)
             cipher.encrypt_into(piece, out[begin + _HEADER_SIZE : end])
         return [out[:end]] if end else []
@@ -129,7 +131,8 @@ class NoiseOpener:
         that should have been replaced. The contents before it have been appended; the connection must be closed.
         """
         cipher = self._cipher
-        view, size = memoryview(data), len(data)
+        view = memoryview(data)
+        size = len(data)
         out = get_buffer(len(self._partial) + size)
         used = 0
         is_one_record = (
@@ -160,7 +163,8 @@ class NoiseOpener:
             if completed is None:
                 return
             start = completed
-            partial, self._partial = self._partial, bytearray()
+            partial = self._partial
+            self._partial = bytearray()
             yield memoryview(partial)[_HEADER_SIZE:]
         size = len(view)
         while size - start >= _HEADER_SIZE:

@@ -44,7 +44,8 @@ if TYPE_CHECKING:
 _CHAIN_LABEL = b"covey epoch 1\0"
 _MAX_UNREADABLE = 32
 """How many recent datagrams sealed with the secret of an unknown list are remembered."""
-_MAX_LISTS_AHEAD, _MIN_SIGHTINGS = 64, 3
+_MAX_LISTS_AHEAD = 64
+_MIN_SIGHTINGS = 3
 """A missed list is inferred if it is not too far ahead of ours, and enough of those datagrams refer to it."""
 _NUMBER_SIZE = 2
 _RANDOM_SIZE = 22
@@ -186,7 +187,8 @@ def secret_in(revocations: RevocationList, keys: CurveKeys) -> EpochSecret | Non
     from nacl.bindings import crypto_box_open
     from nacl.exceptions import CryptoError
 
-    key_block, wanted = revocations.key_block, short_id(keys.public_bytes)
+    key_block = revocations.key_block
+    wanted = short_id(keys.public_bytes)
     for at in range(_KEY_SIZE, len(key_block), _ENTRY_SIZE):
         if key_block[at : at + _ID_SIZE] == wanted:
             box = key_block[at + _ID_SIZE : at + _ENTRY_SIZE]

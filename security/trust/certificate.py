@@ -40,13 +40,16 @@ MAX_REVOCATIONS = 284 + MAX_REVOKED * ID_SIZE + MAX_KEY_BLOCK + SIGNATURE_SIZE
 CERTIFICATE_TITLE = "CERTIFICATE"
 REVOCATIONS_TITLE = "REVOCATIONS"
 ROTATION_TITLE = "ROTATION"
-_CERTIFICATE, _LIST, _ROTATION = b"CVC\x01", b"CVL\x02", b"CVR\x01"
+_CERTIFICATE = b"CVC\x01"
+_LIST = b"CVL\x02"
+_ROTATION = b"CVR\x01"
 _encoded: BoundedTable[bytes, tuple[Certificate, bytes]] = BoundedTable(256)
 """Recently encoded certificates, by signature."""
 _SERIAL_SIZE = 8
 _KEY_SIZE = 32
 _MAX_ROLES = 32
-_NEXT_KEY_PURPOSE, _ROTATION_PURPOSE = "next key 1", "rotation 1"
+_NEXT_KEY_PURPOSE = "next key 1"
+_ROTATION_PURPOSE = "rotation 1"
 _MAX_STEPS = 64
 _MAX_CERTIFICATES = 65_536
 _MAX_ROTATION_SIZE = 512 + _MAX_STEPS * 96 + _MAX_CERTIFICATES * ID_SIZE + SIGNATURE_SIZE
@@ -102,12 +105,16 @@ class Certificate(Document):
         """Return the decoded certificate, without checking its signature. Raises ProtocolError if it is malformed."""
         what = "a member's certificate"
         reader = Reader(data, what, _CERTIFICATE, MAX_CERTIFICATE)
-        mesh, serial = reader.text(), reader.take(_SERIAL_SIZE)
-        begins, ends = reader.number(8), reader.number(8)
-        curve_key, signing_key = reader.take(_KEY_SIZE), reader.take(_KEY_SIZE)
+        mesh = reader.text()
+        serial = reader.take(_SERIAL_SIZE)
+        begins = reader.number(8)
+        ends = reader.number(8)
+        curve_key = reader.take(_KEY_SIZE)
+        signing_key = reader.take(_KEY_SIZE)
         if not is_canonical_key(curve_key):
             raise ProtocolError(f"{what} without a valid CURVE key")
-        name, count = reader.text(), reader.number(1)
+        name = reader.text()
+        count = reader.number(1)
         if count > _MAX_ROLES or not begins <= ends < 1 << 63:
             raise ProtocolError(f"{what} with {count} roles, valid from {begins} to {ends}")
         roles = tuple(reader.text() for _ in range(count))
@@ -184,10 +191,14 @@ class RevocationList(Document):
         """Return the decoded list, without checking its signature. Raises ProtocolError if it is malformed."""
         what = "a revocation list"
         reader = Reader(data, what, _LIST, MAX_REVOCATIONS)
-        mesh, number, issued, count = reader.text(), reader.number(8), reader.number(8), reader.number(4)
+        mesh = reader.text()
+        number = reader.number(8)
+        issued = reader.number(8)
+        count = reader.number(4)
         if count > MAX_REVOKED or number > MAX_LISTS:
             raise ProtocolError(f"{what} of {count} keys, number {number}")
-        revoked, key_block = reader.ids(count), reader.take(reader.number(4))
+        revoked = reader.ids(count)
+        key_block = reader.take(reader.number(4))
         return cls(mesh, number, issued, revoked, key_block, signature=reader.end()[1])
 
     def revokes_key(self, curve_key: bytes) -> bool:
@@ -242,7 +253,9 @@ class Rotation(Value):
         """Return the decoded document. Raises ProtocolError if it is malformed, or a signature is wrong."""
         what = "a change of the authority's key"
         reader = Reader(data, what, _ROTATION, _MAX_ROTATION_SIZE)
-        mesh, keys, signatures = reader.text(), [reader.take(_KEY_SIZE)], list[bytes]()
+        mesh = reader.text()
+        keys = [reader.take(_KEY_SIZE)]
+        signatures = list[bytes]()
         for _ in range(reader.number(1)):
             keys.append(reader.take(_KEY_SIZE))
             signatures.append(reader.take(SIGNATURE_SIZE))

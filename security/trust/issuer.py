@@ -133,7 +133,8 @@ class Issuer:
         The passphrase is for the new key; `now` is in Unix seconds. Raises OptionError if there were too many keys.
         """
         with self.transaction():
-            current, new = self.revocations(), Signer(os.urandom(SEED_SIZE))
+            current = self.revocations()
+            new = Signer(os.urandom(SEED_SIZE))
             valid = [
                 member
                 for member in self.members()
@@ -143,7 +144,8 @@ class Issuer:
             # The change takes effect once the secret key is written. If we are interrupted after that, the next command
             # completes it.
             self._files.write_rotation(rotation)
-            self._signer, self.rotation = new, rotation
+            self._signer = new
+            self.rotation = rotation
             self._write_keys(passphrase, cost, overwrite=True)
             self._commit(Entry("rotated", now, number=current.number + 1))
             return self.revocations()
@@ -197,10 +199,8 @@ class Issuer:
         current = self.revocations()
         if not journal.entries:
             members = self.members()
-            names, certificates = (
-                tuple(member.name for member in members),
-                tuple(member.encode() for member in members),
-            )
+            names = tuple(member.name for member in members)
+            certificates = tuple(member.encode() for member in members)
             known = Entry("began", current.issued, names, certificates, current.revoked, current.number)
             journal.add(known, self._signer)
             return

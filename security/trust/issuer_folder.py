@@ -36,7 +36,10 @@ from .signing import MAX_ARMORED, SEED_SIZE, Signer, enarmor, find_armored, read
 
 SIGNING_KEY_FILE = "authority_secret"
 """A folder with this file is an authority's."""
-_PUBLIC, _MEMBERS, _LIST, _ROTATION = "authority", "members", "revocations", "rotation"
+_PUBLIC = "authority"
+_MEMBERS = "members"
+_LIST = "revocations"
+_ROTATION = "rotation"
 _CONTEXT = b"covey authority"
 
 

@@ -103,7 +103,8 @@ class Journal:
             raise KeyFileError(self.path, (error.strerror or str(error)).lower()) from error
         self._size = content.rfind(b"\n") + 1
         """Offset of the end of the last complete line. Anything after it is an interrupted write."""
-        before, keys = _INITIAL_SIGNATURE, list(public_keys)
+        before = _INITIAL_SIGNATURE
+        keys = list(public_keys)
         for number, line in enumerate(content[: self._size].splitlines(), 1):
             text, _, digits = line.rpartition(b"\t")
             try:

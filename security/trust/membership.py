@@ -72,7 +72,8 @@ class Membership(Value):
         """Return an encoded membership for the owner of the certificate's key; `secret` belongs to the list."""
         from nacl.bindings import crypto_box_seal
 
-        proof, revoked = certificate.encode(), revocations.encode()
+        proof = certificate.encode()
+        revoked = revocations.encode()
         body = _MAGIC + authority.public_bytes + crypto_box_seal(secret, certificate.curve_key)
         body += len(proof).to_bytes(2, "big") + proof + len(revoked).to_bytes(4, "big") + revoked
         return body + authority.sign(_PURPOSE, body)
@@ -81,7 +82,8 @@ class Membership(Value):
     def decode(cls, data: bytes) -> Self:
         """Return the decoded membership. Raises ProtocolError if it is malformed, or a signature in it is wrong."""
         reader = Reader(data, _DESCRIPTION, _MAGIC, _MAX_SIZE)
-        authority, sealed = reader.take(_KEY_SIZE), reader.take(_SEALED_SIZE)
+        authority = reader.take(_KEY_SIZE)
+        sealed = reader.take(_SEALED_SIZE)
         certificate = Certificate.decode(reader.take(reader.number(2)))
         revocations = RevocationList.decode(reader.take(reader.number(4)))
         body, signature = reader.end()
@@ -121,7 +123,9 @@ class JoinRequest(Document):
     def decode(cls, data: bytes) -> Self:
         """Return the decoded request. Raises ProtocolError if it is malformed, or its signature is wrong."""
         reader = Reader(data, "a join request", _REQUEST_MAGIC, _MAX_REQUEST_SIZE)
-        name, curve_key, signing_key = reader.text(), reader.take(32), reader.take(32)
+        name = reader.text()
+        curve_key = reader.take(32)
+        signing_key = reader.take(32)
         request = cls(name, curve_key, signing_key, signature=reader.end()[1])
         if not is_canonical_key(curve_key):
             raise ProtocolError("a join request without a valid CURVE key")

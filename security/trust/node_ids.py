@@ -13,7 +13,8 @@ from uuid import UUID, getnode
 
 _CONTEXT = b"covey node 1\0"
 _KEY_HASH_SIZE = 7
-_VERSION, _VARIANT = 0x80, 0x80
+_VERSION = 0x80
+_VARIANT = 0x80
 """RFC 9562, version 8: a custom format."""
 _SILENT_VERSION = 0x40
 """Version 4, like ordinary uuids: nodes that do not announce themselves, and are found by connecting."""

@@ -116,7 +116,8 @@ class Permissions(Value):
     def read(cls, reader: Reader) -> Self:
         """Read the permissions from `reader`. Raises ProtocolError if they are malformed."""
         publish, subscribe, groups, offer, call = (_read(reader) for _ in range(5))
-        given, whisper = list(groups.given or ()), list[str]()
+        given = list(groups.given or ())
+        whisper = list[str]()
         while given and given[-1].startswith(_WHISPER):
             whisper.insert(0, given.pop().removeprefix(_WHISPER))
         if not whisper:

@@ -42,7 +42,8 @@ class Rejection(str):
     def __new__(cls, refusal: Refusal, name: str = "") -> Self:
         """Format the message; `name` may be empty."""
         text = super().__new__(cls, f"{refusal.value} of {name}" if name else refusal.value)
-        text.refusal, text.name = refusal, name
+        text.refusal = refusal
+        text.name = name
         return text
 
 
@@ -121,7 +122,9 @@ class MemberRegistry:
             raise ProtocolError("a change of the key of another authority")
         if not rotation.follows(self.authority):
             return None
-        self.authority, self.rotation, self._is_outdated = rotation.keys[-1], rotation, True
+        self.authority = rotation.keys[-1]
+        self.rotation = rotation
+        self._is_outdated = True
         return tuple(
             key
             for key, certificate in self._certificates.items()
@@ -177,7 +180,8 @@ class MemberRegistry:
             return None  # checked first, because verifying the signature takes longer
         if received.mesh != self.mesh or not received.is_issued_by(self.authority):
             raise ProtocolError("a revocation list that this authority did not sign")
-        self.revocations, self._is_outdated = received, False
+        self.revocations = received
+        self._is_outdated = False
         return tuple(key for key in self._certificates if received.revokes_key(key))
 
     def replaced(self) -> tuple[bytes, ...]:

@@ -112,7 +112,8 @@ class SignedSealer:
         """Return the content and sender of an announcement, or None if it is not from a member."""
         if (content := self._decrypt(data, location)) is None:
             return None
-        identity, signature = content[:_ID_SIZE], content[_ID_SIZE : _ID_SIZE + SIGNATURE_SIZE]
+        identity = content[:_ID_SIZE]
+        signature = content[_ID_SIZE : _ID_SIZE + SIGNATURE_SIZE]
         body = content[_ID_SIZE + SIGNATURE_SIZE :]
         known = self._keys.signer(identity)
         if known is None:
@@ -204,7 +205,8 @@ class MemberAnnouncements:
         self._random = random
         self._shared: OrderedDict[bytes, bytes] = OrderedDict()
         self._verdicts = verdicts
-        self.refusal_of, self.is_member = verdicts.refusal_of, verdicts.is_member
+        self.refusal_of = verdicts.refusal_of
+        self.is_member = verdicts.is_member
 
     @property
     def room(self) -> int:

@@ -155,7 +155,8 @@ class Reader:
 
     def end(self) -> tuple[bytes, bytes]:
         """Return all bytes read so far, and the signature over them, which must end the document."""
-        body, signature = self._data[: self._at], self.take(SIGNATURE_SIZE)
+        body = self._data[: self._at]
+        signature = self.take(SIGNATURE_SIZE)
         if self._at != len(self._data):
             raise ProtocolError(f"{self._what} has {len(self._data) - self._at} trailing bytes")
         return body, signature

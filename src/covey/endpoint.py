@@ -25,7 +25,8 @@ from covey.values import Value
 
 _MAX_ENDPOINT_LENGTH = 1024
 """Maximum length of a `tcp://` endpoint: enough for two 253-character host names with ports."""
-_MAX_NAME_LENGTH, _MAX_LABEL_LENGTH = 253, 63
+_MAX_NAME_LENGTH = 253
+_MAX_LABEL_LENGTH = 63
 """Maximum length of a host name, and of each of its labels (RFC 1035)."""
 _LABEL = re.compile(rf"[A-Za-z0-9_-]{{1,{_MAX_LABEL_LENGTH}}}")
 _NUMBER = re.compile(r"0[xX][0-9a-fA-F]*|[0-9]+")

@@ -109,7 +109,8 @@ def _failed(task: asyncio.Task[SocketNames]) -> bool:
 
 async def _start(running: Program, key: _Key) -> SocketNames:
     """Start a shared node, which leaves again when it is idle."""
-    node, entry = await asyncio.to_thread(Node.from_environment), asyncio.current_task()
+    node = await asyncio.to_thread(Node.from_environment)
+    entry = asyncio.current_task()
     await node.__aenter__()
     running.opened(node)
     names = await SocketNames.of(node)

@@ -11,7 +11,8 @@ _PERCENTILE_INDEX = 12
 """Index of the percentile that is used, within the sorted samples."""
 _SAMPLE_TTL = 15.0
 """Seconds after which a sample expires."""
-_RECOVERY_SAMPLES, _RECOVERY_TIME = 4, 2.0
+_RECOVERY_SAMPLES = 4
+_RECOVERY_TIME = 2.0
 """Consecutive fast samples, and seconds without a slow one, after which an overload is over."""
 _MIN_RTT = 0.02
 """Round trips below this many seconds are ignored."""
@@ -42,7 +43,8 @@ class RttEstimator:
         """Record a reply from a node that was last queried at `sent_at`."""
         self._samples.append((now - sent_at, now))
         if now - sent_at >= _MIN_RTT:
-            self._slow_at, self._fast_samples = now, 0
+            self._slow_at = now
+            self._fast_samples = 0
         else:
             self._fast_samples += 1
 

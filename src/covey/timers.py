@@ -39,7 +39,8 @@ class EarliestTimer:
             self.handle.cancel()
             self.handle = None
         if self.handle is None and due < inf and not self._is_cancelled:
-            self.handle, self._due = self._loop.call_at(due, self._expire), due
+            self.handle = self._loop.call_at(due, self._expire)
+            self._due = due
 
     def move(self, due: float) -> None:
         """Like `set`, but also postpone the callback, unless it is already due."""
@@ -61,7 +62,8 @@ class EarliestTimer:
     def reset(self) -> None:
         """Return to the initial state, for an owner that starts again."""
         self.cancel()
-        self.handle, self._is_cancelled = None, False
+        self.handle = None
+        self._is_cancelled = False
 
     def was_late(self, within: float) -> bool:
         """Whether the timer is overdue, or was in the last `within` seconds, because the process stalled."""

@@ -26,7 +26,8 @@ _LOG_INTERVAL = 60.0
 """Minimum interval in seconds between log entries about errors of the same type and location."""
 _MAX_KINDS = 256
 """Maximum number of (location, type) pairs that are tracked."""
-_MIN_RESTART_DELAY, _MAX_RESTART_DELAY = 0.1, 30.0
+_MIN_RESTART_DELAY = 0.1
+_MAX_RESTART_DELAY = 30.0
 """Bounds of the delay in seconds before a failed task is restarted. The delay doubles each time."""
 
 _error_count = 0
@@ -48,7 +49,8 @@ def note(where: str, error: BaseException) -> None:
     global _error_count
     _error_count += 1
     with suppress(MemoryError):
-        kind, now = (where, type(error).__name__), time.monotonic()
+        kind = (where, type(error).__name__)
+        now = time.monotonic()
         if now - _logged.get(kind, -_LOG_INTERVAL) < _LOG_INTERVAL or (
             kind not in _logged and len(_logged) >= _MAX_KINDS
         ):
@@ -105,7 +107,8 @@ async def keep_running(where: str, work: Callable[[], Awaitable[None]], reset_af
 
     The delay doubles each time, and is reset once `work` has run for `reset_after` seconds.
     """
-    delay, time = _MIN_RESTART_DELAY, asyncio.get_running_loop().time
+    delay = _MIN_RESTART_DELAY
+    time = asyncio.get_running_loop().time
     while True:
         started_at = time()
         with contained(where):

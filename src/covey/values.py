@@ -16,7 +16,8 @@ if TYPE_CHECKING:
 def _dataclass_fields(cls: type[msgspec.Struct]) -> dict[str, dataclasses.Field[Any]]:
     import dataclasses  # rarely needed, and takes a millisecond to import
 
-    names, defaults = cls.__struct_fields__, cls.__struct_defaults__
+    names = cls.__struct_fields__
+    defaults = cls.__struct_defaults__
     specs: list[Any] = [(name, object) for name in names[: len(names) - len(defaults)]]
     for name, default in zip(names[len(specs) :], defaults, strict=True):
         factory = getattr(default, "factory", None)  # msgspec wraps factories

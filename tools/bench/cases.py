@@ -151,7 +151,8 @@ async def dish(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> No
     keys = sealed_group(spec)
     # Use a different port in each process, so that concurrent runs rarely collide.
     group_endpoint = f"epgm://127.0.0.1;239.192.77.77:{20_000 + os.getpid() % 10_000}"
-    sock, key_socket = adapter.open("dish", security=keys), adapter.open("pull")
+    sock = adapter.open("dish", security=keys)
+    key_socket = adapter.open("pull")
     sock.join(GROUP)
     await adapter.connect(sock, group_endpoint)
     reporter.ready(endpoint=group_endpoint, keys=await adapter.bind(key_socket, LOOPBACK))
@@ -164,7 +165,8 @@ async def dish(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> No
 
 async def radio(adapter: Any, spec: WorkerSpec, _reporter: ProgressReporter) -> None:
     """Send the keys to the receiver, then flood it."""
-    keys, key_socket = sealed_group(spec), adapter.open("push")
+    keys = sealed_group(spec)
+    key_socket = adapter.open("push")
     await adapter.connect(key_socket, spec.rendezvous["keys"])
     await key_socket.send(keys.welcome("dish")[0][1] if keys is not None else b"clear")
     sock = adapter.open("radio", security=keys, rate=-1, xpub_nodrop=True)
@@ -191,19 +193,23 @@ def sealed_group(spec: WorkerSpec) -> Any:
 # Subscriptions take a moment to propagate, so the publisher repeats SYNC until the subscriber has seen it on
 # every socket and replied. It then sends GO, followed by the measured messages.
 
-SYNC, GO = b"sync", b"go"
+SYNC = b"sync"
+GO = b"go"
 SYNC_SECONDS = 0.02
 
 
 async def publish(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
-    pub, acks = adapter.open_unlimited("pub"), adapter.open("pull")
+    pub = adapter.open_unlimited("pub")
+    acks = adapter.open("pull")
     endpoint = await adapter.bind(pub, LOOPBACK)
     reporter.ready(endpoint=endpoint, acks=await adapter.bind(acks, LOOPBACK))
     await pub.send(SYNC)
     while not await adapter.try_receive(acks, SYNC_SECONDS):
         await pub.send(SYNC)
     await pub.send(GO)
-    payload, credit, send = bytes(spec.size), 2 * ThroughputMeter(spec).burst, pub.send
+    payload = bytes(spec.size)
+    credit = 2 * ThroughputMeter(spec).burst
+    send = pub.send
     while True:
         for _ in range(credit):
             await send(payload)
@@ -211,7 +217,8 @@ async def publish(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) ->
 
 
 async def subscribe(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
-    acks, subs = adapter.open("push"), [adapter.open_unlimited("sub") for _ in range(spec.peers)]
+    acks = adapter.open("push")
+    subs = [adapter.open_unlimited("sub") for _ in range(spec.peers)]
     await adapter.connect(acks, spec.rendezvous["acks"])
     for sub in subs:
         adapter.subscribe(sub, b"")
@@ -258,7 +265,9 @@ async def request(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) ->
     """Send one request at a time; the result is the median round trip after the warm-up."""
     sock = adapter.open("req")
     await adapter.connect(sock, spec.rendezvous["endpoint"])
-    payload, samples, clock = bytes(spec.size), list[float](), time.perf_counter
+    payload = bytes(spec.size)
+    samples = list[float]()
+    clock = time.perf_counter
     await sock.send(payload)
     await sock.recv()
     meter = ThroughputMeter(spec)
@@ -293,12 +302,14 @@ async def deal(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> No
 # The published messages match no subscription, so the publisher does nothing but topic matching. Their topics
 # differ from the subscribed ones only in the last digit.
 
-FEW, TOPICS = 10, 1000
+FEW = 10
+TOPICS = 1000
 
 
 async def publish_unmatched(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Measure an XPUB with few subscriptions and one with many."""
-    few, many = adapter.open_unlimited("xpub"), adapter.open_unlimited("xpub")
+    few = adapter.open_unlimited("xpub")
+    many = adapter.open_unlimited("xpub")
     endpoint = await adapter.bind(few, LOOPBACK)
     reporter.ready(few=endpoint, many=await adapter.bind(many, LOOPBACK))
     for sock, count in ((few, FEW), (many, spec.peers)):
@@ -314,7 +325,9 @@ async def seconds_per_publish(sock: Any, count: int, spec: WorkerSpec) -> float:
     """Return the time to publish one message on a socket with `count` subscriptions."""
     numbers = (2 * (count * index // TOPICS) + 1 for index in range(TOPICS))
     messages = [b"sensor/%08d/" % number + bytes(spec.size) for number in numbers]
-    sent, send, window = 0, sock.send, Window(time.perf_counter(), spec.seconds / 2)
+    sent = 0
+    send = sock.send
+    window = Window(time.perf_counter(), spec.seconds / 2)
     while not window.is_over(time.perf_counter(), sent):
         for message in messages:
             await send(message)
@@ -324,7 +337,8 @@ async def seconds_per_publish(sock: Any, count: int, spec: WorkerSpec) -> float:
 
 async def subscribe_many(adapter: Any, spec: WorkerSpec, _reporter: ProgressReporter) -> None:
     """Subscribe one SUB to few prefixes and one to many. They get even numbers; the publisher uses odd ones."""
-    few, many = adapter.open_unlimited("sub"), adapter.open_unlimited("sub")
+    few = adapter.open_unlimited("sub")
+    many = adapter.open_unlimited("sub")
     for name, sock, count in (("few", few, FEW), ("many", many, spec.peers)):
         for number in range(count):
             adapter.subscribe(sock, b"sensor/%08d/" % (2 * number))
@@ -349,7 +363,8 @@ def resident() -> int:
 async def accept(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Accept connections, and receive one message on each."""
     raise_file_limit()
-    sock, signal = adapter.open("pull"), adapter.open("push")
+    sock = adapter.open("pull")
+    signal = adapter.open("push")
     endpoint = await adapter.bind(sock, LOOPBACK)
     reporter.ready(endpoint=endpoint, signal=await adapter.bind(signal, LOOPBACK))
     for _ in range(WARM_UP_CONNECTIONS):

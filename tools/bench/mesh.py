@@ -20,7 +20,9 @@ from .spec import WARM_UP_SECONDS, ProgressReporter, ThroughputMeter, WorkerSpec
 if TYPE_CHECKING:
     from covey import Node
 
-_STREAM, _REQUEST, _REPLY = "bench/stream", "bench/request", "bench/reply"
+_STREAM = "bench/stream"
+_REQUEST = "bench/request"
+_REPLY = "bench/reply"
 _POLL_INTERVAL = 0.01
 
 
@@ -64,7 +66,8 @@ async def subscribe(_adapter: Any, spec: WorkerSpec, reporter: ProgressReporter)
     if spec.implementation == "zenoh":
         await asyncio.to_thread(_subscribe_zenoh, spec, reporter)
         return
-    rendezvous, counter = _mesh_settings(spec), _Counter()
+    rendezvous = _mesh_settings(spec)
+    counter = _Counter()
 
     async def listen(node: Node) -> None:
         async with node.subscribe(_STREAM) as messages:
@@ -98,7 +101,8 @@ async def publish_stream(_adapter: Any, spec: WorkerSpec, _reporter: ProgressRep
 
 
 def _subscribe_zenoh(spec: WorkerSpec, reporter: ProgressReporter) -> None:
-    counter, endpoint = _Counter(), _free_endpoint()
+    counter = _Counter()
+    endpoint = _free_endpoint()
 
     def listen(subscriber: Any) -> None:
         for sample in subscriber:
@@ -120,7 +124,8 @@ async def reply(_adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> 
     """Echo each request on the reply topic until killed."""
     if spec.implementation == "zenoh":
         session = _open_zenoh(endpoint := _free_endpoint(), listen=True)
-        requests, replies = session.declare_subscriber(_REQUEST), session.declare_publisher(_REPLY)
+        requests = session.declare_subscriber(_REQUEST)
+        replies = session.declare_publisher(_REPLY)
         reporter.ready(endpoint=endpoint)
         for sample in requests:
             replies.put(sample.payload.to_bytes())
@@ -136,7 +141,8 @@ async def request(_adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -
     payload = bytes(max(1, spec.size))
     if spec.implementation == "zenoh":
         session = _open_zenoh(spec.rendezvous["endpoint"])
-        replies, requests = session.declare_subscriber(_REPLY), session.declare_publisher(_REQUEST)
+        replies = session.declare_subscriber(_REPLY)
+        requests = session.declare_publisher(_REQUEST)
         _wait_until(lambda: requests.matching_status.matching)
         _measure_round_trips(spec, reporter, lambda: (requests.put(payload), replies.recv()))
         return
@@ -144,7 +150,9 @@ async def request(_adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -
         await node.wait_subscribed(_REQUEST, timeout=60)
         await node.publish(_REQUEST, payload)
         await anext(replies)
-        meter, samples, clock = ThroughputMeter(spec), list[float](), time.perf_counter
+        meter = ThroughputMeter(spec)
+        samples = list[float]()
+        clock = time.perf_counter
         while burst := meter.next_burst():
             for _ in range(burst):
                 started = clock()
@@ -155,7 +163,9 @@ async def request(_adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -
 
 
 def _measure_round_trips(spec: WorkerSpec, reporter: ProgressReporter, trip: Callable[[], object]) -> None:
-    meter, samples, clock = ThroughputMeter(spec), list[float](), time.perf_counter
+    meter = ThroughputMeter(spec)
+    samples = list[float]()
+    clock = time.perf_counter
     while burst := meter.next_burst():
         for _ in range(burst):
             started = clock()

@@ -18,9 +18,13 @@ if TYPE_CHECKING:
 
 PLAIN_WIDTH = 110
 """Table width when the output is not a terminal."""
-WIDTH, MARGIN = 860, 20
-BAR_LEFT, BAR_WIDTH, BAR_HEIGHT = 130, 520, 18
-ROW_HEIGHT, TITLE_HEIGHT = 26, 40
+WIDTH = 860
+MARGIN = 20
+BAR_LEFT = 130
+BAR_WIDTH = 520
+BAR_HEIGHT = 18
+ROW_HEIGHT = 26
+TITLE_HEIGHT = 40
 """Plot dimensions in pixels."""
 COLOURS = {"covey": "#2f6f4f", "covey-batch": "#6fae8c", "zmq.asyncio": "#b0703c", "pyzmq": "#7a86a8"}
 
@@ -137,7 +141,8 @@ def figure_text(value: float, unit: str) -> str:
     """Format a value with three significant digits: `2.61 M msg/s`."""
     for factor, prefix in ((1e9, "G "), (1e6, "M "), (1e3, "k ")):
         if abs(value) >= factor and unit.endswith("/s"):
-            value, unit = value / factor, prefix + unit
+            value = value / factor
+            unit = prefix + unit
             break
     decimals = 2
     if abs(value) >= 100:
@@ -187,7 +192,8 @@ def summary_table(summary: Summary) -> Table:
 
 def render_svg(summaries: Sequence[Summary]) -> str:
     """Return a complete SVG document."""
-    parts, top = [], MARGIN
+    parts = []
+    top = MARGIN
     for summary in summaries:
         parts.append(_text(MARGIN, top + 16, headline(summary), weight="bold"))
         scale = BAR_WIDTH / (max(max(row.figures) for row in summary.rows) or 1.0)
@@ -206,7 +212,8 @@ def render_svg(summaries: Sequence[Summary]) -> str:
 
 def _bar(summary: Summary, row: Row, top: int, scale: float) -> list[str]:
     """Return the label, bar, range line and value for one implementation; `scale` is pixels per unit."""
-    middle, length = top + BAR_HEIGHT / 2, row.median * scale
+    middle = top + BAR_HEIGHT / 2
+    length = row.median * scale
     low, high = (BAR_LEFT + edge(row.figures) * scale for edge in (min, max))
     size = f'width="{length:.1f}" height="{BAR_HEIGHT}" fill="{COLOURS.get(row.implementation, "#999999")}"'
     return [

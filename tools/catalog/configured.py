@@ -96,7 +96,9 @@ class Configured:
 
     async def _watch(self, content: bytes) -> None:
         handled: bytes | str = content
-        previous, problem, turn = handled, "", 0
+        previous = handled
+        problem = ""
+        turn = 0
         while True:
             await asyncio.sleep(self._interval)
             await self._restore()
@@ -111,7 +113,8 @@ class Configured:
             is_new = current != handled or self._is_reload_requested
             is_retry_due = problem and turn % _READS_PER_RETRY == 0
             if current == previous and (is_new or is_retry_due):
-                handled, self._is_reload_requested = current, False
+                handled = current
+                self._is_reload_requested = False
                 problem = await self._reload(file, current, "" if is_new else problem)
             previous = current
 
@@ -139,7 +142,8 @@ class Configured:
 
     async def _restore(self) -> None:
         """Bring back the tags and services that a certificate had withdrawn, once a new one permits them."""
-        node, permissions = self._node, self._permissions
+        node = self._node
+        permissions = self._permissions
         if node.certificate_of() is None:
             return
         with suppress(PermissionDenied):  # The certificate has expired.
@@ -150,7 +154,8 @@ class Configured:
                     serving.start()
 
     async def _apply(self, config: AgentConfig) -> None:
-        node, tags = self._node, {*self._fixed.tags, *config.tags}
+        node = self._node
+        tags = {*self._fixed.tags, *config.tags}
         offers = {settings.key: settings for settings in (*config.offers, *self._fixed.offers)}
         others = len(node.own_services) - len(self._offers) - len(self._servings)
         if others + len(offers) + len(config.programs) > MAX_SERVICES or len(tags) > MAX_GROUPS:

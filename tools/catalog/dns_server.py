@@ -67,7 +67,9 @@ class DnsServer:
         Raises:
             ResourceError: the port is in use, or the address is not this machine's.
         """
-        self._zone, host, port = Zone(catalog, self.domain), self._place.host, self._place.port
+        self._zone = Zone(catalog, self.domain)
+        host = self._place.host
+        port = self._place.port
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self._close)
             if host == "*":

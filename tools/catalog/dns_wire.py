@@ -18,13 +18,15 @@ TTL = 1
 MAX_DATAGRAM = 8192
 """Maximum bytes in a UDP response; HAProxy asks for this much at most."""
 HEADER_SIZE = 12
-_MIN_DATAGRAM, _MAX_MESSAGE = 512, 65535
+_MIN_DATAGRAM = 512
+_MAX_MESSAGE = 65535
 _HEADER = Struct("!6H")
 _RECORD = Struct("!HHIH")
 """Type, class, time to live, and length of the data."""
 _SERVICE = Struct("!3H")
 """Priority, weight and port."""
-_POINTER, _MAX_OFFSET = 0xC000, 0x3FFF
+_POINTER = 0xC000
+_MAX_OFFSET = 0x3FFF
 _QUESTION_NAME = (_POINTER | HEADER_SIZE).to_bytes(2)
 _OPCODE = 0x7800
 
@@ -121,7 +123,8 @@ def render(
 
 def _append_answers(message: bytearray, result: Result, rotation: int, limit: int) -> list[int]:
     """Append the records that fit, and return the offsets of their data."""
-    offsets, kind = [], int(result.kind)
+    offsets = []
+    kind = int(result.kind)
     for data in result.records[rotation:] + result.records[:rotation]:
         answer = _QUESTION_NAME + _record_head(kind, len(data)) + data
         if len(message) + len(answer) > limit:

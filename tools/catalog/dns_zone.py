@@ -69,7 +69,9 @@ class _CacheEntry:
     __slots__ = ("question", "responses", "result", "turn", "version")
 
     def __init__(self, question: _Question, result: Result, version: int) -> None:
-        self.question, self.result, self.version = question, result, version
+        self.question = question
+        self.result = result
+        self.version = version
         rotates = result.kind in (rdatatype.A, rdatatype.AAAA) and result.records
         count = min(len(result.records), _MAX_ROTATIONS) if rotates else 1
         self.responses = [b""] * count
@@ -159,12 +161,14 @@ class Zone:
         if self._cache.get(key) is not entry:
             size += _ENTRY_SIZE + len(key[0]) + _RECORD_SIZE * len(entry.result.records)
         if self._cache_size + size > MAX_CACHE:
-            self._cache, self._cache_size = {}, 0
+            self._cache = {}
+            self._cache_size = 0
         self._cache[key] = entry
         self._cache_size += size
 
     def _question(self, query: dns.message.Message, view: View | None) -> _Question:
-        name, kind = query.question[0].name, query.question[0].rdtype
+        name = query.question[0].name
+        kind = query.question[0].rdtype
         if not name.is_subdomain(self._origin):
             return _Question(name, kind, None, view)
         labels = name.labels[: -len(self._origin.labels)]
@@ -173,7 +177,8 @@ class Zone:
     # -- from questions to records
 
     def _resolve(self, question: _Question) -> Result:
-        labels, kind = question.labels, question.kind
+        labels = question.labels
+        kind = question.kind
         if labels is None:
             return self._reverse(question)
         match labels:
@@ -239,7 +244,8 @@ class Zone:
         return next((tag for tag, name in names.items() if name == plain), "")
 
     def _records(self, instances: Sequence[Instance], question: _Question) -> Result:
-        kind, view = question.kind, question.view
+        kind = question.kind
+        view = question.view
         choices = [view.usable(entry.addresses) if view else entry.addresses for entry in instances]
         if kind != rdatatype.SRV:
             return _addresses([] if question.labels and question.labels[-1] in _PROTOCOLS else choices, kind)

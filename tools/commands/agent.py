@@ -226,7 +226,8 @@ class _ServerOptions(Value):
 
     def check(self) -> None:
         """Raise OptionError for an option that is invalid, or is given without one that it requires."""
-        has_page, has_clients = self.http is not None, self.mqtt or self.api
+        has_page = self.http is not None
+        has_clients = self.mqtt or self.api
         for name, is_given, is_usable, need in (
             ("dns-domain", self.dns_domain, self.dns, "--dns PORT"),
             ("show-values", self.show_values, has_page, "--http, because it applies to the web page"),

@@ -88,7 +88,9 @@ def new(
 def list_(authority: str | None, soon: int | None, passphrases: Passphrases, *, as_json: bool) -> None:
     """List all members that were ever approved, and flag those whose certificates expire soon."""
     with opened_authority(authority_folder(authority), passphrases) as issuer:
-        revocations, now, members = issuer.revocations(), time.time(), issuer.members()
+        revocations = issuer.revocations()
+        now = time.time()
+        members = issuer.members()
     expiring: list[str] = []
     for member in members:
         state = issuer.state_of(member, revocations, now)
@@ -182,10 +184,12 @@ def admit(
         from covey.mqtt.sessions.access import key_of, new_password
         from covey.security.sodium import public_key_of
 
-        password, name = new_password(), client
+        password = new_password()
+        name = client
         key = public_key_of(key_of(password.encode()))
     elif client is None and file is not None and given["name"]:
-        key, name = load_public_key(file), given["name"]
+        key = load_public_key(file)
+        name = given["name"]
     else:
         raise click.UsageError("give either KEY and --name NAME, or --mqtt NAME")
     with opened_authority(authority_folder(authority), passphrases) as issuer:
@@ -325,7 +329,8 @@ def log(authority: str | None, passphrases: Passphrases, *, as_json: bool) -> in
     with opened_authority(authority_folder(authority), passphrases) as issuer:
         entries, problems = issuer.history()
     for entry in entries:
-        names, when = [printable(name) for name in entry.names], date(entry.time) if entry.time else ""
+        names = [printable(name) for name in entry.names]
+        when = date(entry.time) if entry.time else ""
         if as_json:
             write_json({"time": when, "action": entry.action, "names": names, "list": entry.number})
         else:

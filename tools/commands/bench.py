@@ -94,7 +94,8 @@ def command(cases: tuple[str, ...], svg: str | None, *, as_json: bool, **setting
 
     status = run_interruptible(lambda: _measure(plans, show))
     if group and status < INTERRUPTED:
-        rounds, seconds = settings["rounds"], settings["seconds"]
+        rounds = settings["rounds"]
+        seconds = settings["seconds"]
         status = max(status, run_multicast(group, settings["only"], rounds, seconds, write_progress, show))
     if svg and summaries:
         Path(svg).write_text(render_svg(summaries), encoding="utf-8")

@@ -72,7 +72,8 @@ def command(
     if answers:
         return run_daemon(lambda: _answer(options, ours))
     findings: list[Finding] = []
-    dns_server, domain = where_to_serve(dns or str(DNS_PORT)), domain_of(ours.mesh, dns_domain)
+    dns_server = where_to_serve(dns or str(DNS_PORT))
+    domain = domain_of(ours.mesh, dns_domain)
 
     async def examine() -> int:
         findings.extend(await _examine(options, ours, peer, wait))
@@ -151,7 +152,8 @@ async def _check_as_member(
     async with open_node(options, explains_itself=True) as node:
         await asyncio.sleep(wait)
         await wait_for_announced(node)
-        seen, unreached = node.seen_at, unreached_lines(node)
+        seen = node.seen_at
+        unreached = unreached_lines(node)
         exclusion = explain_exclusion(node.public_key, node.statistics().members_heard, node.peers())
     findings = list(ours.membership)
     if exclusion:

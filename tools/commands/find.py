@@ -134,7 +134,8 @@ def command(
 
     async def find() -> int:
         async with node:
-            catalog, wanted = catalog_of(node), None if all_names else name
+            catalog = catalog_of(node)
+            wanted = None if all_names else name
             with suppress(TimeoutError):
                 if not all_names:
                     await node.find(name, tags=tags, count=count, timeout=wait)
@@ -142,7 +143,8 @@ def command(
             usable = [entry for _, same in groupby(found, attrgetter("name")) for entry in healthy(same)]
             show(found if unhealthy else usable, form, with_names=all_names)
             catalog.warn_of_shared_names()
-            is_enough, incomplete = len(usable) >= count, incomplete_text(node)
+            is_enough = len(usable) >= count
+            incomplete = incomplete_text(node)
             has_no_reasons = form in ("address", "ansible") if unhealthy else not is_enough
             shortage = (
                 "" if is_enough else no_peers_text(node) or _shortage(node, wanted, tags, len(usable), count)

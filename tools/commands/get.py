@@ -69,7 +69,8 @@ def command(
             # History may be large, so there is no timeout: it streams for as long as its keeper is alive.
             timeout = on_path(node, max(wait, 0.1)) if start is None else None
             messages = await node.get(topic, exact=exact, since=start, max_age=max_age, timeout=timeout)
-            why, incomplete = no_peers_text(node), incomplete_text(node)
+            why = no_peers_text(node)
+            incomplete = incomplete_text(node)
         for message in messages:
             write_line(
                 json_line(message_fields(message)) if as_json else message_line(message, with_time=timestamps)
@@ -89,7 +90,8 @@ def command(
 def _report_stored(messages: list[TopicMessage]) -> None:
     """Say which values come from a keeper, and how old they are."""
     for message in messages[:_MAX_NOTICES]:
-        age, publisher = age_text(time.time() - message.sent), message.publisher.name
+        age = age_text(time.time() - message.sent)
+        publisher = message.publisher.name
         write_notice(f"{message.topic} comes from a keeper: {publisher} published it {age} ago, and is gone")
     if (others := len(messages) - _MAX_NOTICES) > 0:
         write_notice(f"{others} more values come from a keeper; --json marks each with `stored`")

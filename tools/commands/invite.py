@@ -136,7 +136,8 @@ def command(
         raise click.UsageError(f"--{named[0].removesuffix('s')} needs --authority DIR")
     offer = SecretOffer(mesh, seeds or _stored_seeds(mesh, store))
     if in_test_network():
-        offer, interfaces = SecretOffer(mesh), TEST_INTERFACES
+        offer = SecretOffer(mesh)
+        interfaces = TEST_INTERFACES
     offer.check()
     if approval is None:
         secret = _new_secret(secret_file, mesh, store) if is_new else _load_secret(secret_file, mesh, store)
@@ -160,7 +161,8 @@ def _stored_seeds(mesh: str, store: Store) -> tuple[str, ...]:
 def _new_secret(path: str | None, mesh: str, store: Store) -> Secret:
     if path is not None and os.path.lexists(path):
         raise click.UsageError(f"{path} already exists; to invite a machine with that secret, omit --new")
-    secret, is_stored = Secret.generate(), path is None
+    secret = Secret.generate()
+    is_stored = path is None
     if path is None:
         _refuse_second_mesh(mesh, store)
         path = os.path.join(make_folder(mesh, store), SECRET_FILE)

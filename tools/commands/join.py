@@ -99,9 +99,11 @@ def by_code(
     from covey.tools.signals import run_interruptible
 
     text, _, seed = normalized(" ".join(words)).partition("@")
-    code, seed = Code.read(text), seed.strip()
+    code = Code.read(text)
+    seed = seed.strip()
     if in_test_network():
-        interfaces, seed = TEST_INTERFACES, ""
+        interfaces = TEST_INTERFACES
+        seed = ""
 
     joined: list[NewMember] = []
 
@@ -255,7 +257,8 @@ def accept(file: str, folder: str | None, *, system: bool, as_json: bool) -> Non
     if system and folder:
         raise click.UsageError("give either --system or --dir")
     membership, directory = save_membership(read_text(file), file, folder, system=system)
-    certificate, target = membership.certificate, os.path.join(directory, MEMBERSHIP_FILE)
+    certificate = membership.certificate
+    target = os.path.join(directory, MEMBERSHIP_FILE)
     authority_fingerprint = Fingerprint.of(membership.authority)
     fields = {
         **certificate_fields(certificate),

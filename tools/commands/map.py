@@ -163,7 +163,8 @@ class _Input:
         self._source = lines
         self._lines: deque[bytes] = deque()
         self._size = 0
-        self._added, self._removed = asyncio.Event(), asyncio.Event()
+        self._added = asyncio.Event()
+        self._removed = asyncio.Event()
 
     @asynccontextmanager
     async def reading(self) -> AsyncIterator[None]:

@@ -185,7 +185,8 @@ async def publish_all(
     from covey.mesh.topics.values import text_encoding
 
     receipt = Receipt(topic)
-    previous, shown_at = 0, time.monotonic()
+    previous = 0
+    shown_at = time.monotonic()
     async for message in messages:
         receivers = await node.publish(topic, message, keep=keep, wait=wait, encoding=text_encoding(message))
         if receivers < previous:

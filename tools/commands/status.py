@@ -34,7 +34,8 @@ def command(*, as_json: bool) -> None:
         for mesh in store.meshes():
             first = next((other["folder"] for other in memberships if other["mesh"] == mesh), "")
             memberships.append(_membership(store, mesh) | ({"hidden_by": first} if first else {}))
-    searched, default = [store.path for store in stores()], _default()
+    searched = [store.path for store in stores()]
+    default = _default()
     if as_json:
         write_json(
             {

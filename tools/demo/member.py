@@ -45,7 +45,8 @@ class Received:
 
     def note(self, sender: str, number: int) -> None:
         """Count the arrival of one message."""
-        expected, missing = self._next[sender], self._missing[sender]
+        expected = self._next[sender]
+        missing = self._missing[sender]
         if number >= expected:
             missing.update(range(expected, number))
             self._next[sender] = number + 1
@@ -63,7 +64,8 @@ class Received:
         return {sender: count for sender, count in gaps.items() if count}
 
 
-PROBE, READING = "demo/probe", "demo/reading"
+PROBE = "demo/probe"
+READING = "demo/reading"
 PROBE_SECONDS = 0.05
 TICK_SECONDS = 0.25
 SETTLE_SECONDS = 3.0

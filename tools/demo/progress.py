@@ -16,7 +16,8 @@ from covey.tools.output import write_line
 if TYPE_CHECKING:
     from rich.table import Table
 
-LINE_SECONDS, DRAW_SECONDS = 1.0, 0.1
+LINE_SECONDS = 1.0
+DRAW_SECONDS = 0.1
 """Seconds between progress lines, and between table redraws."""
 HEADINGS = ("peers", "links", "sent/s", "received/s", "sent", "received")
 COUNTS = ("peers", "heard", "send_rate", "receive_rate", "sent", "received")
@@ -59,8 +60,10 @@ class NodeProgress:
             self.send_rate = (report["sent"] - self.sent) / span
             self.receive_rate = (report["received"] - self.received) / span
         self._reported_at = now
-        self.peers, self.heard = report["peers"], report["heard"]
-        self.sent, self.received = report["sent"], report["received"]
+        self.peers = report["peers"]
+        self.heard = report["heard"]
+        self.sent = report["sent"]
+        self.received = report["received"]
 
 
 PHASES: dict[str, Callable[[NodeProgress, int], bool]] = {
@@ -149,9 +152,11 @@ class LineView:
         now = time.monotonic()
         if progress.phase == self._phase and now - self._written < LINE_SECONDS:
             return
-        self._phase, self._written = progress.phase, now
+        self._phase = progress.phase
+        self._written = now
         members = progress.members
-        links, all_links = sum(member.heard for member in members), len(members) * progress.others
+        links = sum(member.heard for member in members)
+        all_links = len(members) * progress.others
         sent, received = (sum(getattr(member, key) for member in members) for key in ("sent", "received"))
         write_line(f"{progress.phase}: {links} of {all_links} links, {sent} sent, {received} received")
 
@@ -174,15 +179,18 @@ def live_view() -> Iterator[Callable[[Progress], None]]:
 
     with Live(auto_refresh=False) as live:
         live.console.show_cursor(True)  # Ctrl-Z would leave the terminal without one
-        phase, drawn = "", 0.0
+        phase = ""
+        drawn = 0.0
         latest: Progress | None = None
 
         def draw(progress: Progress) -> None:
             nonlocal phase, drawn, latest
-            latest, now = progress, time.monotonic()
+            latest = progress
+            now = time.monotonic()
             is_due = progress.phase != phase or now - drawn >= DRAW_SECONDS
             if is_due and is_in_foreground(sys.stdout):
-                phase, drawn = progress.phase, now
+                phase = progress.phase
+                drawn = now
                 live.update(progress_table(progress), refresh=True)
 
         yield draw

@@ -26,7 +26,9 @@ _CONTAINER_LINKS = ("macvlan", "ipvlan")
 """Kinds of interfaces through which a host reaches containers on its LAN."""
 _ARP_IGNORING = (3, 8)
 """Values of arp_ignore that leave some or all requests unanswered (Linux, ip-sysctl)."""
-_BAD_LOSS, _BAD_DELAY, _BAD_RATE = 0.1, 0.1, 125_000
+_BAD_LOSS = 0.1
+_BAD_DELAY = 0.1
+_BAD_RATE = 125_000
 """Loss (fraction), delay (seconds) and rate (bytes per second) at which nodes start losing each other."""
 _UNSET = ("0.0.0.0", "255.255.255.255")
 """Values, besides the address itself, that mean that no broadcast address was configured."""
@@ -89,7 +91,8 @@ def _interfaces(facts: HostFacts) -> Iterator[Finding]:
 def _remedy_for(unused: list[Candidate]) -> str:
     """Return the most likely remedy for the first real interface."""
     for candidate in unused:
-        name, reason = candidate.interface.name, candidate.reason
+        name = candidate.interface.name
+        reason = candidate.reason
         if name == "lo":
             continue
         if "is down" in reason:
@@ -177,7 +180,8 @@ def _misroute_diagnoser(facts: HostFacts) -> Callable[[Misroute], Finding]:
     kinds = {row.name: row.kind for row in rows}
 
     def diagnose(misroute: Misroute) -> Finding:
-        link, network = misroute.interface, misroute.network
+        link = misroute.interface
+        network = misroute.network
         is_whole = network.endswith(f"/{lengths.get(link)}")
         hosts = f"hosts on the subnet of {link}" if is_whole else network.removesuffix("/32")
         if not misroute.egress:
@@ -219,11 +223,9 @@ def vpn_remedy(name: str, network: str) -> str:
 
 
 def _multicast_route(facts: HostFacts, names: list[str]) -> Finding:
-    check, remedy, egress = (
-        "multicast route",
-        f"ip route replace 224.0.0.0/4 dev {names[0]}",
-        facts.multicast_interface,
-    )
+    check = "multicast route"
+    remedy = f"ip route replace 224.0.0.0/4 dev {names[0]}"
+    egress = facts.multicast_interface
     if not facts.has_multicast_route:
         text = "there is no route for multicast: programs that do not choose an interface cannot send it"
         return warning(check, text, f"{remedy}, or set a default route")
@@ -318,7 +320,8 @@ def _queue(queue: Queue) -> Finding:
 
 
 def _port(facts: HostFacts) -> Iterator[Finding]:
-    port, owners = facts.port, ", ".join(facts.port_owners)
+    port = facts.port
+    owners = ", ".join(facts.port_owners)
     if not facts.port_error:
         yield ok("port", f"UDP port {port} can be used{f', shared with {owners}' * bool(owners)}")
         return
@@ -334,7 +337,8 @@ def _names(facts: HostFacts) -> Iterator[Finding]:
     ):
         text = f"localhost resolves to {', '.join(local) or 'nothing'} instead of 127.0.0.1"
         yield fault("names", text, "put it first in /etc/hosts: sed -i '1i 127.0.0.1 localhost' /etc/hosts")
-    name, addresses = facts.host_name, facts.host_addresses
+    name = facts.host_name
+    addresses = facts.host_addresses
     if not name:
         return
     own = {candidate.interface.address for candidate in facts.candidates}

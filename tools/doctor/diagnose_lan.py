@@ -110,7 +110,8 @@ def _nodes(facts: LanFacts, mesh: str, *, is_open: bool, has_keys: bool) -> Iter
 
 def _missing_mode(facts: LanFacts) -> Iterator[Finding]:
     """Report a mode in which nothing arrives, although all neighbours alternate between both."""
-    broadcast, multicast = facts.modes.get("broadcast", 0), facts.modes.get("multicast4", 0)
+    broadcast = facts.modes.get("broadcast", 0)
+    multicast = facts.modes.get("multicast4", 0)
     if (
         min(broadcast, multicast) > 0
         or max(broadcast, multicast) < _MIN_DATAGRAMS

@@ -51,7 +51,8 @@ def diagnose_multicast(facts: MulticastFacts, peer: str) -> Iterator[Finding]:
 
 
 def _arrival(series: ProbeResults, direction: str, receiver: str) -> Finding:
-    subject, counts = f"multicast for topics {direction}", f"({series.arrived} of {series.sent})"
+    subject = f"multicast for topics {direction}"
+    counts = f"({series.arrived} of {series.sent})"
     if not series.arrived:
         remedy = (
             f"accept UDP port {PORT} in the firewall of {receiver}; "

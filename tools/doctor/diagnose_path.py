@@ -13,8 +13,10 @@ from .protocol import PORT
 _MAX_SKEW = 5.0
 """Tolerated clock skew, in seconds."""
 _OUTCOME_TEXTS = {"refused": "rejected", "silent": "dropped", "unreachable": "rejected", "barred": "rejected"}
-_BAD_LOSS, _SOME_LOSS = 0.2, 0.02
-_SLOW, _TOO_SLOW = 0.1, 0.5
+_BAD_LOSS = 0.2
+_SOME_LOSS = 0.02
+_SLOW = 0.1
+_TOO_SLOW = 0.5
 """Round-trip times in seconds that are too slow for a single link, where a few milliseconds are normal."""
 _CAUSES = ("address", "arp", "firewall", "route")
 """Host checks whose faults already explain unreachable neighbours, which are then not reported again."""
@@ -134,7 +136,8 @@ def _netmasks(facts: PathFacts) -> Iterator[Finding]:
 
 def _explain_silence(facts: PathFacts) -> tuple[str, str]:
     """Return the most likely reason for missing answers, and the remedy."""
-    target, known = facts.target, facts.cached_mac
+    target = facts.target
+    known = facts.cached_mac
     link = facts.on_link[0] if facts.on_link else ""
     if facts.egress_interface == "" or facts.tcp == "barred":
         return (
@@ -196,7 +199,8 @@ def _tcp(facts: PathFacts) -> Iterator[Finding]:
 
 def _node(facts: PathFacts) -> Iterator[Finding]:
     """Check the connection to a node on the other host."""
-    peer, port = facts.peer, facts.node_port
+    peer = facts.peer
+    port = facts.node_port
     if port and facts.node_tcp == "connected":
         yield ok("tcp", f"TCP to the node on {peer} connects (port {port})")
     elif port:
@@ -264,7 +268,9 @@ def _clock(facts: PathFacts) -> Finding:
 
 
 def _udp(facts: PathFacts) -> Iterator[Finding]:
-    series, at_peer, peer = facts.udp, facts.udp_at_peer, facts.peer
+    series = facts.udp
+    at_peer = facts.udp_at_peer
+    peer = facts.peer
     if series.arrived:
         yield _loss(facts)
     elif series.sent and facts.tcp == "connected":
@@ -280,13 +286,15 @@ def _udp(facts: PathFacts) -> Iterator[Finding]:
 
 def _loss(facts: PathFacts) -> Finding:
     """Return the finding about small packets, some of which came back."""
-    series, at_peer = facts.udp, facts.udp_at_peer
+    series = facts.udp
+    at_peer = facts.udp_at_peer
     lost = series.sent - series.arrived
     median = sorted(series.round_trips)[len(series.round_trips) // 2] if series.round_trips else 0.0
     text = f"round trip to {facts.peer} {median * 1000:.1f} ms, {lost} of {series.sent} lost"
     if lost and at_peer is not None:
         text += f": {series.sent - at_peer} outbound, {at_peer - series.arrived} inbound"
-    verdict, remedy = Verdict.OK, ""
+    verdict = Verdict.OK
+    remedy = ""
     if facts.on_link and median > _SLOW:
         verdict = Verdict.FAULT if median > _TOO_SLOW else Verdict.WARNING
         text += ": far too slow for a LAN"
@@ -302,7 +310,10 @@ def _loss(facts: PathFacts) -> Finding:
 
 def _mtu(facts: PathFacts) -> Iterator[Finding]:
     """Yield the finding about full-size packets, if any were sent."""
-    series, size, peer, name = facts.large, facts.large_size, facts.peer, facts.egress_interface
+    series = facts.large
+    size = facts.large_size
+    peer = facts.peer
+    name = facts.egress_interface
     if not series.sent:
         return
     if series.arrived:
@@ -321,7 +332,9 @@ def _mtu(facts: PathFacts) -> Iterator[Finding]:
         direction = {None: "", 0: f" on the way to {peer}"}.get(
             facts.large_at_peer, f" on the way from {peer}"
         )
-        why, first, working = "the MTUs differ", "", facts.max_working_size
+        why = "the MTUs differ"
+        first = ""
+        working = facts.max_working_size
         if not facts.on_link:
             why = "a link on the path has a smaller MTU, and its ICMP errors are dropped"
             first = "allow ICMP destination unreachable, or "
@@ -337,7 +350,8 @@ def _mtu(facts: PathFacts) -> Iterator[Finding]:
 
 
 def _beacons(facts: PathFacts) -> Iterator[Finding]:
-    peer, beacons = facts.peer, facts.beacons
+    peer = facts.peer
+    beacons = facts.beacons
     if not facts.on_link:
         if facts.egress_interface != "lo":
             text = f"{peer} is on another subnet, and beacons are not routed"
@@ -376,7 +390,8 @@ def _beacons_one_way(
         )
         return
     for kind, series in kinds.items():
-        name, check = _MODES[kind], kind.rstrip("46")
+        name = _MODES[kind]
+        check = kind.rstrip("46")
         remedy = "IGMP snooping without a querier, or Wi-Fi that filters multicast; use broadcast or --etcd until then"
         if kind == "broadcast":
             remedy = "check that both netmasks are equal, and the firewalls' rules for UDP port 5670"

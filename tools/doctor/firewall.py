@@ -178,23 +178,28 @@ def _chain_findings(facts: FirewallFacts, beacons: int) -> Iterator[Finding]:
         chains.setdefault((where, protocol, port if is_fixed else 0), []).append(chain)
     node_ports = "-".join(map(str, dict.fromkeys(_bounds(facts.needs.ports))))
     for (where, protocol, port), found in chains.items():
-        packet, verdict = found[0].packet, Verdict.WARNING
+        packet = found[0].packet
+        verdict = Verdict.WARNING
         if packet.purpose == _DOCTOR:
             if not any(key[0] == where and key[2] in (0, beacons) for key in chains):
                 continue  # Nodes work, so the host's owner has opened what they need.
-            what, verdict = f"{protocol.upper()} port {port}, which only {_DOCTOR} needs", Verdict.NOTE
+            what = f"{protocol.upper()} port {port}, which only {_DOCTOR} needs"
+            verdict = Verdict.NOTE
         elif packet.purpose:
             what = f"{protocol.upper()} port {port}, which {packet.purpose} needs"
         elif port == MDNS_PORT:
             what = "mDNS (UDP port 5353), which `covey join` needs, and which is the fallback for beacons"
         elif port == beacons:
-            what, verdict = f"{f'{packet.kind} to ' if len(found) == 1 else ''}UDP port {port}", Verdict.FAULT
+            what = f"{f'{packet.kind} to ' if len(found) == 1 else ''}UDP port {port}"
+            verdict = Verdict.FAULT
         elif protocol == "arp":
-            what, verdict = "ARP", Verdict.FAULT
+            what = "ARP"
+            verdict = Verdict.FAULT
         elif protocol == "udp":
             what = f"UDP to ports {node_ports}, where nodes exchange announcements"
         else:
-            what, verdict = f"TCP to ports {node_ports}, where nodes accept connections", Verdict.FAULT
+            what = f"TCP to ports {node_ports}, where nodes accept connections"
+            verdict = Verdict.FAULT
         how = "has a drop policy and no rule that accepts" if found[0].is_policy else "drops"
         commands = _accept_ports_commands(where, packet, str(port or node_ports), facts.networks)
         yield Finding(
@@ -222,7 +227,8 @@ def _accept_ports_commands(
     where: str, packet: SamplePacket, ports: str, networks: Sequence[str]
 ) -> Iterator[str]:
     """Yield the commands that accept packets to ports in a chain, between this host and its subnets only."""
-    protocol, chain_family = packet.protocol, where.split()[0]
+    protocol = packet.protocol
+    chain_family = where.split()[0]
     if protocol == "arp":
         yield f"nft insert rule {where} {'' if chain_family == 'arp' else 'ether type arp '}accept"
         return

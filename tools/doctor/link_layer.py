@@ -34,8 +34,10 @@ from covey.system.sockets import open_socket
 
 _ARP = 0x0806
 _ARP_LAYOUT = struct.Struct("!HHBBH6s4s6s4s")
-_ETHERNET, _IPV4 = 1, 0x0800
-_ARP_REQUEST, _ARP_REPLY = 1, 2
+_ETHERNET = 1
+_IPV4 = 0x0800
+_ARP_REQUEST = 1
+_ARP_REPLY = 2
 _BROADCAST_MAC = b"\xff" * 6
 _ZERO_MAC = bytes(6)
 _ARP_TRIES = 2
@@ -152,7 +154,8 @@ def _parse_arp_reply(frame: bytes, target: bytes) -> bytes | None:
 _PING_HEADER_SIZE = 28
 """IP and ICMP header size in bytes."""
 _ECHO_LAYOUT = struct.Struct("!BBHHH8sH")
-_ECHO_REQUEST, _ECHO_REPLY = 8, 0
+_ECHO_REQUEST = 8
+_ECHO_REPLY = 0
 _PING_INTERVAL = 0.01
 """Seconds between packets for the same host."""
 
@@ -240,7 +243,10 @@ _ATTACH_FILTER = 26
 _INSTRUCTION = struct.Struct("=HBBI")
 _LINK_HEADER = 0xFFE00000
 """Offset of the link-layer header (SKF_LL_OFF, linux/filter.h)."""
-_LOAD, _LOAD_HALF, _JUMP_EQUAL, _RETURN = 0x20, 0x28, 0x15, 0x06
+_LOAD = 0x20
+_LOAD_HALF = 0x28
+_JUMP_EQUAL = 0x15
+_RETURN = 0x06
 _MAX_OWN_FRAMES = 64
 
 
@@ -308,7 +314,10 @@ class _IpLayout(NamedTuple):
 
 _IP_LAYOUTS = {4: _IpLayout(_IPV4, 9, slice(16, 20), 22), 6: _IpLayout(0x86DD, 6, slice(24, 40), 42)}
 _LOAD_BYTE = 0x30
-_SOL_PACKET, _ADD_MEMBERSHIP, _ALL_MULTICAST, _MULTICAST_FRAME = 263, 1, 2, 2
+_SOL_PACKET = 263
+_ADD_MEMBERSHIP = 1
+_ALL_MULTICAST = 2
+_MULTICAST_FRAME = 2
 _MAX_SNIFFED = 2000
 
 

@@ -41,7 +41,8 @@ def inspect_host(pins: Sequence[str], needs: PortNeeds = PortNeeds()) -> HostFac
     try:
         candidates = choose(rows, pins)
     except InterfaceError as error:
-        candidates, selection_error = choose(rows), str(error)
+        candidates = choose(rows)
+        selection_error = str(error)
     used = [candidate.interface for candidate in candidates if candidate.is_used]
     tipc = probe_tipc()
     return HostFacts(
@@ -158,7 +159,9 @@ def queues(names: Iterable[str]) -> tuple[Queue, ...]:
     wanted = set(names)
     found = []
     for row in _tc_rows("qdisc", "show"):
-        name, kind, options = str(row.get("dev")), str(row.get("kind")), row.get("options")
+        name = str(row.get("dev"))
+        kind = str(row.get("kind"))
+        options = row.get("options")
         if name in wanted and isinstance(options, dict) and kind in ("netem", "tbf"):
             found.append(
                 Queue(

@@ -155,7 +155,8 @@ async def _probe_udp(facts: PathFacts, mtu: int) -> PathFacts:
         if recheck.arrived < small.arrived or max(recheck.round_trips) > _QUEUEING_DELAY:
             return replace(facts, udp=recheck)
     reported_mtu = 0 if large.arrived else path_mtu(*where)
-    fits, fails = _MIN_MTU, size
+    fits = _MIN_MTU
+    fails = size
     while not large.arrived and reported_mtu >= size and fails - fits > 1:
         middle = (fits + fails) // 2
         if (await send_echo_requests(where, middle - headers, 2, 0.2)).arrived:
@@ -356,7 +357,8 @@ def _probe_mtu(facts: PathFacts, own: int) -> PathFacts:
 
     If our interface has an unusually small MTU, the requests are fragmented, so only the replies are tested.
     """
-    target, size = facts.target, max(own, _ETHERNET_MTU)
+    target = facts.target
+    size = max(own, _ETHERNET_MTU)
     large = ping([target], [size] * _LARGE_PING_COUNT, 0.5)[target]
     facts = replace(facts, large=ProbeResults(_LARGE_PING_COUNT, len(large)), large_size=size)
     if large or own < size:

@@ -95,7 +95,8 @@ def proof(key: bytes | None, role: bytes, nonce: str) -> str:
 
 TIMEOUT = 3.0
 """Timeout in seconds for connecting, and for each message."""
-_TCP_HEADER_SIZE, _TIMESTAMP_SIZE = 40, 12
+_TCP_HEADER_SIZE = 40
+_TIMESTAMP_SIZE = 12
 """Bytes of IPv4 and TCP headers, and of the TCP timestamp option."""
 _MAX_RESULT = 32
 """Maximum length of a reported connection result."""

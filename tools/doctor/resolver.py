@@ -22,9 +22,11 @@ _CHECK = "dns"
 _TIMEOUT = 3.0
 _OUTSIDE = "example.com"
 _RESOLV_CONF = "/etc/resolv.conf"
-_RESOLVED_STUB, _DOCKER_RESOLVER = "127.0.0.53", "127.0.0.11"
+_RESOLVED_STUB = "127.0.0.53"
+_DOCKER_RESOLVER = "127.0.0.11"
 _DROP_IN = "/etc/systemd/resolved.conf.d/covey.conf"
-_LINK, _LINK_ADDRESS = "veth-covey", "192.0.2.53/32"
+_LINK = "veth-covey"
+_LINK_ADDRESS = "192.0.2.53/32"
 """systemd-resolved ignores a link without an address. This one is reserved for documentation (RFC 5737)."""
 _LINK_STATES = ("run/systemd/resolve/netif", "run/systemd/netif/links")
 _PUBLIC = ("1.1.1.1", "1.0.0.1", "8.8.8.8", "8.8.4.4", "9.9.9.", "2606:4700:", "2001:4860:", "2620:fe:")
@@ -85,7 +87,8 @@ def resolver_lines(
     resolv_conf: str, server: TcpAddress, domain: str, system: str = sys.platform, setup: Setup | None = None
 ) -> str:
     """Return how to make this machine's resolver send the queries for a domain to a server."""
-    host, port = server.host, server.port
+    host = server.host
+    port = server.port
     if system == "darwin":
         return f"write the lines `nameserver {host}` and `port {port}` to /etc/resolver/{domain}"
     if system == "win32":

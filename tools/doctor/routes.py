@@ -97,7 +97,8 @@ def route_to(address: str, source: str = "") -> KernelRoute | None:
         *([(RTA_SRC, ip_address(source).packed)] if source else ()),
     ]
     payload = b"".join(_ATTRIBUTE.pack(_ATTRIBUTE.size + len(end), kind) + end for kind, end in ends)
-    length, bits = _REQUEST.size + len(payload), 8 * len(ends[0][1])
+    length = _REQUEST.size + len(payload)
+    bits = 8 * len(ends[0][1])
     head = (length, RTM_GETROUTE, NLM_F_REQUEST, 1, 0, family, bits, 8 * len(ends[-1][1]) * bool(source))
     request = _REQUEST.pack(*head, *(0,) * 6) + payload
     try:
@@ -154,7 +155,8 @@ def _decode_route(answer: bytes) -> KernelRoute:
             return KernelRoute(refusal=_REJECT_TYPES.get(-_ERROR.unpack_from(body)[0], ""))
         if kind == RTM_NEWROUTE:
             attrs = attributes(body[_ROUTE_SIZE:])
-            link, gateway = attrs.get(RTA_OIF, b""), attrs.get(RTA_GATEWAY, b"")
+            link = attrs.get(RTA_OIF, b"")
+            gateway = attrs.get(RTA_GATEWAY, b"")
             return KernelRoute(
                 socket.if_indextoname(_NUMBER.unpack(link)[0]) if len(link) == _NUMBER.size else "",
                 socket.inet_ntoa(gateway) if len(gateway) == _NUMBER.size else "",
@@ -165,7 +167,8 @@ def _decode_route(answer: bytes) -> KernelRoute:
 _MAX_KNOWN = 8
 _ARP_TIMEOUT = 0.5
 """Seconds to wait for ARP replies; sleeping phones respond late."""
-_GATEWAY, _COMPLETE = 0x2, 0x2
+_GATEWAY = 0x2
+_COMPLETE = 0x2
 """Flags of a route through a gateway, and of a neighbour whose MAC is known."""
 
 
@@ -259,7 +262,8 @@ def misroutes(interfaces: Sequence[Interface]) -> tuple[Misroute, ...]:
         interface for interface in interfaces if interface.family == 4 and not interface.has(Flag.LOOPBACK)
     ]
     own = {row.address for row in rows}
-    routes, hosts = dict(_routes()), known_hosts(rows)
+    routes = dict(_routes())
+    hosts = known_hosts(rows)
     refused = [network for network, refuses in routes.items() if refuses]
     found = []
     for interface in rows:

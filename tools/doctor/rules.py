@@ -151,7 +151,8 @@ def _meta(key: str, packet: SamplePacket) -> str | int | None:
 
 
 def _payload(payload: Mapping[str, Any], packet: SamplePacket) -> str | int | None:
-    protocol, name = payload.get("protocol"), payload.get("field")
+    protocol = payload.get("protocol")
+    name = payload.get("field")
     if protocol in (packet.protocol, "th"):
         if name == "dport":
             return packet.port

@@ -35,7 +35,8 @@ def as_nft(saved: str, family: str, prefix: str = "") -> list[dict[str, Any]]:
     chains: set[str] = set()
     for line in saved.splitlines():
         if line.startswith("*"):
-            table, chains = prefix + line[1:].strip(), set()
+            table = prefix + line[1:].strip()
+            chains = set()
         elif line.startswith(":"):
             name, policy = line[1:].split()[:2]
             chains.add(name)

@@ -156,7 +156,8 @@ async def _check_etcd(store: EtcdStore, url: str) -> Finding:
 async def _explain_failure(url: str, error: CoveyError) -> tuple[str, str]:
     """Return why a server gave no valid answer, and the remedy."""
     parts = urlsplit(url)
-    host, port = parts.hostname or "", parts.port or 0
+    host = parts.hostname or ""
+    port = parts.port or 0
     start = f"etcd at {url} cannot be reached: "
     addresses = await look_up(host)
     if not addresses:

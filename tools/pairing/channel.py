@@ -66,7 +66,8 @@ class PairingChannel:
         hello = await reader.readexactly(len(_MAGIC) + _SESSION_SIZE + SHARE_SIZE)
         if not hello.startswith(_MAGIC):
             raise ProtocolError("the connection is not a join request")
-        session, share = hello[len(_MAGIC) : -SHARE_SIZE], hello[-SHARE_SIZE:]
+        session = hello[len(_MAGIC) : -SHARE_SIZE]
+        share = hello[-SHARE_SIZE:]
         exchange = CodeExchange(str(code).encode(), _MAGIC, session, os.urandom(SHARE_SIZE))
         key = exchange.key(share, is_initiator=False)
         if key is None:

@@ -174,7 +174,8 @@ take = receive_membership
 
 
 def _store_secret(offer: SecretOffer, store: Store, *, replace: bool) -> NewMember:
-    secret, folder = Secret.read(offer.secret, _SOURCE), make_folder(offer.mesh, store)
+    secret = Secret.read(offer.secret, _SOURCE)
+    folder = make_folder(offer.mesh, store)
     path = os.path.join(folder, SECRET_FILE)
     with locked(folder):
         merged = _merged_with_stored(secret, path)

@@ -39,7 +39,8 @@ class SeedRendezvous:
 
     def __init__(self, seed: str, trust: Trust) -> None:
         self.seed = seed
-        self._uuid, self._sealing = trust.new_id(), trust.requests()
+        self._uuid = trust.new_id()
+        self._sealing = trust.requests()
         self._sequence = SequenceNumbers()
 
     async def offer(self, number: int) -> socket.socket:

@@ -15,7 +15,9 @@ from .light_node import LightNode, SharedView
 from .monitor import Monitor
 from .network import Host, Network
 
-_NEIGHBOURS, _MONITORS, _SECTION = 2, 3, 13
+_NEIGHBOURS = 2
+_MONITORS = 3
+_SECTION = 13
 """Number of hosts on each side of a node: its neighbours, those that start monitors when it fails, and those in a
 monitor's peer table."""
 _ANNOUNCEMENT = MAGIC + bytes((KIND_ADVERTISEMENT, 0))
@@ -93,7 +95,8 @@ class Crowd:
 
     def _report(self, sender: Host, report: SendReport) -> None:
         """Send a monitor's report to the fully simulated nodes by datagram, and to nearby monitors directly."""
-        network, recipients = self._network, report.recipients
+        network = self._network
+        recipients = report.recipients
         nearby = [network.hosts[uuid] for uuid in recipients]
         if report.broadcast:
             nearby = self._views[sender.side].around(sender, _SECTION)
@@ -117,7 +120,8 @@ class Crowd:
 
     def _drop(self, host: Host, side: int) -> None:
         """Make the nodes on one side forget a host, and pass that on to their fully simulated neighbours."""
-        network, now = self._network, self._network.schedule.now
+        network = self._network
+        now = self._network.schedule.now
         if host.is_full:
             for other, node in self._nodes.items():
                 if other.side == side:

@@ -73,7 +73,8 @@ class FullNode(MembershipHost):
         self._membership = (Membership if on_ring else _BeforeTheRing)(
             host.uuid, ADVERTISEMENT.mesh, TIMINGS, self, new_announcer
         )
-        self.table, self.announcer = self._membership.table, self._membership.announcer
+        self.table = self._membership.table
+        self.announcer = self._membership.announcer
         self.announcer.update(ADVERTISEMENT if on_ring else replace(ADVERTISEMENT, probe_interval=0.0))
         self.announcer.attach(lambda: None, lambda: None)
         self.core = BeaconCore(

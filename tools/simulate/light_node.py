@@ -62,7 +62,8 @@ class SharedView:
 
     def around(self, host: Host, reach: int) -> list[Host]:
         """Return up to `reach` hosts on each side of `host` on the ring."""
-        start, ring = bisect_left(self._ring, _position(host), key=_position), self._ring
+        start = bisect_left(self._ring, _position(host), key=_position)
+        ring = self._ring
         indexes = range(start - reach, start + reach + (host in self._members)) if ring else ()
         return [
             other
@@ -89,7 +90,8 @@ class ChallengeLimiter:
         """Add new nodes, and return the fraction of the waiting nodes that can be challenged now."""
         budget = self._tokens + (now - self._at) * self._rate
         served = min(budget, self._waiting)
-        self._at, self._tokens = now, min(self._burst, budget - served)
+        self._at = now
+        self._tokens = min(self._burst, budget - served)
         self._waiting += newcomers - served
         challenged = min(self._tokens, self._waiting)
         share = challenged / self._waiting if self._waiting else 1.0
@@ -163,7 +165,8 @@ class LightNode(AnnouncementListener):
 
     def packets_to_send(self, now: float) -> Packets:
         """Return the queued datagrams, and clear the queue."""
-        broadcast, self._broadcast = self._broadcast, []
+        broadcast = self._broadcast
+        self._broadcast = []
         for copies in self.announcer.reports_to_broadcast(len(_MODES), now):
             broadcast += zip(_MODES, copies, strict=True)
         unicast = self.announcer.datagrams_to_send() + self._goodbyes
@@ -171,7 +174,8 @@ class LightNode(AnnouncementListener):
 
     def handle_indirect_probe(self, member: UUID, uuid: UUID) -> None:
         """Answer an indirect ping as a neighbour of its subject would."""
-        subject, now = self._network.hosts[uuid], self._network.schedule.now
+        subject = self._network.hosts[uuid]
+        now = self._network.schedule.now
         if subject.is_alive and self._network.reaches(subject, self._host):
             self.announcer.send_indirect_ack(member, uuid, _MEAN_ACK_AGE, now)
 
@@ -185,5 +189,6 @@ class LightNode(AnnouncementListener):
 
     def _count_arrivals(self, now: float) -> float:
         """Return the chance that the rate limit admits a new node, given all others that appeared with it."""
-        newcomers, self._arrivals = self._view.arrivals - self._arrivals, self._view.arrivals
+        newcomers = self._view.arrivals - self._arrivals
+        self._arrivals = self._view.arrivals
         return self._limiter.share(newcomers, now)

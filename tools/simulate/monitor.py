@@ -55,7 +55,8 @@ class Monitor:
 
     def watch(self, hosts: Iterable[Host]) -> None:
         """Add hosts, each last heard at some time in the past interval, and keep running for a while."""
-        now, interval = self._clock.now, self._advertisement.probe_interval
+        now = self._clock.now
+        interval = self._advertisement.probe_interval
         self._ends_at = now + _LIFETIME * interval
         for host in hosts:
             if host.uuid not in self.table:
@@ -93,7 +94,9 @@ class Monitor:
             self._clock.at(due, self._run, partial(self._expire, due))
 
     def _perform(self, action: Action) -> None:
-        network, host, target = self._network, self._host, self._network.hosts[action.uuid]
+        network = self._network
+        host = self._host
+        target = self._network.hosts[action.uuid]
         if isinstance(action, SendReport):
             self._on_report(action)
         elif isinstance(action, Probe):

@@ -22,7 +22,8 @@ _READ_RATE = 25_000.0
 """Datagrams that a node can read per second."""
 _HEADER_SIZE = 42
 """Bytes of Ethernet, IPv4 and UDP headers per datagram."""
-_MIN_LATENCY, _MAX_LATENCY = 0.000_05, 0.001
+_MIN_LATENCY = 0.000_05
+_MAX_LATENCY = 0.001
 _PROBE_ATTEMPTS = 5
 """Connection attempts per probe, spread over its timeout."""
 _KEEPALIVE_TIMEOUT = 5.0
@@ -154,7 +155,8 @@ class Network:
     def flush(self, host: Host) -> None:
         """Send what a host's process has queued, and set its timer."""
         schedule = self.schedule
-        packets, second = host.process.packets_to_send(schedule.now), int(schedule.now)
+        packets = host.process.packets_to_send(schedule.now)
+        second = int(schedule.now)
         if packets.broadcast or packets.unicast:
             # A host's datagrams stay in order, as they usually do in a real network.
             host.last_arrival = max(host.last_arrival, schedule.now + self.trip_time())
@@ -195,7 +197,8 @@ class Network:
         elif host.resumes_at > now:
             host.unread.append((datagram, sender.place, mode))
         else:
-            host.queue_length, host.read_at = queued + 1, now
+            host.queue_length = queued + 1
+            host.read_at = now
             host.process.receive(datagram, sender.place, now, mode)
             self.flush(host)
 
@@ -208,7 +211,8 @@ class Network:
     def _attempt(
         self, prober: Host, target: Host, timeout: float, report: Callable[[Evidence], None], left: int
     ) -> None:
-        round_trip, step = 2 * self.trip_time(), timeout / _PROBE_ATTEMPTS
+        round_trip = 2 * self.trip_time()
+        step = timeout / _PROBE_ATTEMPTS
         is_answered = self.delivers(prober, target) and self.delivers(target, prober)
         if not left:
             report(Evidence.SILENT)
@@ -221,7 +225,8 @@ class Network:
             self.schedule.after(round_trip, report, Evidence.GREETS if target.is_alive else Evidence.REFUSED)
 
     def _release(self, host: Host, found: Evidence, delay: float) -> None:
-        held, host.held = host.held, []
+        held = host.held
+        host.held = []
         for report in held:
             self.schedule.after(delay, report, found)
 
@@ -229,7 +234,8 @@ class Network:
 
     def kill(self, host: Host, *, vanish: bool = False) -> None:
         """End a host's process; with `vanish`, its machine stops answering too."""
-        host.died_at, host.is_plugged_in = self.schedule.now, not vanish
+        host.died_at = self.schedule.now
+        host.is_plugged_in = not vanish
         del self.living[host]
         self.full.pop(host, None)
         if vanish:
@@ -244,7 +250,8 @@ class Network:
 
     def _resume(self, host: Host) -> None:
         if self.is_running(host):
-            unread, host.unread = host.unread, []
+            unread = host.unread
+            host.unread = []
             for datagram, place, mode in unread:
                 host.process.receive(datagram, place, self.schedule.now, mode)
             self._release(host, Evidence.GREETS, self.trip_time())

@@ -33,14 +33,17 @@ class _Simulation:
         self._scenario = scenario
         self._cluster = Cluster(scenario.seed, settings, self._handle_event, is_routed=scenario.routed)
         self._network = self._cluster.network
-        self._network.loss, self._network.latency = scenario.loss, scenario.latency
+        self._network.loss = scenario.loss
+        self._network.latency = scenario.latency
         self._schedule = self._cluster.schedule
         # Faults have their own generator, so that a change in the traffic does not change the scenario.
         self._random = Random(f"faults {scenario.seed}")
-        self._started, self._healed = Convergence(0.0), Convergence(0.0)
+        self._started = Convergence(0.0)
+        self._healed = Convergence(0.0)
         self._detected: list[float] = []
         self._counts: Counter[str] = Counter()
-        self._partitioned_at, self._healed_at = inf, -inf
+        self._partitioned_at = inf
+        self._healed_at = -inf
 
     def run(self) -> Outcome:
         scenario = self._scenario
@@ -68,7 +71,8 @@ class _Simulation:
         running = [host for host in self._network.living if host.resumes_at <= now]
         if not running:
             return
-        host, fault = self._random.choice(running), self._random.choice(("kill", "leave", "freeze"))
+        host = self._random.choice(running)
+        fault = self._random.choice(("kill", "leave", "freeze"))
         if fault == "freeze":
             self._cluster.freeze(host, _FREEZE_TIME)
             self._healed.died(host.uuid, now)
@@ -124,7 +128,9 @@ class _Simulation:
         return self._network.is_partitioned or since < self._healed_at + _GRACE
 
     def _outcome(self) -> Outcome:
-        scenario, network, detected = self._scenario, self._network, sorted(self._detected)
+        scenario = self._scenario
+        network = self._network
+        detected = sorted(self._detected)
         steady = range(int(scenario.calm / 2), max(1, int(scenario.calm)))
         early = sum(number for second, number in network.unicasts.items() if second < scenario.calm)
         living = {host.uuid for host in network.living}

@@ -51,7 +51,8 @@ class _NodeCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics of the node."""
-        node, counters = self._node, self._node.statistics()
+        node = self._node
+        counters = self._node.statistics()
         info = GaugeMetricFamily(
             "covey_node_info", "The name, mesh and uuid of this node.", labels=("name", "mesh", "uuid")
         )

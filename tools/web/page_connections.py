@@ -50,7 +50,8 @@ class PageConnections:
         """Whether a host name, perhaps with a port, is one that no other site can own."""
         try:
             parts = urlsplit(f"//{authority}")
-            host, _ = (parts.hostname or "").removesuffix("."), parts.port
+            host = (parts.hostname or "").removesuffix(".")
+            _ = parts.port
         except ValueError:
             return False
         if host in self._host_names:

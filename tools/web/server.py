@@ -106,7 +106,8 @@ class StatusPage:
         Raises:
             ResourceError: the address does not belong to this machine, or the port is in use.
         """
-        host, port = self._place.host, self._place.port
+        host = self._place.host
+        port = self._place.port
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self._listener.close)
             if host == "*":
@@ -136,7 +137,8 @@ class StatusPage:
 
     async def _send_targets(self, request: web.Request) -> web.Response:
         """Send all ports offered under a name, healthy or not, so that Prometheus reports dead ones as `up == 0`."""
-        name, tags = request.match_info["name"], request.query.getall("tag", [])
+        name = request.match_info["name"]
+        tags = request.query.getall("tag", [])
         try:
             instances = await self._node.find(name, tags=tags, unhealthy=True, timeout=_TARGETS_TIMEOUT)
         except TimeoutError as error:  # After an error, Prometheus keeps the targets that it knows.

@@ -79,7 +79,8 @@ class GroupSender(DatagramSender):
         super().close()
 
     def _open(self, interface: Interface) -> socket.socket:
-        endpoint, address = self._endpoint, self._endpoint.address
+        endpoint = self._endpoint
+        address = self._endpoint.address
         sock = open_sending_socket(
             endpoint.text, interface, address.send_group, address.port, self._options, raw=endpoint.raw
         )

@@ -49,7 +49,9 @@ class OffloadedSender:
 
     def send(self, data: bytes, segment: int, later: Iterable[bytes] = ()) -> bool:
         """Send `data`, and then each `later` run, in datagrams of `segment` bytes; return False if some wait."""
-        self._data, self._segment, self._position = data, segment, 0
+        self._data = data
+        self._segment = segment
+        self._position = 0
         self._later += later
         return self.flush()
 
@@ -81,7 +83,8 @@ class OffloadedSender:
         return True
 
     def _send_some(self) -> None:
-        data, segment = self._data, self._segment
+        data = self._data
+        segment = self._segment
         if len(data) <= segment:
             self._sock.send(data)
             self._position = len(data)

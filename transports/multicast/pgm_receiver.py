@@ -49,7 +49,9 @@ class DatagramBatch:
         """Append the data of one receive call if it is compatible with the batch, and return whether it was."""
         known = self._datagrams
         if not known:
-            self._source, self.segment, self._is_open = source, segment, not segment
+            self._source = source
+            self.segment = segment
+            self._is_open = not segment
         elif not self._is_open or segment or source != self._source:
             return False
         else:
@@ -110,7 +112,8 @@ class PgmReceiverLink(BaseGroupLink):
     def _move(self, interface: Interface) -> None:
         """Send NAKs and reports from the new address."""
         self.endpoint = replace(self.endpoint, interface=interface)
-        old, self._upstream = self._upstream, UpstreamSockets(self.endpoint)
+        old = self._upstream
+        self._upstream = UpstreamSockets(self.endpoint)
         old.close()
 
     # --- Link ----------------------------------------------------------------------------------------------
@@ -141,9 +144,12 @@ class PgmReceiverLink(BaseGroupLink):
     # --- data ----------------------------------------------------------------------------------------------
 
     def _on_readable(self, sock: socket.socket) -> None:
-        core, now, batch = self._core, self._loop.time(), DatagramBatch()
+        core = self._core
+        now = self._loop.time()
+        batch = DatagramBatch()
         core.group = self._groups[self._receiver.sockets.index(sock)]
-        byte_count, is_empty = 0, False
+        byte_count = 0
+        is_empty = False
         for _ in range(_MAX_READS_PER_ITERATION):
             try:
                 data, segment, where = receive(sock)
@@ -167,7 +173,8 @@ class PgmReceiverLink(BaseGroupLink):
 
     def _process(self) -> None:
         """Run the core's due timers, and forward its packets and events."""
-        core, now = self._core, self._loop.time()
+        core = self._core
+        now = self._loop.time()
         timer = core.next_timer()
         if timer is not None and timer <= now:
             core.handle_timer(now, self._lag)

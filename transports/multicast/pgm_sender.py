@@ -78,7 +78,8 @@ class PgmSenderLink(BaseGroupLink):
         self.endpoint = endpoint
         self._loop = asyncio.get_running_loop()
         self._watcher = socket_watcher(self._loop)
-        port, raw = endpoint.address.port, endpoint.raw
+        port = endpoint.address.port
+        raw = endpoint.raw
         session = SenderIdentity.generate(port, endpoint.interface.packed, endpoint.send_group, os.urandom)
         settings = sender_settings(options, is_ipv6=endpoint.address.is_ipv6, raw=raw)
         self._options = options
@@ -121,7 +122,9 @@ class PgmSenderLink(BaseGroupLink):
 
     def _move(self, interface: Interface) -> None:
         """Continue the session at a new address, so that receivers can still get what was sent during the outage."""
-        text, port, raw = self.endpoint.text, self.endpoint.address.port, self.endpoint.raw
+        text = self.endpoint.text
+        port = self.endpoint.address.port
+        raw = self.endpoint.raw
         listening = open_listening_sockets(text, interface, port, self._options, raw=raw)
         self._close_listening()
         self._listening = listening
@@ -251,7 +254,8 @@ class PgmSenderLink(BaseGroupLink):
         """Send the datagrams that are due, until the kernel accepts no more."""
         if self._closed or self._group.is_blocked:
             return
-        core, group = self._core, self._group
+        core = self._core
+        group = self._group
         now = self._loop.time()
         for _ in range(_MAX_CALLS_PER_ITERATION):
             out = core.next_datagrams(now)

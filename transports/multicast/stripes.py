@@ -28,19 +28,22 @@ Arrival = tuple[bytes, int, Any]
 _MAX_SOCKETS: Final = 8
 _MAX_RUN: Final = 44
 """The full datagrams that receive offload joins. The filter sees only the first, so a run may overshoot its stripe."""
-_MAX_READ_BYTES, _MAX_READS = 2 << 20, 512
+_MAX_READ_BYTES = 2 << 20
+_MAX_READS = 512
 """Limits for one read step, so that other tasks get to run. The reads are in addition to what the stripes hold."""
 _UDP_HEADER_SIZE: Final = 8
 _SO_FILTER: Final = 26
 """SO_ATTACH_FILTER, which is SO_GET_FILTER for reading."""
-_INSTRUCTION, _PROGRAM = struct.Struct("@HBBI"), struct.Struct("@HP")
+_INSTRUCTION = struct.Struct("@HBBI")
+_PROGRAM = struct.Struct("@HP")
 # Classic BPF instructions (linux/filter.h), and the verdicts of a filter.
 _LOAD = 0x20
 _DIVIDE = 0x34
 _MODULO = 0x94
 _JUMP_IF_EQUAL = 0x15
 _RETURN = 0x06
-_ACCEPT, _REJECT = 0xFFFF_FFFF, 0
+_ACCEPT = 0xFFFF_FFFF
+_REJECT = 0
 
 
 def select_stripes(sock: socket.socket, offset: int, stripe: int, count: int, index: int) -> None:
@@ -91,7 +94,8 @@ class StripedReceiver(GroupReceiver):
 
     def widen(self, capacity: int) -> None:
         """Add sockets until they hold this many datagrams, as far as the system allows. Only the first call counts."""
-        can_widen, self._can_widen = self._can_widen, False
+        can_widen = self._can_widen
+        self._can_widen = False
         if not can_widen or self.capacity >= capacity or (stripe := self.capacity - _MAX_RUN + 1) < _MAX_RUN:
             return
         count = min(-(-capacity // stripe), _MAX_SOCKETS)
@@ -102,7 +106,8 @@ class StripedReceiver(GroupReceiver):
             # The first socket gets its filter last, so that nothing is lost meanwhile, or if a call fails.
             self._select_stripes([*self.sockets, *added], stripe)
             undo.pop_all()
-            self.groups, self._stripe = self.groups * count, stripe
+            self.groups = self.groups * count
+            self._stripe = stripe
             self._add(added)
 
     def _open(self, interface: Interface, undo: ExitStack) -> list[socket.socket]:
@@ -121,16 +126,23 @@ class StripedReceiver(GroupReceiver):
         It reads until it has found all sockets empty in a row. So no earlier datagram is left in one of them, which
         would seem lost.
         """
-        sockets, arrivals = self.sockets, list[Arrival]()
-        count, turn, size, empty = len(sockets), self._turn, 0, 0
+        sockets = self.sockets
+        arrivals = list[Arrival]()
+        count = len(sockets)
+        turn = self._turn
+        size = 0
+        empty = 0
         max_reads = _MAX_READS + self._stripe * count
         while empty < count and size < _MAX_READ_BYTES and len(arrivals) < max_reads:
             try:
                 arrivals.append(arrival := receive(sockets[turn]))
             except OSError:
-                turn, empty = (turn + 1) % count, empty + 1
+                turn = (turn + 1) % count
+                empty = empty + 1
             else:
-                self._turn, size, empty = turn, size + len(arrival[0]), 0
+                self._turn = turn
+                size = size + len(arrival[0])
+                empty = 0
         if count > 1:
             arrivals.sort(key=lambda arrival: arrival[0][self._number])
         return arrivals, empty == count

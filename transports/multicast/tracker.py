@@ -47,7 +47,8 @@ class InterfaceTracker:
                 self._wait("it is down, or has no suitable address")
             elif self._is_down or not self._is_current(found):
                 self._on_move(found)
-                self.interface, self._is_down = found, False
+                self.interface = found
+                self._is_down = False
                 _logger.info("%s now uses %s (%s)", self._endpoint.text, found.name, found.address)
         except (OSError, ResourceError) as error:  # For example, a new IPv6 address is still tentative.
             self._wait(str(error))
@@ -63,7 +64,8 @@ class InterfaceTracker:
 
     def _find(self) -> Interface | None:
         """Return the best usable interface, with the current address if that is still assigned."""
-        first, address = self._endpoint.interface, self._endpoint.address
+        first = self._endpoint.interface
+        address = self._endpoint.address
         usable = [
             row for row in interface_addresses() if row.family == first.family and row.has(Flag.RUNNING)
         ]

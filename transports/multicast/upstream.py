@@ -39,7 +39,8 @@ class UpstreamSockets:
     def send(self, packets: Iterable[Upstream]) -> None:
         """Send packets. A failed send is treated like loss on the network, and the core retransmits."""
         for packet in packets:
-            sock, host = self._route(packet.route), packet.destination
+            sock = self._route(packet.route)
+            host = packet.destination
             if host is None:
                 self._send(sock, packet.data, self._endpoint.address.send_group)
                 continue
@@ -69,7 +70,8 @@ class UpstreamSockets:
 
     def _route(self, number: int) -> socket.socket:
         """Return the socket for a route. Further sockets are opened when they are first needed, if possible."""
-        index, known = number % self._max_routes, self._sockets
+        index = number % self._max_routes
+        known = self._sockets
         if index >= len(known):
             endpoint = self._endpoint
             try:

@@ -21,7 +21,9 @@ from types import ModuleType
 from typing import Any, Final, Literal
 
 _MODULUS: Final = 0xFFFF
-_LOW_5824, _LOW_2912, _LOW_1456 = (1 << 5824) - 1, (1 << 2912) - 1, (1 << 1456) - 1
+_LOW_5824 = (1 << 5824) - 1
+_LOW_2912 = (1 << 2912) - 1
+_LOW_1456 = (1 << 1456) - 1
 _FOLDABLE: Final = 256
 """Up to this many bytes, the plain division is faster."""
 _PIECE: Final = 358

@@ -54,7 +54,8 @@ class FlowControl:
         self._proven: dict[str, None] = {}
         """Dropped receivers that had made progress, and so are not forged."""
         self._silence = silence
-        self._silent_from, self._silent_at = first, now
+        self._silent_from = first
+        self._silent_at = now
         """The next sequence number at the moment when reports stopped, and the time of that moment."""
         self._reporters: dict[str, _ReceiverProgress] = {}
         self._limit: int | None = None
@@ -75,7 +76,8 @@ class FlowControl:
             return
         if expected > reporter.expected or lead > reporter.lead:
             reporter.progressed_at = now
-            reporter.has_progressed, reporter.is_suspect = True, False
+            reporter.has_progressed = True
+            reporter.is_suspect = False
         reporter.expected = max(expected, reporter.expected)
         reporter.lead = max(lead, reporter.lead)
         reporter.window = window
@@ -131,7 +133,8 @@ class FlowControl:
 
     def pop_suspects(self) -> list[str]:
         """Return receivers that block the sender and may no longer exist; each is returned once."""
-        suspects, self._suspects = self._suspects, []
+        suspects = self._suspects
+        self._suspects = []
         return suspects
 
     def _drop(self, receivers: list[str], sequence: int, now: float) -> None:

@@ -53,7 +53,8 @@ class Stretch(Struct):
 
     def offsets(self, capacity: int) -> list[int]:
         """Return the offset fields of the TSDUs if the stretch is split into pieces of `capacity` bytes."""
-        starts, begins = self.starts, range(0, len(self.data), capacity)
+        starts = self.starts
+        begins = range(0, len(self.data), capacity)
         if isinstance(starts, range):
             found = self._uniform_offsets(starts, begins)
             if starts.start < capacity and starts.step <= capacity:
@@ -67,7 +68,9 @@ class Stretch(Struct):
 
     @staticmethod
     def _uniform_offsets(starts: range, begins: range) -> list[int]:
-        first, step, last = starts.start, starts.step, starts[-1]
+        first = starts.start
+        step = starts.step
+        last = starts[-1]
         # packets that begin at or before the first start
         before = min(first // begins.step + 1, len(begins))
         within = min(last // begins.step + 1, len(begins))
@@ -123,7 +126,8 @@ class Packer:
         """Consume the rest of a message that was split; return the room left, at most 0 if its end was not reached."""
         if not self._rest:
             return limit
-        pieces, self._rest = self._rest, []
+        pieces = self._rest
+        self._rest = []
         room = self._append(parts, pieces, limit)
         return -1 if self._rest else room
 
@@ -141,7 +145,8 @@ class Packer:
         return room
 
     def _take_messages(self, parts: list[Buffer], filled: int, limit: int) -> Sequence[int]:
-        queue, cursor = self._queue, self._cursor
+        queue = self._queue
+        cursor = self._cursor
         starts = [filled]
         while filled < limit and cursor < len(queue):
             message = queue[cursor]
@@ -173,14 +178,16 @@ class Packer:
         self, parts: list[Buffer], filled: int, limit: int, count: int
     ) -> tuple[Buffer, Sequence[int]]:
         """Dequeue `count` single-frame messages of one size, after the rest of a split one, with a few C calls."""
-        queue, cursor = self._queue, self._cursor
+        queue = self._queue
+        cursor = self._cursor
         head = _head(len(queue[cursor]), 0)
         step = len(head) + len(queue[cursor])
         before = parts[0] if len(parts) == 1 else b"".join(parts)
         data: Buffer = head.join([before, *queue[cursor : cursor + count]])  # type: ignore[list-item]
         if len(data) > limit:
             view = memoryview(data)
-            data, self._rest = view[:limit], [view[limit:]]
+            data = view[:limit]
+            self._rest = [view[limit:]]
         self._advance(cursor + count)
         return data, range(filled, filled + count * step + 1, step)
 
@@ -308,8 +315,10 @@ class Unpacker:
 
     def _decode(self, data: bytes) -> bool:
         """Decode frames from `data`, which starts with one, and store the rest. Return False for an invalid frame."""
-        position, end = 0, len(data)
-        append, limit = self.messages.append, self._limit + 1
+        position = 0
+        end = len(data)
+        append = self.messages.append
+        limit = self._limit + 1
         cooldown = 0
         while position < end:
             length = data[position]
@@ -345,9 +354,11 @@ class Unpacker:
     def _decode_long(self, data: bytes, position: int, length: int) -> int:
         """Decode consecutive single-frame messages with long headers and this `length`; return where they end."""
         head = b"%c%b\0" % (_LONG_LENGTH, length.to_bytes(8, "big"))
-        end, append = len(data), self.messages.append
+        end = len(data)
+        append = self.messages.append
         if length <= _MAX_BULK_FRAME_SIZE:
-            step, layout = _LONG_HEAD + length - 1, _long_block(length)
+            step = _LONG_HEAD + length - 1
+            layout = _long_block(length)
             while (stop := position + step * _FEW) <= end:
                 cells = layout.unpack_from(data, position)
                 if cells[::2].count(head) != _FEW:
@@ -365,7 +376,9 @@ class Unpacker:
     def _decode_short(self, data: bytes, position: int, length: int) -> int:
         """Decode consecutive blocks of 32 single-frame messages of this `length`; return where they end."""
         step = length + 1
-        head, flags, layout = _SAME[length], _SAME[0], None
+        head = _SAME[length]
+        flags = _SAME[0]
+        layout = None
         while (stop := position + step * _BLOCK) <= len(data):
             if data[position:stop:step] != head or data[position + 1 : stop : step] != flags:
                 break

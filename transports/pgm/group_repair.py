@@ -124,7 +124,8 @@ class GroupRepair:
             or self._missing_count(group) <= 0
         ):
             return
-        known, varying = self._get_or_create(group), bool(header.flags & c.OPTIONS_VAR_PKTLEN)
+        known = self._get_or_create(group)
+        varying = bool(header.flags & c.OPTIONS_VAR_PKTLEN)
         if known.varying is None:
             known.varying = varying
         if known.varying != varying or index in known.parity:
@@ -219,9 +220,11 @@ class GroupRepair:
         known = self._groups.get(group)
         if known is None or not known.parity or self._missing_count(group) > 0:
             return 0
-        parity, known.parity = known.parity, {}
+        parity = known.parity
+        known.parity = {}
         self.byte_count -= sum(map(len, parity.values()))
-        varying, known.varying = bool(known.varying), None
+        varying = bool(known.varying)
+        known.varying = None
         found = recover(known.data, parity, self.group_size, varying=varying) or {}
         filled = 0
         for index, tsdu in found.items():
@@ -236,8 +239,10 @@ class GroupRepair:
     def drop_parity(self) -> int:
         """Drop the parity packets, which can be requested again; return their size in bytes."""
         for known in self._groups.values():
-            known.parity, known.varying = {}, None
-        byte_count, self.byte_count = self.byte_count, 0
+            known.parity = {}
+            known.varying = None
+        byte_count = self.byte_count
+        self.byte_count = 0
         return byte_count
 
     def drop_before(self, sequence: int) -> None:

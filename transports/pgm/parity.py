@@ -21,7 +21,8 @@ _ORDER: Final[int] = 255
 
 
 def _tables() -> tuple[list[int], list[int]]:
-    exponential, logarithm = [0] * (2 * _ORDER), [0] * 256
+    exponential = [0] * (2 * _ORDER)
+    logarithm = [0] * 256
     value = 1
     for exponent in range(_ORDER):
         exponential[exponent] = exponential[exponent + _ORDER] = value
@@ -45,7 +46,8 @@ def multiplication_table(factor: int) -> bytes:
     """Return the 256 products of `factor`, for `bytes.translate`, which multiplies a whole packet in one C call."""
     if not factor:
         return bytes(256)
-    exponential, shift = _EXPONENTIAL, _LOGARITHM[factor]
+    exponential = _EXPONENTIAL
+    shift = _LOGARITHM[factor]
     return bytes([0, *[exponential[shift + logarithm] for logarithm in _LOGARITHM[1:]]])
 
 

@@ -47,7 +47,8 @@ class PlainRun(Struct):
     def in_order(self) -> bool:
         """Whether the sequences are consecutive."""
         sequences = self.sequences
-        first, last = sequences[0], sequences[-1]
+        first = sequences[0]
+        last = sequences[-1]
         return (last - first == len(sequences) - 1 and sequences == tuple(range(first, last + 1))) or all(
             (sequence - first) & c.SEQUENCE_MASK == index for index, sequence in enumerate(sequences)
         )
@@ -56,7 +57,8 @@ class PlainRun(Struct):
         """Return the run split into parts with consecutive sequences."""
         if self.in_order:
             return [self]
-        sequences, count = self.sequences, len(self.sequences)
+        sequences = self.sequences
+        count = len(self.sequences)
         breaks = [
             index
             for index, (before, after) in enumerate(pairwise(sequences), 1)
@@ -67,7 +69,9 @@ class PlainRun(Struct):
     def part(self, begin: int, end: int) -> PlainRun:
         """Return the packets from index `begin` up to but excluding `end`."""
         piece = slice(begin, end)
-        sequences, offsets, payloads = self.sequences[piece], self.offsets[piece], self.payloads[piece]
+        sequences = self.sequences[piece]
+        offsets = self.offsets[piece]
+        payloads = self.payloads[piece]
         return PlainRun(self.head, self.gsi, sequences, offsets, payloads, self.trail)
 
     @property
@@ -113,7 +117,8 @@ def _scan_columns(data: bytes, position: int, step: int, count: int) -> PlainRun
     heads, checksums, sessions, sizes, sequences, trails, offsets, payloads = (
         fields[field::_FIELDS] for field in range(_FIELDS)
     )
-    head, gsi = heads[0], sessions[0]
+    head = heads[0]
+    gsi = sessions[0]
     if heads.count(head) != count or sessions.count(gsi) != count or sizes.count(size) != count:
         return None
     if 0 in checksums or not are_intact(data, position, step, count):

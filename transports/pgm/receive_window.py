@@ -165,7 +165,8 @@ class ReceiveWindow:
 
     def _advance(self) -> None:
         """Deliver the stored packets that are next in order."""
-        stored, sequence = self._stored, self.expected
+        stored = self._stored
+        sequence = self.expected
         items: list[Item] = []
         while sequence in stored:
             items.append(stored.pop(sequence))
@@ -205,7 +206,8 @@ class ReceiveWindow:
 
     def _report(self, first: int, count: int) -> None:
         self.lost += count
-        losses, position = self.losses, len(self._unpacker.messages)
+        losses = self.losses
+        position = len(self._unpacker.messages)
         if losses and losses[-1][0] + losses[-1][1] == first and losses[-1][2] == position:
             losses[-1] = (losses[-1][0], losses[-1][1] + count, position)
         else:
@@ -262,7 +264,8 @@ class ReceiveWindow:
                 self._feed([tsdu[_HEAD:] for tsdu in tsdus], _first_boundary(tsdus))
                 return
         parts: list[bytes] = []
-        size, start = 0, -1
+        size = 0
+        start = -1
         first = self.expected - len(items)
         for index, item in enumerate(items):
             if isinstance(item, bytes):
@@ -270,7 +273,9 @@ class ReceiveWindow:
                 self._joiner.clear()
             elif item is None:
                 self._feed(parts, start)
-                parts, size, start = [], 0, -1
+                parts = []
+                size = 0
+                start = -1
                 self._report(first + index, 1)
                 self._unpacker.leave()
                 self._joiner.clear()
@@ -280,7 +285,9 @@ class ReceiveWindow:
             if tsdu is None or len(tsdu) < _HEAD:
                 if tsdu:
                     self._feed(parts, start)
-                    parts, size, start = [], 0, -1
+                    parts = []
+                    size = 0
+                    start = -1
                     self._unpacker.leave()
                 continue
             if start < 0:
@@ -307,7 +314,8 @@ def _first_boundary(tsdus: list[bytes]) -> int:
     """Return where the first message starts in the joined stream bytes of TSDUs, or -1."""
     filled = 0
     for tsdu in tsdus:
-        offset, size = (tsdu[0] << 8) | tsdu[1], len(tsdu) - _HEAD
+        offset = (tsdu[0] << 8) | tsdu[1]
+        size = len(tsdu) - _HEAD
         if offset <= size:
             return filled + offset
         filled += size

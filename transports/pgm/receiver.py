@@ -229,7 +229,8 @@ class PgmReceiver:
 
         `data` is one packet, or several of `segment` bytes each (the last may be shorter).
         """
-        position, size = 0, len(data)
+        position = 0
+        size = len(data)
         step = segment or max(size, 1)
         self._now = now
         self._datagrams += -(-size // step) or 1
@@ -286,7 +287,8 @@ class PgmReceiver:
         self._dirty[key] = source
 
     def _receive_packet(self, packet: Packet, address: str, now: float) -> None:
-        header, body = packet.header, packet.body
+        header = packet.header
+        body = packet.body
         is_upstream = header.type in c.UPSTREAM_TYPES
         if (header.source_port if is_upstream else header.destination_port) != self._port:
             self._ignored += 1
@@ -321,7 +323,8 @@ class PgmReceiver:
         return True
 
     def _dispatch(self, source: PgmSource, packet: Packet, now: float) -> None:
-        header, body = packet.header, packet.body
+        header = packet.header
+        body = packet.body
         if isinstance(body, Data):
             source.on_data(header, body, now)
         elif isinstance(body, Spm):
@@ -384,7 +387,8 @@ class PgmReceiver:
 
     def _process_changes(self) -> None:
         """Collect the sources' events and the packets that they send."""
-        dirty, self._dirty = self._dirty, {}
+        dirty = self._dirty
+        self._dirty = {}
         for key, source in dirty.items():
             self._process_source(key, source, self._now)
 

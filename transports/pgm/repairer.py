@@ -147,7 +147,8 @@ class ParityQueue:
         else:
             known.sent_last = count
         indices = [(known.sent + number) % self._spare for number in range(count)]
-        known.sent, known.sent_at = known.wanted, now
+        known.sent = known.wanted
+        known.sent_at = now
         self._groups[group] = known
         if len(self._groups) > _MAX_GROUPS:
             del self._groups[next(iter(self._groups))]

@@ -31,7 +31,8 @@ _SPM_COPIES = 3
 """Number of SPMs sent at the start and end of a session, in case some are lost."""
 _SPMR_PAUSE = 0.001
 _MAX_CONFIRMATIONS = 1024
-_MIN_BURST, _BURST_TIME = 65_536, 0.002
+_MIN_BURST = 65_536
+_BURST_TIME = 0.002
 """The rate limit allows a burst of this many bytes, or of this many seconds of data if that is more."""
 _MAX_REPAIR_BURST = 65_536
 """Data gets a turn after this many bytes of repairs, so that (possibly forged) NAKs cannot starve the stream."""
@@ -139,7 +140,8 @@ class Sender:
             self._malformed += 1
 
     def _receive(self, packet: Packet, source: str, now: float) -> None:
-        header, session = packet.header, self.session
+        header = packet.header
+        session = self.session
         if (
             header.gsi != session.gsi
             or header.source_port != session.destination_port
@@ -185,7 +187,8 @@ class Sender:
         if report is None or self._flow is None:
             return
         lead = self._window.lead
-        expected, read = unwrap(report.expected, lead), unwrap(ack.rx_max, lead)
+        expected = unwrap(report.expected, lead)
+        read = unwrap(ack.rx_max, lead)
         if read > lead or expected > lead + 1:
             return
         if find_option(ack.options, c.OPT_FIN):
@@ -220,7 +223,8 @@ class Sender:
         return now >= self._heartbeat.deadline
 
     def _make_spm(self, now: float) -> bytes:
-        session, window = self.session, self._window
+        session = self.session
+        window = self._window
         spm = Spm(
             self._spm_sequence & c.SEQUENCE_MASK,
             window.trail & c.SEQUENCE_MASK,
@@ -323,7 +327,9 @@ class Sender:
 
     def statistics(self) -> SenderStatistics:
         """Return a snapshot of the counters."""
-        window, repairer, flow = self._window, self._repairer, self._flow
+        window = self._window
+        repairer = self._repairer
+        flow = self._flow
         return SenderStatistics(
             packets=self._packets,
             octets=self._bytes_sent,

@@ -146,7 +146,8 @@ class PgmSource:
 
     def _handle_repairs(self, run: PlainRun, now: float) -> bool:
         """Handle repairs in bulk; return False if one is newer than all known packets."""
-        window, counts = self.window, self.counts
+        window = self.window
+        counts = self.counts
         sequences = [unwrap(wire, window.lead) for wire in run.sequences]
         if max(sequences) > window.lead:
             return False
@@ -183,7 +184,9 @@ class PgmSource:
 
     def _accept(self, sequence: int, item: bytes | Fragmented, now: float, *, is_repair: bool) -> None:
         """Accept a packet if it is new and its sequence number is plausible."""
-        window, counts, parity = self.window, self.counts, self._parity
+        window = self.window
+        counts = self.counts
+        parity = self._parity
         if sequence in window:
             counts.duplicates += 1
             return
@@ -214,7 +217,8 @@ class PgmSource:
 
     def _raise_lead(self, lead: int, missing: int, now: float) -> None:
         """Advance the leading edge to `lead`, and mark the packets after the old edge, up to `missing`, as missing."""
-        window, before = self.window, self.window.lead
+        window = self.window
+        before = self.window.lead
         if missing > before:
             self._detector.add(before + 1, missing, now)
             self._validator.raised(now)
@@ -224,7 +228,9 @@ class PgmSource:
 
     def _follow(self, lead: int, now: float) -> bool:
         """Accept the newest sequence `lead` from an SPM; return False if it is not plausible."""
-        window, validator, limit = self.window, self._validator, self._settings.window_packets
+        window = self.window
+        validator = self._validator
+        limit = self._settings.window_packets
         if not validator.admits(lead, window.lead, limit, now):
             return False
         self._jump(lead + 1, now)
@@ -233,7 +239,8 @@ class PgmSource:
         elif validator.returns(lead, window.expected, limit):
             self._retract(lead)
             window.rewind_to(lead + 1)
-            self._trail, self._parity = lead + 1, None
+            self._trail = lead + 1
+            self._parity = None
         elif validator.refutes(lead, window.lead, now):
             self._retract(lead)
         return True
@@ -249,7 +256,8 @@ class PgmSource:
         """Return whether new data shows that the source's FIN was forged, in which case reception continues."""
         if not self._validator.contradicts_fin(unwrap(wire, self.window.lead), self.window.lead):
             return False
-        self.departure, self.is_finishing = None, False
+        self.departure = None
+        self.is_finishing = False
         return True
 
     @property
@@ -379,7 +387,8 @@ class PgmSource:
 
     def drain_outbox(self) -> Sequence[Upstream]:
         """Remove and return the packets to send."""
-        outbox, self._outbox = self._outbox, []
+        outbox = self._outbox
+        self._outbox = []
         return outbox
 
     def _report_progress(self) -> None:
@@ -428,7 +437,8 @@ class PgmSource:
             self._process_changes(now)
 
     def _send_naks(self, sequences: list[int], now: float) -> None:
-        parity, counts = self._parity, self.counts
+        parity = self._parity
+        counts = self.counts
         naks: list[Upstream] = []
         if parity is not None and parity.on_demand:
             plan = parity.plan(sequences, self.window.lead, now)
@@ -442,7 +452,9 @@ class PgmSource:
 
     def statistics(self) -> SourceStatistics:
         """Return a snapshot of the counters."""
-        counts, window, detector = self.counts, self.window, self._detector
+        counts = self.counts
+        window = self.window
+        detector = self._detector
         return SourceStatistics(
             source=self.id,
             packets=counts.packets,

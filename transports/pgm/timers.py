@@ -42,7 +42,8 @@ class Timers(Generic[_Key]):
 
     def next(self) -> float | None:
         """Return the earliest deadline, or None."""
-        heap, deadlines = self._heap, self._deadlines
+        heap = self._heap
+        deadlines = self._deadlines
         while heap:
             when, key = heap[0]
             current = deadlines.get(key)

@@ -108,7 +108,8 @@ class DataBuilder:
 
     def build(self, stretch: Stretch, first: int, trail: int, now: float) -> Run:
         """Return a run of packets with `stretch`, numbered from `first`."""
-        capacity, data = self.capacity, stretch.data
+        capacity = self.capacity
+        data = stretch.data
         edge = _EDGE.pack(trail & c.SEQUENCE_MASK)
         offsets = stretch.offsets(capacity)
         full = len(data) // capacity
@@ -121,7 +122,8 @@ class DataBuilder:
 
     def _build_full(self, data: Buffer, offsets: list[int], sequence: int, edge: bytes) -> Iterable[bytes]:
         """Build the full packets, field by field."""
-        capacity, count = self.capacity, len(offsets)
+        capacity = self.capacity
+        count = len(offsets)
         wires: Sequence[int] = range(sequence, sequence + count)
         if wires[-1] > c.SEQUENCE_MASK:
             wires = [wire & c.SEQUENCE_MASK for wire in wires]
@@ -134,12 +136,16 @@ class DataBuilder:
                 sums_of_payloads(data, capacity, count), wires, offsets, strict=True
             )
         ]
-        prefix, gsi, sizes, edges = repeat(self._prefix), repeat(self._gsi), repeat(size), repeat(edge)
+        prefix = repeat(self._prefix)
+        gsi = repeat(self._gsi)
+        sizes = repeat(size)
+        edges = repeat(edge)
         heads = map(_PACKET.pack, prefix, checksums, gsi, sizes, wires, edges, offsets)
         return chain.from_iterable(zip(heads, _splitter(capacity, count).unpack_from(data), strict=True))
 
     def _build_short(self, payload: Buffer, offset: int, sequence: int, edge: bytes) -> tuple[bytes, Buffer]:
-        size, wire = len(payload) + c.FRAMING_HEAD_SIZE, sequence & c.SEQUENCE_MASK
+        size = len(payload) + c.FRAMING_HEAD_SIZE
+        wire = sequence & c.SEQUENCE_MASK
         total = self._fixed_sum + word_sum(edge) + word_sum(payload)
         total = (total + size + wire + offset) % _MODULUS
         head = _PACKET.pack(self._prefix, _MODULUS - total, self._gsi, size, wire, edge, offset)

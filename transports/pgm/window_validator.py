@@ -22,7 +22,8 @@ class JumpGuard:
 
     def confirms(self, sequence: int) -> bool:
         """Whether an earlier jump close to `sequence` confirms it."""
-        last, self._last = self._last, sequence
+        last = self._last
+        self._last = sequence
         if last is None or not 0 <= sequence - last <= JUMP_TOLERANCE:
             return False
         self._last = None
@@ -66,7 +67,8 @@ class WindowValidator:
         if ahead <= limit:
             return is_confirmed
         if not is_confirmed or lead != self._jump_from:
-            self._jump_from, self._jump_at = lead, now
+            self._jump_from = lead
+            self._jump_at = now
         if is_confirmed:
             self._jump.confirms(sequence)
         return is_confirmed and now - self._jump_at >= _CONFIRMATION_TIME
@@ -96,7 +98,8 @@ class WindowValidator:
         """
         last = self._spm
         if last is not None and precedes(wire, last):
-            stale, self._stale = self._stale, wire
+            stale = self._stale
+            self._stale = wire
             is_far_behind = precedes(wire + _STALE_DISTANCE, last)
             if not is_far_behind or stale is None:
                 return False
@@ -115,5 +118,6 @@ class WindowValidator:
         if trail <= expected:
             self._trail = None
             return trail
-        before, self._trail = self._trail, trail
+        before = self._trail
+        self._trail = trail
         return expected if before is None else min(before, trail)

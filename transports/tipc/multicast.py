@@ -285,7 +285,8 @@ class TipcGroupLink(BaseGroupLink):
             self.pause_reading()
 
     def _deliver(self) -> None:
-        arrived, self._arrived = self._arrived, []
+        arrived = self._arrived
+        self._arrived = []
         if self._socket is not None:
             self._owner.link_messages(self, arrived)
             if self._owner.link_capacity() > 0:

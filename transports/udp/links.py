@@ -244,7 +244,8 @@ class UdpRadioLink(BaseGroupLink):
     def _take_run(self, outbox: deque[Message]) -> list[bytes]:
         """Dequeue the first message and any that follow it with the same size."""
         first = encode_datagram(*outbox.popleft())
-        run, size = [first], len(first)
+        run = [first]
+        size = len(first)
         limit = min(_MAX_SEGMENTS, _MAX_SEND_SIZE // size) if size <= self._max_size_in_run else 1
         while outbox and len(run) < limit:
             group, body = outbox[0]

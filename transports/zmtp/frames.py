@@ -102,7 +102,8 @@ def encode_messages(messages: Sequence[Message]) -> list[bytes]:
 def _encode_columns(columns: list[Sequence[bytes]]) -> list[bytes]:
     """Encode messages with the same number of frames. Column n holds the nth frame of every message."""
     *heads, bodies = columns
-    count, step = len(bodies), 2 * len(columns)
+    count = len(bodies)
+    step = 2 * len(columns)
     sizes = [*map(len, bodies)]
     is_uniform = sizes[0] < _JOIN_LIMIT and sizes.count(sizes[0]) == count
     if is_uniform and all(len(head[0]) < _JOIN_LIMIT and head.count(head[0]) == count for head in heads):
@@ -165,11 +166,13 @@ def split_frame(data: bytes, max_size: int) -> tuple[bytes, bytes] | None:
     """
     if len(data) < 2:
         return None
-    begin, size = 2, data[1]
+    begin = 2
+    size = data[1]
     if data[0] & LONG:
         if len(data) < _LONG_HEADER.size:
             return None
-        begin, size = _LONG_HEADER.size, _LONG_SIZE.unpack_from(data, 1)[0]
+        begin = _LONG_HEADER.size
+        size = _LONG_SIZE.unpack_from(data, 1)[0]
     if size > max_size:
         raise ProtocolError(f"a frame of {size} bytes exceeds the limit of {max_size}")
     if len(data) < begin + size:
@@ -257,7 +260,8 @@ class FrameDecoder:
                 used = split_messages(data := bytes(data), 0, messages, 1, size)
                 if used == size:
                     return
-                data, size = data[used:], size - used
+                data = data[used:]
+                size = size - used
         if self._position >= len(self._data):
             self._data = data
             self._position = 0
@@ -282,7 +286,8 @@ class FrameDecoder:
 
     def _decode_some(self, messages: list[Message], limit: int) -> bool:
         """Decode a run of messages with the same layout, or some frames; return False if no complete frame remains."""
-        data, before = self._data, self._position
+        data = self._data
+        before = self._position
         left = len(data) - before
         if left < _SHORT_HEADER_SIZE:
             return False
@@ -296,7 +301,8 @@ class FrameDecoder:
 
     def _decode_run(self, messages: list[Message], limit: int) -> bool:
         """Decode messages with the same layout together: compare their headers by columns, and split them in C."""
-        data, position = self._data, self._position
+        data = self._data
+        position = self._position
         layout = layout_of(data, position, self.max_size if self.max_size >= 0 else _RUN_BODY_MAX)
         if layout is None or (self._is_sealed and len(layout) > 1):
             return False
@@ -318,7 +324,9 @@ class FrameDecoder:
 
     def _decode_frames(self, messages: list[Message], limit: int) -> None:
         """Decode frames one by one, until it is time to look for a run, or none is complete."""
-        data, position, parts = self._data, self._position, self._parts
+        data = self._data
+        position = self._position
+        parts = self._parts
         end = len(data)
         max_body_size = self.max_size if self.max_size >= 0 else MAX_FRAME_SIZE
         stretch = min(limit - len(messages), _RUN_RETRY) + len(messages)
@@ -378,7 +386,8 @@ class FrameDecoder:
             return False
         # `getvalue` makes no copy, so a large frame needs its memory only once.
         body = SKIPPED if self._is_skipping else self._body.getvalue()
-        self._body, self._is_skipping = BytesIO(), False
+        self._body = BytesIO()
+        self._is_skipping = False
         self._handle_frame(self._more, body, messages)
         return True
 
@@ -393,7 +402,8 @@ class FrameDecoder:
         try:
             self._body.write(piece)
         except MemoryError:
-            self._body, self._is_skipping = BytesIO(), True
+            self._body = BytesIO()
+            self._is_skipping = True
             self._parts = self._parts or [start]
 
     def _handle_frame(self, flags: int, body: bytes, messages: list[Message]) -> None:

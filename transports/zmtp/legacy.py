@@ -54,11 +54,13 @@ def split_v1(data: bytes | bytearray, at: int, max_size: int) -> tuple[int, byte
     """
     if at >= len(data):
         return None
-    size, begin = data[at], at + 1
+    size = data[at]
+    begin = at + 1
     if size == _LONG:
         if len(data) - at < _LONG_HEADER.size - 1:
             return None
-        size, begin = _LONG_SIZE.unpack_from(data, at + 1)[0], at + 9
+        size = _LONG_SIZE.unpack_from(data, at + 1)[0]
+        begin = at + 9
     if size == 0:
         raise ProtocolError("a ZMTP 1.0 frame has no flags")
     if size - 1 > MAX_FRAME_SIZE or 0 <= max_size < size - 1:

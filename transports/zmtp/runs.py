@@ -35,9 +35,11 @@ def layout_of(data: bytes | memoryview, position: int, max_size: int) -> Layout 
         flags = data[position]
         if flags & ~(MORE | LONG):
             return None
-        header, size = 2, data[position + 1]
+        header = 2
+        size = data[position + 1]
         if flags & LONG:
-            header, size = LONG_HEADER_SIZE, _LONG_SIZE.unpack_from(data, position + 1)[0]
+            header = LONG_HEADER_SIZE
+            size = _LONG_SIZE.unpack_from(data, position + 1)[0]
         if size > max_size:
             return None
         frames.append((header, size))
@@ -100,9 +102,11 @@ def split_messages(
     last = end - 1  # A header has at least two bytes.
     parts: list[bytes]
     for _ in range(limit):
-        at, parts = position, []
+        at = position
+        parts = []
         while at < last:
-            flags, begin = data[at], at + 2
+            flags = data[at]
+            begin = at + 2
             if flags <= MORE:
                 at = begin + data[at + 1]
             elif (

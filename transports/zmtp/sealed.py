@@ -104,7 +104,8 @@ def split_handshake(data: bytes, mechanism: Mechanism) -> tuple[bytes, bytes] | 
 def seal_messages(mechanism: Mechanism, messages: Sequence[Message]) -> list[bytes | bytearray]:
     """Return buffers with the frames of `messages`, each sealed."""
     if set(map(type, messages)) == {bytes}:
-        flags, payloads = bytes(len(messages)), cast("Sequence[bytes]", messages)
+        flags = bytes(len(messages))
+        payloads = cast("Sequence[bytes]", messages)
     else:
         flags, payloads = _as_frames(messages)
     return [mechanism.seal_all(flags, payloads, encode_frame_header)]

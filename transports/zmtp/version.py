@@ -81,7 +81,8 @@ class VersionExchange:
         return self._send_to(_VERSION_END if self._choice else GREETING_SIZE)
 
     def _send_to(self, end: int) -> bytes:
-        begin, self._sent = self._sent, max(self._sent, end)
+        begin = self._sent
+        self._sent = max(self._sent, end)
         return self._greeting[begin : self._sent]
 
     def receive(self, early: bytes) -> tuple[bytes, PeerVersion | None]:

@@ -100,7 +100,8 @@ class Eligibility:
                 self._interfaces = interface_addresses()
                 self._is_wifi = {}
                 self._listed_at = now
-        links, objections = {}, dict[Interface, str]()
+        links = {}
+        objections = dict[Interface, str]()
         for subscriber in subscribers:
             if (link := self._link_to(subscriber)) is None:
                 continue

@@ -156,7 +156,8 @@ class MulticastFeed:
             self.conflator.release_all()
         if slot.member not in self.sender.members:  # Its connection broke while frames were written.
             return
-        member, subscriber = slot.member, slot.subscriber
+        member = slot.member
+        subscriber = slot.subscriber
         if subscriber.was_cut_off and not slot.is_connected:
             subscriber.in_transit += sum(entry.messages for entry in self.sender.unacknowledged(member))
         # One that has not answered yet will still read the offer, and join the group.
@@ -180,7 +181,8 @@ class MulticastFeed:
 
     def handle_report(self, slot: FeedSlot, report: Report) -> None:
         """Handle a member's report."""
-        sender, member = self.sender, slot.member
+        sender = self.sender
+        member = slot.member
         is_unblocked = sender.handle_report(member, report)
         if member.failure is not None:
             self.dismiss(slot)
@@ -265,7 +267,8 @@ class MulticastFeed:
             return False
         # The overdraft keeps a flood on another topic from starving this one.
         if queue.taken >= self._overdraft_since:
-            self._overdraft, self._overdraft_since = 0, queue.frames
+            self._overdraft = 0
+            self._overdraft_since = queue.frames
         if self._overdraft < tuning.MAX_RELIABLE_FRAMES:
             self._overdraft += weight
             return False

@@ -47,7 +47,8 @@ class _Route:
 
     def __init__(self, topic: Topic, feeds: Iterable[MulticastFeed]) -> None:
         conflated = set(topic.conflated)
-        complete, served = set(topic.pipes) - conflated, set[Pipe]()
+        complete = set(topic.pipes) - conflated
+        served = set[Pipe]()
         self.feeds: list[tuple[MulticastFeed, list[FeedSlot], bool]] = []
         self.fenced: list[FeedSlot] = []
         for feed in feeds:
@@ -89,8 +90,11 @@ class Feeds:
         count_dropped: Callable[[Topic, Pipe, int], None],
         on_room: Callable[[], None],
     ) -> None:
-        self._table, self._host, self._min_members = table, host, min_members
-        self._count_dropped, self._on_room = count_dropped, on_room
+        self._table = table
+        self._host = host
+        self._min_members = min_members
+        self._count_dropped = count_dropped
+        self._on_room = on_room
         self._feeds: list[MulticastFeed] = []
         self._routes: dict[_Audience, _Route] = {}
         self._loads: dict[_Audience, int] = {}
@@ -304,7 +308,8 @@ class Feeds:
                     feed.admit(slot)
 
     def _review(self) -> None:
-        now, busy = self._loop.time(), dict[_Audience, _Load]()
+        now = self._loop.time()
+        busy = dict[_Audience, _Load]()
         for audience, (topic, size, until) in self._busy.items():
             load = self._loads.get(audience, 0)
             is_sending = any(feed.sender.queue for feed, _, _ in self._feeds_of(topic))
@@ -347,7 +352,8 @@ class Feeds:
 
     def _regroup(self) -> None:
         """Give each group of subscribers a feed: the one that most of them are in already, if any."""
-        unused, plans = self._feeds.copy(), []
+        unused = self._feeds.copy()
+        plans = []
         for link, subscribers in self._groups():
             present = Counter(
                 feed for feed in unused for slot in feed.slots.values() if slot.subscriber in subscribers

@@ -20,7 +20,9 @@ from .wire import MEMBER
 MAX_WAITING: Final = MAX_FRAME_SIZE + 2 * tuning.MAX_MERGING_BYTES
 """Buffered bytes at which a member closes the connection."""
 _FRAME_OVERHEAD: Final = 64
-_AFTER, _GO, _FENCE = int(Kind.AFTER), int(Kind.GO), int(Kind.FENCE)
+_AFTER = int(Kind.AFTER)
+_GO = int(Kind.GO)
+_FENCE = int(Kind.FENCE)
 
 
 def _cost(frame: Message) -> int:
@@ -92,7 +94,8 @@ class Merger:
 
     def _pass_fed(self) -> bool:
         """Pass frames of the feed up to a closed fence, and return whether there were any."""
-        fed, before = self._fed, len(self._fed)
+        fed = self._fed
+        before = len(self._fed)
         while fed:
             frame = fed[0]
             if isinstance(frame, list) or frame[0] != _FENCE:

@@ -42,7 +42,9 @@ def _contains(interface: Interface, host: str) -> bool:
 def shared_link(pipe: Pipe, interfaces: Sequence[Interface]) -> Interface | None:
     """Return the interface of a connection if it supports multicast and the peer is another machine on its link."""
     local = pipe.link.local_host if isinstance(pipe.link, StreamLink) else ""
-    own, zone, peer = _parse(local), local.partition("%")[2], peer_host(pipe)
+    own = _parse(local)
+    zone = local.partition("%")[2]
+    peer = peer_host(pipe)
     if own is None or any(interface.address == peer for interface in interfaces):
         return None
     for interface in interfaces:
@@ -78,8 +80,10 @@ class SendingSockets:
     """
 
     def __init__(self, link: Interface, group: int, on_drained: Callable[[], None]) -> None:
-        self._link, self._on_drained = link, on_drained
-        self.current, self.group = self._open(group), group
+        self._link = link
+        self._on_drained = on_drained
+        self.current = self._open(group)
+        self.group = group
         self._former: list[GroupSender] = []
 
     def _open(self, group: int) -> GroupSender:

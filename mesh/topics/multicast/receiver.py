@@ -154,8 +154,11 @@ class FeedReceiver:
         """Discard all unverified data, because the publisher will send the rest of the feed."""
         if self.is_listening and self._next:
             self._published = self._completed + self.count_missing()
-        self.is_listening, self._report_due = False, None
-        self._stored, self._pieces, self._gaps = {}, [], []
+        self.is_listening = False
+        self._report_due = None
+        self._stored = {}
+        self._pieces = []
+        self._gaps = []
         self._records.clear()
         self._decoder = new_decoder()
 
@@ -213,10 +216,12 @@ class FeedReceiver:
         """Begin at a datagram. Later ones may have overtaken the key."""
         self._received = self._next = self._reported = first
         self._completed = self._published = completed
-        early, self._stored = self._stored, {}
+        early = self._stored
+        self._stored = {}
         if not self._heard:
             return
-        heard, self._heard = self._heard, first
+        heard = self._heard
+        self._heard = first
         for number in sorted(early):
             self._receive_datagram(early[number])
         if heard <= first + MAX_AHEAD:
@@ -244,8 +249,10 @@ class FeedReceiver:
 
     def _receive_record(self, data: bytes, size: int) -> bool:
         """Fast path for a batch of datagrams that is exactly the next record. Return whether it applied."""
-        first, full = self._next, (len(data) - 1) // size
-        last_at, low = full * size, first & 255
+        first = self._next
+        full = (len(data) - 1) // size
+        last_at = full * size
+        low = first & 255
         if size != self._size:
             return False
         if first != self._heard or self._pieces:  # A gap or a partial record comes before it.
@@ -281,7 +288,8 @@ class FeedReceiver:
         if not self._heard:
             # Only a full-sized datagram shows that data can arrive. On a full link, a probe would come much later.
             if len(datagram) == self._size:
-                self._heard, self._report_due = self._next or number, self._report_due or Status.OK
+                self._heard = self._next or number
+                self._report_due = self._report_due or Status.OK
         elif flags & HEARTBEAT:
             self._handle_heartbeat(number, datagram)
         elif not flags & PROBE:
@@ -311,7 +319,8 @@ class FeedReceiver:
 
     def _ask(self, number: int) -> None:
         if number > self._ack_mark:
-            self._ack_mark, self._report_due = number, self._report_due or Status.OK
+            self._ack_mark = number
+            self._report_due = self._report_due or Status.OK
 
     def _store(self, number: int, datagram: bytes) -> None:
         stored = self._stored
@@ -330,7 +339,8 @@ class FeedReceiver:
                 self._append(following)
 
     def _append(self, datagram: bytes) -> None:
-        pieces, flags = self._pieces, datagram[_FLAGS_AT]
+        pieces = self._pieces
+        flags = datagram[_FLAGS_AT]
         if bool(flags & FIRST) == bool(pieces) or len(pieces) >= MAX_PIECES:
             self.leave(Status.FORGED)
             return
@@ -346,7 +356,8 @@ class FeedReceiver:
     def take_frames(self) -> list[Message]:
         """Return the frames of both streams that are ready, in order."""
         self._open_records()
-        frames, self._merger.ready = self._merger.ready, []
+        frames = self._merger.ready
+        self._merger.ready = []
         return frames
 
     def _open_records(self) -> None:
@@ -390,7 +401,8 @@ class FeedReceiver:
             return None
         if frames and is_continued:
             self._split_size = message_size(frames[0])
-        self._completed, self._published = completed, max(self._published, completed + waiting)
+        self._completed = completed
+        self._published = max(self._published, completed + waiting)
         return frames
 
     @property
@@ -398,7 +410,8 @@ class FeedReceiver:
         """Whether a report is due."""
         if self._report_due is not None:
             return True
-        received, reported = self._received, self._reported
+        received = self._received
+        reported = self._reported
         has_news = self._gaps or reported < self._ack_mark <= received or received - reported >= _REPORT_STEP
         return bool(has_news) and self.is_listening
 
@@ -406,8 +419,12 @@ class FeedReceiver:
         """Return a REPORT frame if one is due."""
         if not self.has_report:
             return None
-        status, received = self._report_due, self._received
-        gaps, self._gaps, self._report_due, self._reported = self._gaps, [], None, received
+        status = self._report_due
+        received = self._received
+        gaps = self._gaps
+        self._gaps = []
+        self._report_due = None
+        self._reported = received
         return Report(self.member, status or Status.OK, received, self._heard, self.window, gaps).encode()
 
     def count_missing(self) -> int:
@@ -424,10 +441,12 @@ class FeedReceiver:
     def _unopened_records(self) -> list[tuple[int, bytes]]:
         """Return the complete records, including those behind a gap."""
         records = [(first, record) for first, _, record in self._records]
-        first, pieces = 0, list[bytes]()
+        first = 0
+        pieces = list[bytes]()
         for number, datagram in sorted(self._stored.items()):
             if datagram[_FLAGS_AT] & FIRST:
-                first, pieces = number, []
+                first = number
+                pieces = []
             if number == first + len(pieces):
                 pieces.append(datagram[_HEADER:])
                 if datagram[_FLAGS_AT] & LAST:

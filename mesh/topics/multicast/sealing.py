@@ -28,13 +28,17 @@ MAX_MACS: Final = 16
 """Maximum number of members that get MACs whatever the size of the records."""
 MAX_MACS_IF_LARGE: Final = 64
 """The same for large records. More MACs would limit the rate at which the publisher can send."""
-_MAC_SHARE_TO_START, _MAC_SHARE_TO_STOP = 0.05, 0.1
+_MAC_SHARE_TO_START = 0.05
+_MAC_SHARE_TO_STOP = 0.1
 """The part of an average record that the MACs of a larger feed may take. Two limits keep changes of keys rare."""
 _AVERAGED_RECORDS: Final = 128
-_TAG_SIZE, _MAC_SIZE, _KEY_SIZE = 16, 8, 32
+_TAG_SIZE = 16
+_MAC_SIZE = 8
+_KEY_SIZE = 32
 _KEYS = Struct("!BBB32s32s")
 _NONCE = Struct("!IQ")
-_RECORD, _HEARTBEAT = 0, 1
+_RECORD = 0
+_HEARTBEAT = 1
 """The first field of a nonce, which keeps the two kinds apart."""
 _PURPOSE: Final = "feed record"
 
@@ -110,7 +114,8 @@ class Opener:
 
     def open(self, number: int, record: memoryview) -> bytes | None:
         """Return the content of a record, or None if the publisher did not send it."""
-        end, nonce = len(record) - self._proof_size, _NONCE.pack(_RECORD, number)
+        end = len(record) - self._proof_size
+        nonce = _NONCE.pack(_RECORD, number)
         if end < _TAG_SIZE or not self._is_proven(nonce, record[:end], bytes(record[end:])):
             return None
         try:

@@ -78,7 +78,8 @@ class SendQueue:
 
     def take(self, room: int, end: int) -> tuple[list[bytes | memoryview], list[Entry]]:
         """Take up to `room` bytes of the frames before number `end`. Return them and the completed entries."""
-        entries, buffers = self._entries, self._buffers
+        entries = self._entries
+        buffers = self._buffers
         parts: list[bytes | memoryview] = []
         completed: list[Entry] = []
         while room and self.taken < end:

@@ -66,7 +66,8 @@ class _Record(NamedTuple):
     """The frames that end in it."""
 
 
-_FIRST_OF, _END_OF = attrgetter("first"), attrgetter("end")
+_FIRST_OF = attrgetter("first")
+_END_OF = attrgetter("end")
 _NUMBER_OF = itemgetter(0)
 
 
@@ -86,7 +87,9 @@ class FeedSender:
     """
 
     def __init__(self, feed: int, size: int, sealer: Sealer | None) -> None:
-        self.feed, self.size, self._sealer = feed, size, sealer
+        self.feed = feed
+        self.size = size
+        self._sealer = sealer
         self.members: list[Member] = []
         self.queue = SendQueue()
         self.output: deque[Output] = deque()
@@ -200,17 +203,20 @@ class FeedSender:
         return self._ticks - self._fastest[index][1] if index < len(self._fastest) else 0
 
     def _repair(self, member: Member, begin: int, end: int) -> None:
-        held, size = self._held, self.size
+        held = self._held
+        size = self.size
         for index in range(
             bisect_right(held, begin, key=_END_OF), bisect_right(held, end - 1, key=_FIRST_OF)
         ):
-            first, datagrams = held[index].first, held[index].datagrams
+            first = held[index].first
+            datagrams = held[index].datagrams
             missing = datagrams[max(0, begin - first) * size : (end - first) * size]
             self._send_urgent(member, bytes((Kind.REPAIR,)) + missing)
 
     def _release(self) -> None:
         """Drop the records that all members have, and recompute how much more they can take."""
-        started, self._has_new_reports = self._started, False
+        started = self._started
+        self._has_new_reports = False
         received = min([member.received for member in started], default=self._next)
         del self._held[: bisect_right(self._held, received, key=_END_OF)]
         del self._fastest[: bisect_right(self._fastest, received, key=_NUMBER_OF)]
@@ -287,7 +293,8 @@ class FeedSender:
                 self._start_epoch()
             if (end := self._record_end) <= self._limit:
                 return self._next_record(end - self._next)
-            self._full, self._wanted_end = self._members_without_room(), end
+            self._full = self._members_without_room()
+            self._wanted_end = end
             # If this process is killed now, members know how many messages they are missing.
             self._wants_heartbeat |= self._announced_messages < self.queue.published
             # The answers to the last request may make enough room.
@@ -309,7 +316,8 @@ class FeedSender:
 
         Asking only once per window is cheapest, but leaves the link idle meanwhile.
         """
-        window, unasked = self._window, self._next - self._marks[-1]
+        window = self._window
+        unasked = self._next - self._marks[-1]
         if self.is_current and self.queue.size > window * self.size:
             return unasked > window - MAX_PIECES
         if completed and completed[-1].size > tuning.LONG_FRAME_WINDOWS * window * self.size:
@@ -328,7 +336,8 @@ class FeedSender:
             started.append(self._waiting.popleft())
             started[-1].start(self._next)
         self._epoch = ((int.from_bytes(self._epoch) + 1) & 0xFFFF).to_bytes(EPOCH_SIZE)
-        self._key_end, self._key_ticks = self._next + tuning.KEY_DATAGRAMS, self._ticks + tuning.KEY_TICKS
+        self._key_end = self._next + tuning.KEY_DATAGRAMS
+        self._key_ticks = self._ticks + tuning.KEY_TICKS
         head = wire.KEY.pack(Kind.KEY, self._epoch, self._next, self.queue.completed)
         keys = [b""] * len(started) if self._sealer is None else self._sealer.rotate(len(started))
         for member, member_keys in zip(started, keys, strict=True):
@@ -336,7 +345,10 @@ class FeedSender:
         self._release()
 
     def _next_record(self, pieces: int) -> bytes:
-        queue, sealer, first, taken = self.queue, self._sealer, self._next, self.queue.taken
+        queue = self.queue
+        sealer = self._sealer
+        first = self._next
+        taken = self.queue.taken
         piece = self.size - DATAGRAM.size
         room = pieces * piece - EPOCH_SIZE - RECORD.size - (0 if sealer is None else sealer.overhead)
         parts, entries = queue.take(room, self._newcomer_frame)
@@ -344,7 +356,8 @@ class FeedSender:
         record = self._epoch + content if sealer is None else sealer.seal(first, content, self._epoch)
         if sealer is not None and sealer.wants_rotation:
             self._key_end = 0
-        self._next, self._announced_messages = first + -(-len(record) // piece), queue.published
+        self._next = first + -(-len(record) // piece)
+        self._announced_messages = queue.published
         flags = LAST
         if (taken < self._ask_until and entries) or self._is_request_due(entries):
             flags |= ASK  # This needs no heartbeat, because a missing report reveals a loss at the end.
@@ -357,7 +370,8 @@ class FeedSender:
 
     def _heartbeat(self) -> bytes:
         published = self._announced_messages = self.queue.published
-        self._wants_heartbeat, self._announced = False, self._next
+        self._wants_heartbeat = False
+        self._announced = self._next
         self._asked = self._ack_mark
         proof = self._sealer.prove_count(published) if self._sealer is not None and self._key_ticks else b""
         head = DATAGRAM.pack(self.feed, self._next, HEARTBEAT)
@@ -446,7 +460,9 @@ def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) ->
         return pack(feed, first, FIRST | last_flags) + record
     count = -(-len(record) // piece)
     # Packing each header would cost more than copying its piece. Apart from one carry, only their ends differ.
-    head, last, low = pack(feed, first, FIRST), pack(feed, first + count - 1, last_flags), first & 255
+    head = pack(feed, first, FIRST)
+    last = pack(feed, first + count - 1, last_flags)
+    low = first & 255
     before_carry = min(count, 256 - low)
     parts: list[bytes | memoryview] = [head[:-2]] * (3 * before_carry)
     parts += [last[:-2]] * (3 * (count - before_carry))
@@ -468,7 +484,8 @@ def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
     for entry in entries:
         if batch and size + entry.size > tuning.REST_BYTES:
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
         batch.append(entry)
         size += entry.size
     if batch:

@@ -93,7 +93,8 @@ class FeedSlot:
 
     def write(self, frame: Message, messages: int, *, is_urgent: bool) -> None:
         """Write a frame that controls the feed, or a REST frame with this many messages."""
-        pipe, subscriber = self.pipe, self.subscriber
+        pipe = self.pipe
+        subscriber = self.subscriber
         # A flush could call back, and write other frames ahead of the caller's.
         pipe.flushes_immediately = False
         if is_urgent:

@@ -46,10 +46,12 @@ from ..wire import Kind
 
 PORT: Final = 5668
 """The UDP port of all feeds. On the beacon's port, every node on a member's machine would receive them."""
-MAX_DATAGRAM_SIZE, MIN_DATAGRAM_SIZE = 1472, 512
+MAX_DATAGRAM_SIZE = 1472
+MIN_DATAGRAM_SIZE = 512
 MAX_PIECES: Final = 44
 """Maximum datagrams per record, which Linux sends and receives with one system call."""
-MIN_WINDOW, MAX_WINDOW = 2 * MAX_PIECES, 2048
+MIN_WINDOW = 2 * MAX_PIECES
+MAX_WINDOW = 2048
 """Bounds of the window: the datagrams in flight or in a member's socket buffer."""
 MAX_NUMBER: Final = 1 << 63
 """No feed reaches this datagram number."""

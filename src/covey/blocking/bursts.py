@@ -35,7 +35,8 @@ class BurstPredictor:
         if now > self.continues_until:
             self._lengths.append(self._length)
             usual = sorted(self._lengths)[1]  # The shortest may have been cut by the scheduler.
-            self._length, self._predicted = 0, usual if usual >= _MIN_PREDICTED else 0
+            self._length = 0
+            self._predicted = usual if usual >= _MIN_PREDICTED else 0
         self.continues_until = now + MAX_GAP
         self._length = length = self._length + 1
         return length < self._predicted or self._predicted != length > _MIN_UNPREDICTED

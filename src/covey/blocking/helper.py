@@ -194,7 +194,8 @@ def helper() -> Helper:
 def _reset_after_fork() -> None:
     """Discard the helper in a forked child, which does not inherit its thread."""
     global _helper, _lock
-    _helper, _lock = None, native("_thread", "allocate_lock")()
+    _helper = None
+    _lock = native("_thread", "allocate_lock")()
 
 
 if hasattr(os, "register_at_fork"):

@@ -128,7 +128,8 @@ class LogThread:
             try:
                 context.run(handle)
                 if self._dropped and not self._queue.qsize():
-                    dropped, self._dropped = self._dropped, 0
+                    dropped = self._dropped
+                    self._dropped = 0
                     _log.warning("dropped %d log records, because a log handler was too slow", dropped)
             except SystemExit:  # The handler has used a node after the end of the program.
                 pass

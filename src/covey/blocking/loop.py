@@ -41,9 +41,11 @@ _MAX_WAIT: Final = 0.1 if os.name == "nt" else _NEVER
 """Longest single wait, in seconds. It is short on Windows, where Ctrl-C does not interrupt a wait."""
 _CLEANUP_TIMEOUT: Final = 5.0
 """Time limit in seconds for an interrupted call to clean up."""
-_ITERATIONS, _READS = 100, 3
+_ITERATIONS = 100
+_READS = 3
 """Maximum loop iterations and reads per `run_pending`, so that a busy peer cannot monopolize a thread."""
-_get_ident, _start_thread = native("_thread", "get_ident"), native("_thread", "start_new_thread")
+_get_ident = native("_thread", "get_ident")
+_start_thread = native("_thread", "start_new_thread")
 
 
 class Loop(asyncio.SelectorEventLoop):
@@ -144,7 +146,8 @@ class Loop(asyncio.SelectorEventLoop):
     ) -> None:
         """Run the callbacks that were scheduled meanwhile, or leave them to the leader."""
         _resume_outer_loop(self._outer.pop())
-        can_wait, self.can_wait = self.can_wait, False
+        can_wait = self.can_wait
+        self.can_wait = False
         try:
             if can_wait and not self.has_waiter:  # The helper is not needed while a thread waits.
                 self.waits += 1
@@ -445,7 +448,9 @@ class Loop(asyncio.SelectorEventLoop):
         logs.install()
         self.uses += 1
         self.is_batching = False
-        self._is_done, self._until, self._iterations = is_done, until, 0
+        self._is_done = is_done
+        self._until = until
+        self._iterations = 0
         self._leader, outer = _get_ident(), _suspend_outer_loop()
         try:
             self.run_forever()

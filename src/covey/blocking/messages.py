@@ -124,7 +124,8 @@ def _make_publish() -> Callable[..., int]:
         *,
         timeout: float | None = None,
     ) -> int:
-        node, program = self._inner, self._program
+        node = self._inner
+        program = self._program
         can_wait = program.bursts.note_call(monotonic())
         is_plain_call = not (wait or encoding or properties)
         if can_wait and is_plain_call and program.is_usable:

@@ -10,7 +10,8 @@ from covey.native import POLLERR, POLLHUP, POLLIN, POLLOUT, POLLPRI, native
 
 from .socket import CAN_RECEIVE, CAN_SEND, BlockingSocket
 
-HAS_ERROR, HAS_URGENT = 4, 8
+HAS_ERROR = 4
+HAS_URGENT = 8
 """Additional event bits for descriptors: zmq.POLLERR and zmq.POLLPRI."""
 _MASKS: Final = (
     (CAN_RECEIVE, POLLIN),

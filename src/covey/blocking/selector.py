@@ -62,7 +62,8 @@ def _ready(keys: list[selectors.SelectorKey], timeout: float) -> Ready:
         found = select.select(readers, writers, writers, None if timeout == float("inf") else timeout)
     except (OSError, ValueError):  # a socket has just been closed
         return []
-    readable, writable = {*found[0]}, {*found[1], *found[2]}
+    readable = {*found[0]}
+    writable = {*found[1], *found[2]}
     ready = [
         (key, selectors.EVENT_READ * (key.fd in readable) | selectors.EVENT_WRITE * (key.fd in writable))
         for key in keys

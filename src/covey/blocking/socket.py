@@ -27,9 +27,12 @@ from .loop import Loop
 
 S = TypeVar("S", bound=Socket)
 T = TypeVar("T")
-CAN_RECEIVE, CAN_SEND = 1, 2
+CAN_RECEIVE = 1
+CAN_SEND = 2
 """Bits of `BlockingSocket.state`; zmq.POLLIN and zmq.POLLOUT."""
-SMALL, LARGE, MAX_BATCH = 4096, 128 * 1024, 900
+SMALL = 4096
+LARGE = 128 * 1024
+MAX_BATCH = 900
 _MAX_BYTES = 4 << 20
 """Maximum total size of the larger messages in a batch."""
 _MAX_BURST_GAP = 0.0001
@@ -38,7 +41,8 @@ _MIN_BURST_LENGTH = 1000
 """Burst length from which messages are batched. Only then are further sends likely to flush the batch."""
 _LOOP_INTERVAL = 0.001
 """Seconds between runs of the event loop during a burst."""
-_BATCH_DELAY, _STREAM_IDLE_TIME = 0.002, 0.05
+_BATCH_DELAY = 0.002
+_STREAM_IDLE_TIME = 0.05
 """Seconds after which a partial batch is sent, and after which an idle stream ends."""
 
 
@@ -174,12 +178,14 @@ class BlockingSocket(Generic[S]):
                 return False
 
     def _send_batch(self) -> None:
-        batch, socket = self.batch, cast("Any", self.socket)
+        batch = self.batch
+        socket = cast("Any", self.socket)
         take = batch.popleft
         messages = [take() for _ in range(len(batch))]
         if not messages:
             return
-        is_large, self._large_bytes = self._large_bytes > 0, 0
+        is_large = self._large_bytes > 0
+        self._large_bytes = 0
         pipes = socket._writable
         if not is_large and len(pipes) == 1 and pipes[0].room > len(messages):
             pipes[0].write_many(messages)
@@ -221,7 +227,8 @@ class BlockingSocket(Generic[S]):
 
     def next_message(self, timeout: float | None = None) -> Message:
         """Return the next message as `receive` does, but `bytes` if it has one frame."""
-        received, socket = self.received, cast("Any", self.socket)
+        received = self.received
+        socket = cast("Any", self.socket)
         if self.is_lockstep and timeout is None and (body := self.exchange_receive()) is not None:
             return body
         while True:
@@ -296,7 +303,8 @@ class BlockingSocket(Generic[S]):
                 answer = socket.exchange_receive(link)
                 if type(answer) is bytes:
                     return answer
-                rest, answer = answer, None
+                rest = answer
+                answer = None
                 with loop:
                     link.deliver(rest)  # something else has arrived, which is received as usual
         except BaseException:  # Ctrl-C
@@ -337,7 +345,8 @@ class BlockingSocket(Generic[S]):
 
     def _read_all(self) -> bool:
         """Read what has arrived from the only peer; return whether the event loop has nothing else to do now."""
-        loop, link = self.loop, self.socket.only_link()
+        loop = self.loop
+        link = self.socket.only_link()
         if type(link) is not StreamLink or loop.due <= monotonic():
             return False
         with loop:

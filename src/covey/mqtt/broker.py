@@ -167,7 +167,8 @@ class Broker:
 
     def _write_all(self) -> None:
         while self._unwritten:
-            connections, self._unwritten = self._unwritten, []
+            connections = self._unwritten
+            self._unwritten = []
             for connection in connections:
                 connection.write_now()
 
@@ -176,7 +177,8 @@ class Broker:
         self.sessions.shed()
 
     def _mesh_drained(self) -> None:
-        throttled, self.throttled = self.throttled, set()
+        throttled = self.throttled
+        self.throttled = set()
         for connection in throttled:
             connection.mesh_drained()
 

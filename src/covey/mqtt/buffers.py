@@ -100,7 +100,8 @@ class BufferBudget:
             self._unchanged.clear()
         if self.is_full:
             self.measure()
-        waiting, self._waiting = self._waiting, {}
+        waiting = self._waiting
+        self._waiting = {}
         for connection in waiting:
             connection.resume_sending()
 

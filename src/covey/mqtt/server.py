@@ -60,7 +60,8 @@ class MqttServer:
             ResourceError: the store cannot be used.
         """
         keep_freed_memory()  # asyncio allocates 256 KiB for each read.
-        broker, exchange = self.broker, self.broker.exchange
+        broker = self.broker
+        exchange = self.broker.exchange
         async with AsyncExitStack() as stack:
 
             def start(work: Callable[[], Awaitable[None]], name: str) -> None:

@@ -21,7 +21,8 @@ _MAX_HANDSHAKE = 2 * _RECORD_SIZE
 """Maximum bytes that a client may send during the handshake. OpenSSL alone would buffer 128 KiB."""
 _HELLO_HEADERS = struct.Struct("!B2xHI")
 """The type and length of a record, and the type and length of its first message."""
-_RECORD_HEADER_SIZE, _MESSAGE_HEADER_SIZE = 5, 4
+_RECORD_HEADER_SIZE = 5
+_MESSAGE_HEADER_SIZE = 4
 _RETRY_REQUEST = hashlib.sha256(b"HelloRetryRequest").digest()
 """The random value of a ServerHello that asks for a second ClientHello (RFC 8446, section 4.1.3)."""
 HANDSHAKE_RECORD = 0x16

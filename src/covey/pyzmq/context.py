@@ -14,7 +14,8 @@ from zmq.error import ContextTerminated, ZMQError
 _numbers = itertools.count(0x1000)
 _SOCKET_LIMIT = 65_535
 _READ_ONLY = (ContextOption.SOCKET_LIMIT, ContextOption.MSG_T_SIZE)
-_IPV6, _BLOCKY = 42, 70
+_IPV6 = 42
+_BLOCKY = 70
 """Socket options that libzmq also has for contexts."""
 
 

@@ -283,10 +283,12 @@ def _flush_at_exit() -> None:
         for sock in sockets
         if isinstance(sock, Core) and sock.socket.linger and not sock.loop.is_inherited
     ]
-    lowest, until = sys.maxsize, 0.0
+    lowest = sys.maxsize
+    until = 0.0
     while unsent := sum(core.unsent for core in cores):
         if unsent < lowest:
-            lowest, until = unsent, monotonic() + _EXIT_TIMEOUT
+            lowest = unsent
+            until = monotonic() + _EXIT_TIMEOUT
         elif monotonic() > until:
             return
         sleep(_TRACKER_POLL_INTERVAL)

@@ -60,7 +60,8 @@ translated = _Translated()
 
 
 def _translate(error: CoveyError) -> ZMQError:
-    number, text = _number(error), None
+    number = _number(error)
+    text = None
     _last.number = number
     if number == errno.EAGAIN:
         return Again()

@@ -88,12 +88,10 @@ class Frame(bytearray):
     def fast_copy(self) -> Self:
         """Return a frame with the same content."""
         new = type(self)(self)
-        new.tracker, new._content_ref, new.more, new.properties = (
-            self.tracker,
-            self._content_ref,
-            self.more,
-            self.properties,
-        )
+        new.tracker = self.tracker
+        new._content_ref = self._content_ref
+        new.more = self.more
+        new.properties = self.properties
         return new
 
     def __copy__(self) -> Self:

@@ -27,7 +27,8 @@ _DEFAULTS: dict[int, Any] = {
     SocketOption.PLAIN_USERNAME: b"",
     SocketOption.PLAIN_PASSWORD: b"",
 }
-_KEY_SIZE, _TEXT_SIZE = 32, 40
+_KEY_SIZE = 32
+_TEXT_SIZE = 40
 
 
 class Credentials:
@@ -80,7 +81,8 @@ class Credentials:
         if self.mechanism == SecurityMechanism.PLAIN:
             if values[SocketOption.PLAIN_SERVER]:
                 return covey.PlainServer(authenticator=self._authenticate)
-            user, password = values[SocketOption.PLAIN_USERNAME], values[SocketOption.PLAIN_PASSWORD]
+            user = values[SocketOption.PLAIN_USERNAME]
+            password = values[SocketOption.PLAIN_PASSWORD]
             return covey.PlainClient(user.decode(), password.decode())
         return with_authenticator(Null(), self._authenticate) if socket.zap_domain else Null()
 

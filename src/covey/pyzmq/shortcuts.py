@@ -52,7 +52,10 @@ def _dereference(owner: ref[Any]) -> Any:
 
 
 def _fast_send(sock: Any) -> Any:
-    core, batch, fallback, owner = sock.core, sock.core.batch, type(sock).send, ref(sock)
+    core = sock.core
+    batch = sock.core.batch
+    fallback = type(sock).send
+    owner = ref(sock)
     append = batch.append
 
     def send(
@@ -82,13 +85,12 @@ def _fast_send(sock: Any) -> Any:
 
 
 def _fast_recv(sock: Any) -> Any:
-    received, unread_frames, fallback, owner = (
-        sock.core.received,
-        sock.core.unread_frames,
-        type(sock).recv,
-        ref(sock),
-    )
-    core, is_lockstep = sock.core, sock.core.is_lockstep
+    received = sock.core.received
+    unread_frames = sock.core.unread_frames
+    fallback = type(sock).recv
+    owner = ref(sock)
+    core = sock.core
+    is_lockstep = sock.core.is_lockstep
 
     def recv(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a frame; see pyzmq's documentation."""
@@ -116,7 +118,9 @@ def _fast_recv(sock: Any) -> Any:
 
 
 def _fast_send_multipart(sock: Any) -> Any:
-    core, fallback, owner = sock.core, type(sock).send_multipart, ref(sock)
+    core = sock.core
+    fallback = type(sock).send_multipart
+    owner = ref(sock)
 
     def send_multipart(
         msg_parts: Sequence[Any], flags: int = 0, copy: bool = True, track: bool = False, **kwargs: Any
@@ -134,7 +138,9 @@ def _fast_send_multipart(sock: Any) -> Any:
 
 
 def _fast_recv_multipart(sock: Any) -> Any:
-    core, fallback, owner = sock.core, type(sock).recv_multipart, ref(sock)
+    core = sock.core
+    fallback = type(sock).recv_multipart
+    owner = ref(sock)
 
     def recv_multipart(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a message; see pyzmq's documentation."""
@@ -147,7 +153,10 @@ def _fast_recv_multipart(sock: Any) -> Any:
 
 
 def _async_send(sock: Any) -> Any:
-    core, batch, fallback, owner = sock.core, sock.core.batch, type(sock).send, ref(sock)
+    core = sock.core
+    batch = sock.core.batch
+    fallback = type(sock).send
+    owner = ref(sock)
 
     def send(data: Any, flags: int = 0, copy: bool = True, track: bool = False, **kwargs: Any) -> Any:
         """Send a frame; see pyzmq's documentation."""
@@ -179,12 +188,10 @@ def _async_send(sock: Any) -> Any:
 
 
 def _async_recv(sock: Any) -> Any:
-    received, unread_frames, fallback, owner = (
-        sock.core.received,
-        sock.core.unread_frames,
-        type(sock).recv,
-        ref(sock),
-    )
+    received = sock.core.received
+    unread_frames = sock.core.unread_frames
+    fallback = type(sock).recv
+    owner = ref(sock)
 
     def recv(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a frame; see pyzmq's documentation."""

@@ -140,7 +140,8 @@ class Socket:
         if isinstance(data, Frame):
             if track and not data.tracker:
                 raise ValueError("Not a tracked message")
-            tracker, data = data.tracker, data.bytes
+            tracker = data.tracker
+            data = data.bytes
         elif not copy:
             tracker = zmq._FINISHED_TRACKER
         frame = data if type(data) is bytes else bytes(memoryview(data))

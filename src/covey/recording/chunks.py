@@ -29,7 +29,8 @@ _MAX_CHANNELS = 60_000
 """Maximum number of channels in one file; the format allows 65,535."""
 _MAX_ALWAYS_CONVERTED = 500
 """MessagePack values below this size in bytes are always converted to JSON."""
-_UNKNOWN_TIME, _MAX_TIME = 0, (1 << 64) - 1
+_UNKNOWN_TIME = 0
+_MAX_TIME = (1 << 64) - 1
 """Times in MCAP are unsigned nanoseconds."""
 _ANY = int(Encoding.ANY)
 _MESSAGE_HEADER_SIZE = MESSAGE.size - RECORD.size
@@ -183,9 +184,14 @@ class ChunkBuilder:
         Returns:
             The timestamp for the next message.
         """
-        channel_ids, parts, indexes, size = self._channel_ids, self._parts, self._indexes, self.size
+        channel_ids = self._channel_ids
+        parts = self._parts
+        indexes = self._indexes
+        size = self.size
         for message in messages:
-            encoding, data, sender = message.encoding, message.data, message.sender
+            encoding = message.encoding
+            data = message.data
+            sender = message.sender
             if encoding == _ANY:
                 encoding = Encoding[text_encoding(data).upper()]
             form = RAW

@@ -37,8 +37,11 @@ _ENCODING_NAMES: dict[int, str] = {
 """Names of the encodings of messages that are stored unchanged."""
 _MAX_CONVERTED_SIZE = 64 << 10
 """Larger MessagePack values are stored unchanged, because conversion would take too long."""
-_VALUE_PREFIX, _VALUE_SUFFIX = b'{"value":', b"}"
-_TEXT, _JSON, _MSGPACK = int(Encoding.TEXT), int(Encoding.JSON), int(Encoding.MSGPACK)
+_VALUE_PREFIX = b'{"value":'
+_VALUE_SUFFIX = b"}"
+_TEXT = int(Encoding.TEXT)
+_JSON = int(Encoding.JSON)
+_MSGPACK = int(Encoding.MSGPACK)
 """Plain ints, because looking up enum members would take a tenth of the time for a small message."""
 _CONVERSION_ERRORS = (ValueError, TypeError, RecursionError, OverflowError, msgspec.MsgspecError)
 """Errors for data that cannot be converted. Before 0.21, msgspec's errors do not derive from `ValueError`."""

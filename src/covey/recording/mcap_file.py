@@ -64,7 +64,9 @@ class _IndexedChunk:
         """Only kept for small chunks, which may be merged."""
         encoded, offsets = indexes
         end = records_at + len(chunk.records)
-        self.at, self.records_at, self.end = at, records_at, end + len(encoded)
+        self.at = at
+        self.records_at = records_at
+        self.end = end + len(encoded)
         record = ChunkIndex(
             chunk_length=end - at,
             chunk_start_offset=at,
@@ -92,7 +94,9 @@ class _Totals(NamedTuple):
 
     def with_chunk(self, chunk: Chunk, known: Channels) -> tuple[_Totals, Chunk]:
         """Return the updated totals, and the chunk prefixed with any definitions that the file still needs."""
-        schemas, channels, counts = self.schemas.copy(), self.channels.copy(), self.counts.copy()
+        schemas = self.schemas.copy()
+        channels = self.channels.copy()
+        counts = self.counts.copy()
         missing: list[bytes] = []
         for channel, index in chunk.indexes.items():
             if channel not in channels:
@@ -223,7 +227,9 @@ class McapFile:
             return
         if count < _MAX_SMALL_CHUNKS and sum(len(chunk.records) for chunk in small) < _MERGE_SIZE:
             return
-        merged, others, begin = merge(small[::-1]), self._entries[:-count], self._entries[-count].at
+        merged = merge(small[::-1])
+        others = self._entries[:-count]
+        begin = self._entries[-count].at
         with suppress(OSError):  # If the disk is full, the file stays valid, but larger than necessary.
             # A temporary copy inside the gap stands in for the small chunks while they are overwritten.
             copy, header = self._write_body(self.size + _GAP.size, merged)
@@ -248,7 +254,8 @@ class McapFile:
 
     def _write_body(self, at: int, chunk: Chunk) -> tuple[_IndexedChunk, bytes]:
         """Write a chunk into a gap, except for its first bytes, which commit it; return its entry and those bytes."""
-        header, indexes = chunk.header(), chunk.encoded_indexes()
+        header = chunk.header()
+        indexes = chunk.encoded_indexes()
         entry = _IndexedChunk(chunk, at, at + len(header), indexes)
         if entry.end + _GAP.size > self._tail_at:
             self._grow_gap(entry.end + (entry.end - at) + _GAP_MARGIN)
@@ -262,7 +269,8 @@ class McapFile:
         at = max(end, self._tail_at + len(self._tail))
         tail = self._encode_tail(at, self._entries, self._totals)
         self._commit((at, tail), (self.size, _gap(self.size, at)))
-        self._tail, self._tail_at = tail, at
+        self._tail = tail
+        self._tail_at = at
 
     def _commit(self, *writes: tuple[int, bytes]) -> None:
         """Write data at each position, in order; if that fails, restore the previous tail."""
@@ -276,7 +284,9 @@ class McapFile:
 
     def _update(self, chunk: Chunk, entries: list[_IndexedChunk], tail: bytes) -> None:
         """Update the state for a committed chunk, which is the last of `entries`."""
-        self._entries, self._tail, self.size = entries, tail, entries[-1].end
+        self._entries = entries
+        self._tail = tail
+        self.size = entries[-1].end
         records_at = entries[-1].records_at
         self._newest |= {channel: records_at + index[-1] for channel, index in chunk.indexes.items()}
 

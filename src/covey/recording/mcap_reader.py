@@ -42,7 +42,8 @@ _CHUNK_INDEX = Struct("<QQQ")
 """The start of a chunk index record: start time, end time and offset of the chunk."""
 _STATISTICS = Struct("<QHIIIIQQ")
 """The header of the statistics; it ends with the number of chunks, and the start and end time."""
-_LENGTH, _CHECKSUM = Struct("<Q"), Struct("<I")
+_LENGTH = Struct("<Q")
+_CHECKSUM = Struct("<I")
 _MESSAGE = int(Opcode.MESSAGE)
 """A plain int, because looking up an enum member takes a tenth of the time for a message."""
 _MESSAGE_HEADER_SIZE = MESSAGE.size - RECORD.size
@@ -144,7 +145,8 @@ class McapReader(Generic[T]):
         self, records: bytes, found: list[tuple[int, int, T, bytes]], begin: int, end: float
     ) -> None:
         """Parse records, and append the selected messages to `found`."""
-        position, size = 0, len(records)
+        position = 0
+        size = len(records)
         channels = self._channels
         try:
             while position < size:
@@ -199,7 +201,8 @@ class McapReader(Generic[T]):
                 yield b"".join(unchunked)
                 raise
             yield b"".join(unchunked)
-            unchunked, size = [], 0
+            unchunked = []
+            size = 0
             if opcode == Opcode.CHUNK:
                 chunks += 1
                 yield from self._read_chunk(length)

@@ -120,8 +120,10 @@ class Player:
         self.messages = self.deliveries = self.too_large = 0
         self.topic = self.problem = ""
         self._recording = recording
-        self._patterns, self._exact = patterns, exact
-        self._begin, self._end = begin, end
+        self._patterns = patterns
+        self._exact = exact
+        self._begin = begin
+        self._end = end
         self._rename = rename
         self._kept: set[str] = set()
         """Topics with a kept value at the start of the recording; their later values are kept, too."""

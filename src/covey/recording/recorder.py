@@ -114,7 +114,8 @@ class RingBuffer:
 
     def __init__(self, seconds: float, limit: int) -> None:
         self.size = self.messages = 0
-        self._span, self._limit = int(seconds * 1e9), limit
+        self._span = int(seconds * 1e9)
+        self._limit = limit
         self._batches: deque[tuple[int, Sequence[TopicMessage[Any]], int]] = deque()
         self._kept: dict[tuple[str, int], TopicMessage[Any]] = {}
         """The latest kept value that has left the buffer, for each topic and sender."""

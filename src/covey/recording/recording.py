@@ -32,7 +32,8 @@ if TYPE_CHECKING:
     from .mcap_reader import McapReader
 
 _log = logging.getLogger(__name__)
-_BATCH_MESSAGES, _BATCH_BYTES = 1000, 8 << 20
+_BATCH_MESSAGES = 1000
+_BATCH_BYTES = 8 << 20
 """Maximum number of messages, and of bytes, read at a time."""
 _MAX_JITTER = int(0.2e9)
 """Nanoseconds by which a message may lag the fastest ones. A longer delay means a kept value or a clock change."""
@@ -272,13 +273,16 @@ class _ChannelDecoder:
     ) -> None:
         metadata = channel.metadata
         self.reports_losses = channel.topic == MISSED_TOPIC and not metadata
-        self._form, self._encoding = RAW, _ENCODINGS.get(channel.message_encoding, Encoding.BYTES)
-        name, form = metadata.get("covey-encoding", "").upper(), metadata.get("covey-form", RAW)
+        self._form = RAW
+        self._encoding = _ENCODINGS.get(channel.message_encoding, Encoding.BYTES)
+        name = metadata.get("covey-encoding", "").upper()
+        form = metadata.get("covey-form", RAW)
         # Another program may have re-encoded the messages but kept our metadata.
         if name in Encoding.__members__ and channel.message_encoding == message_encoding_of(
             form, Encoding[name]
         ):
-            self._form, self._encoding = form, Encoding[name]
+            self._form = form
+            self._encoding = Encoding[name]
         self._are_compressed = are_compressed
         try:
             uuid = UUID(metadata.get("covey-uuid", ""))

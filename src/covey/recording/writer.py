@@ -28,7 +28,8 @@ _FLUSH_INTERVAL = 0.3
 """Seconds between writes. Earlier messages are safe if the process is killed."""
 _RETRY_DELAY = 1.0
 """Seconds between attempts to write to a full disk."""
-_CONVERSION_SHARE, _MAX_CONVERSION = 0.1, 0.02
+_CONVERSION_SHARE = 0.1
+_MAX_CONVERSION = 0.02
 """Time budget for converting values to JSON: a fraction of the elapsed time, and the longest burst in seconds. When it
 is used up, large values are stored unchanged."""
 _CHUNK_SIZE = 16 << 20
@@ -41,7 +42,8 @@ _DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
 
 def free_path(path: Path) -> Path:
     """Return the first unused path of `run.mcap`, `run-2.mcap`, `run-3.mcap` ..."""
-    number, free = 1, path
+    number = 1
+    free = path
     while os.path.lexists(free):
         number += 1
         free = path.with_name(f"{path.stem}-{number}{path.suffix}")
@@ -95,7 +97,8 @@ class RecordingWriter:
         self.failure: BaseException | None = None
         self.kept: Callable[[], Collection[tuple[str, str]] | None] = lambda: None
         self._path = path
-        self._split_size, self._split_time = split_size, split_time
+        self._split_size = split_size
+        self._split_time = split_time
         self._notice = notice
         self._lock = threading.Lock()
         """Protects the builder."""
@@ -151,7 +154,8 @@ class RecordingWriter:
     def _encode(self, messages: Sequence[TopicMessage[Any]], *, block: bool) -> None:
         self._record_lost()
         self.missed += sum([message.missed for message in messages])
-        now, remaining = time.monotonic(), iter(messages)
+        now = time.monotonic()
+        remaining = iter(messages)
         budget = min(self._conversion_budget + (now - self._put_at) * _CONVERSION_SHARE, _MAX_CONVERSION)
         while True:
             self._last_time = self._builder.add(

@@ -89,7 +89,8 @@ def resolved(path: str, *, follow: bool = True, for_reading: bool = False) -> It
 
 def _walk(path: str, *, follow: bool) -> tuple[Entry, set[int]]:
     """Return the entry at the end of a path, and the owners of the links on the way. The caller closes the folder."""
-    names, owners = _names(path), list[int]()
+    names = _names(path)
+    owners = list[int]()
     folder = os.open("/" if os.path.isabs(path) else ".", _SEARCH | _FOLDER)
     try:
         while True:
@@ -119,7 +120,8 @@ def _names(path: str) -> list[str]:
 
 
 def _is_accessible_to(user: int, entry: Entry, *, for_reading: bool) -> bool:
-    status, folder = entry.status(), entry.folder_status()
+    status = entry.status()
+    folder = entry.folder_status()
     if user == folder.st_uid or (status is not None and user == status.st_uid):
         return True
     if status is None or not for_reading:

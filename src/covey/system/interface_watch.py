@@ -83,7 +83,8 @@ class InterfaceWatch:
 
     def _poll(self) -> None:
         self._schedule_poll()
-        seen, self._seen = self._seen, list_interfaces()
+        seen = self._seen
+        self._seen = list_interfaces()
         if seen != self._seen:
             self._report()
 

@@ -97,9 +97,13 @@ def _query_getifaddrs() -> Iterator[Interface]:
 
 def _interface(name: str, index: int, family: int, address: str, prefix_length: int) -> Interface:
     """Build an `Interface`, inferring its flags and hardware type from its name and address."""
-    flags, hardware, label = Flag.MULTICAST | Flag.BROADCAST, Hardware.ETHERNET, ""
+    flags = Flag.MULTICAST | Flag.BROADCAST
+    hardware = Hardware.ETHERNET
+    label = ""
     if ip_address(address).is_loopback:
-        flags, hardware, label = Flag.MULTICAST | Flag.LOOPBACK, Hardware.LOOPBACK, "lo"
+        flags = Flag.MULTICAST | Flag.LOOPBACK
+        hardware = Hardware.LOOPBACK
+        label = "lo"
     elif re.match(_PEER_TO_PEER, name):
         flags = 0
     elif re.match(_TUNNEL, name):

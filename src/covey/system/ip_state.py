@@ -10,19 +10,26 @@ from covey.errors import ProtocolError
 from . import netlink
 
 _ADDRESS_HEAD_SIZE = 8
-_IFA_ADDRESS, _IFA_LOCAL, _IFA_BROADCAST = 1, 2, 4
-_TEMPORARY, _OPTIMISTIC, _DEPRECATED, _TENTATIVE = 0x01, 0x04, 0x20, 0x40
+_IFA_ADDRESS = 1
+_IFA_LOCAL = 2
+_IFA_BROADCAST = 4
+_TEMPORARY = 0x01
+_OPTIMISTIC = 0x04
+_DEPRECATED = 0x20
+_TENTATIVE = 0x40
 """IFA_F_* in linux/if_addr.h."""
 
 
 def unsettled_addresses() -> tuple[set[str], set[str]]:
     """Return the IPv6 addresses that cannot be used yet, and those that will soon expire, such as privacy addresses."""
-    tentative, temporary = set(), set()
+    tentative = set()
+    temporary = set()
     with suppress(OSError, ProtocolError):
         for body in netlink.dump(netlink.RTM_GETADDR):
             if body[0] == socket.AF_INET6:
                 packed = netlink.attributes(body[_ADDRESS_HEAD_SIZE:])[_IFA_ADDRESS]
-                address, flags = socket.inet_ntop(socket.AF_INET6, packed), body[2]
+                address = socket.inet_ntop(socket.AF_INET6, packed)
+                flags = body[2]
                 if flags & (_TENTATIVE | _OPTIMISTIC) == _TENTATIVE:
                     tentative.add(address)
                 if flags & (_TEMPORARY | _DEPRECATED):

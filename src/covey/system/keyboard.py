@@ -80,7 +80,9 @@ if sys.platform == "win32":
             self._use_screen(False)
 
         def _read(self, console: wintypes.HANDLE) -> None:
-            system, count, events = ctypes.windll.kernel32, wintypes.DWORD(), (_Event * _MAX_EVENTS)()
+            system = ctypes.windll.kernel32
+            count = wintypes.DWORD()
+            events = (_Event * _MAX_EVENTS)()
             if system.PeekConsoleInputW(console, events, _MAX_EVENTS, ctypes.byref(count)) and count:
                 system.ReadConsoleInputW(console, events, count, ctypes.byref(count))
                 pressed = [

@@ -22,14 +22,26 @@ _LINK_HEAD = Struct("=2xHiH6x")
 """Hardware type, interface index and flags (ifinfomsg, rtnetlink(7))."""
 _ADDRESS_HEAD = Struct("=BB2xI")
 """Family, prefix length and interface index (ifaddrmsg)."""
-_IFLA_NAME, _IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND, _IFLA_INFO_SLAVE_KIND = 3, 10, 18, 1, 4
-_IFLA_LINK, _IFLA_LINK_NETNSID = 5, 37
-_IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL = 1, 2, 3
+_IFLA_NAME = 3
+_IFLA_MASTER = 10
+_IFLA_LINKINFO = 18
+_IFLA_INFO_KIND = 1
+_IFLA_INFO_SLAVE_KIND = 4
+_IFLA_LINK = 5
+_IFLA_LINK_NETNSID = 37
+_IFA_ADDRESS = 1
+_IFA_LOCAL = 2
+_IFA_LABEL = 3
 _TRIVIAL_LINK_COUNT = 2
 """With only loopback and one NIC there is nothing to choose from, so interface kinds are not looked up."""
 
-_SIOCGIFCONF, _SIOCGIFFLAGS, _SIOCGIFNETMASK, _SIOCGIFHWADDR = 0x8912, 0x8913, 0x891B, 0x8927
-_NAME_SIZE, _RESULT, _ADDRESS = 16, slice(16, 18), slice(20, 24)
+_SIOCGIFCONF = 0x8912
+_SIOCGIFFLAGS = 0x8913
+_SIOCGIFNETMASK = 0x891B
+_SIOCGIFHWADDR = 0x8927
+_NAME_SIZE = 16
+_RESULT = slice(16, 18)
+_ADDRESS = slice(20, 24)
 """In `struct ifreq` (netdevice(7)): the name's length, and the positions of a 16-bit result and an IPv4 address."""
 _IFREQ_SIZE = calcsize("@16sLLHBBB0L")
 """Size of `struct ifreq`, whose largest member is a `struct ifmap`."""
@@ -156,7 +168,8 @@ def list_devices() -> list[Device]:
     """Return the devices of this network namespace. Raises OSError or ProtocolError if netlink fails."""
     devices = []
     for body in dump(RTM_GETLINK):
-        index, attrs = _LINK_HEAD.unpack_from(body)[1], attributes(body[_LINK_HEAD.size :])
+        index = _LINK_HEAD.unpack_from(body)[1]
+        attrs = attributes(body[_LINK_HEAD.size :])
         kind = _text(attributes(attrs.get(_IFLA_LINKINFO, b"")), _IFLA_INFO_KIND)
         has_parent = _IFLA_LINK_NETNSID not in attrs and kind not in _VIRTUAL_LINKS
         parent = _number(attrs, _IFLA_LINK) if has_parent else 0

@@ -7,7 +7,8 @@ from struct import Struct
 
 from . import netlink
 
-_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY = 4, 20
+_NETLINK_SOCK_DIAG = 4
+_SOCK_DIAG_BY_FAMILY = 20
 _LISTEN = 10
 _REQUEST = Struct("=BB2xI48x")
 """`inet_diag_req_v2`: family, protocol, and a mask of states."""

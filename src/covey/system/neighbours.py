@@ -14,7 +14,9 @@ from . import netlink
 
 _RTM_GETNEIGHTBL: Final = 66
 _HEAD_SIZE: Final = 4
-_NDTA_THRESH3, _NDTA_CONFIG, _NDTA_STATS = 4, 5, 7
+_NDTA_THRESH3 = 4
+_NDTA_CONFIG = 5
+_NDTA_STATS = 7
 _LIMIT: Final = Struct("=I")
 _ENTRIES: Final = Struct("=4xI")
 _OVERFLOWS: Final = Struct("=80xQ")

@@ -137,7 +137,8 @@ def _writable_parents(name: str) -> list[tuple[str, str]]:
             and path != (folder := os.path.dirname(path))
             and not _is_read_only(folder)
         ):
-            path, status = folder, os.stat(folder)
+            path = folder
+            status = os.stat(folder)
             if not is_trusted(status.st_uid):
                 found[path] = f"belongs to {_user(status.st_uid)}"
             elif _is_writable_by_others(status) and not status.st_mode & stat.S_ISVTX:

@@ -139,7 +139,8 @@ def _set_new_access(entry: Entry, descriptor: int, *, is_secret: bool) -> None:
 def _copy_access(source: Entry, old: os.stat_result, descriptor: int, *, is_secret: bool) -> None:
     if sys.platform == "win32":
         return
-    new, mode = os.fstat(descriptor), _kept_mode(old, is_secret=is_secret)
+    new = os.fstat(descriptor)
+    mode = _kept_mode(old, is_secret=is_secret)
     if (new.st_uid, new.st_gid) != (old.st_uid, old.st_gid):
         try:
             os.fchown(descriptor, old.st_uid, old.st_gid)

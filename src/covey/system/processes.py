@@ -52,7 +52,8 @@ async def running(program: Sequence[str], **options: Any) -> AsyncIterator[Proce
     Args:
         options: as for `asyncio.create_subprocess_exec`.
     """
-    process, has_finished = await start_detached(program, **options), False
+    process = await start_detached(program, **options)
+    has_finished = False
     try:
         yield process
         has_finished = process.returncode is not None

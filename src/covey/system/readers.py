@@ -78,7 +78,8 @@ async def wait_ready(sock: socket.socket, timeout: float | None = None, *, to_wr
 
     Unlike with `asyncio.timeout`, readiness wins if both hold after a pause of this process.
     """
-    loop, fd = asyncio.get_running_loop(), sock.fileno()
+    loop = asyncio.get_running_loop()
+    fd = sock.fileno()
     watcher = socket_watcher(loop)
     ready: asyncio.Future[bool] = loop.create_future()
 

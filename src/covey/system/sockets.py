@@ -140,7 +140,8 @@ def keep_alive(sock: socket.socket, *, count: int = -1, idle: int = -1, interval
     """Set the number of keep-alive probes and the seconds before and between them; -1 keeps the default."""
     if sys.platform == "win32" and not hasattr(socket, _KEEPIDLE):  # before Windows 10 1709
         if idle > 0 or interval > 0:
-            pause, repeat = 1000 * (idle if idle > 0 else 7200), 1000 * (interval if interval > 0 else 1)
+            pause = 1000 * (idle if idle > 0 else 7200)
+            repeat = 1000 * (interval if interval > 0 else 1)
             inner: socket.socket = getattr(sock, "_sock", sock)  # asyncio's transports wrap their socket
             inner.ioctl(socket.SIO_KEEPALIVE_VALS, (1, pause, repeat))
         return

@@ -80,7 +80,8 @@ class ThreadCache:
 
     def release(self) -> None:
         """End the idle threads now, and the busy ones when their function returns."""
-        idle, self._idle = self._idle, []
+        idle = self._idle
+        self._idle = []
         for queue in idle:
             queue.put(None)
 
@@ -91,7 +92,8 @@ class ThreadCache:
 
     def _deliver(self) -> None:
         with self._lock:
-            finished, self._finished = self._finished, []
+            finished = self._finished
+            self._finished = []
         for callback in finished:
             callback()
 

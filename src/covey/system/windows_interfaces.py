@@ -32,7 +32,8 @@ from .interface import Flag, Hardware, Interface
 _SKIP = 0x2 | 0x4 | 0x8
 """Flags that omit anycast addresses, multicast addresses and name servers."""
 _INCLUDE_GATEWAYS = 0x80
-_ERROR_BUFFER_OVERFLOW, _ERROR_NO_DATA = 111, 232
+_ERROR_BUFFER_OVERFLOW = 111
+_ERROR_NO_DATA = 232
 """Windows error codes (winerror.h)."""
 _INITIAL_BUFFER_SIZE = 16 * 1024
 _NO_MULTICAST = 0x10
@@ -97,7 +98,8 @@ _Adapter._fields_ = [
 
 def list_adapters() -> list[Interface]:
     """Return every address of this host with its interface, IPv4 addresses first."""
-    data, size = create_string_buffer(_INITIAL_BUFFER_SIZE), c_uint32(_INITIAL_BUFFER_SIZE)
+    data = create_string_buffer(_INITIAL_BUFFER_SIZE)
+    size = c_uint32(_INITIAL_BUFFER_SIZE)
     while (error := _query_adapters(data, size)) == _ERROR_BUFFER_OVERFLOW:
         data = create_string_buffer(size.value)
     if error == _ERROR_NO_DATA:
@@ -128,7 +130,8 @@ def _rows(adapter: Any) -> list[Interface]:
     hardware = _HARDWARE.get(adapter.type, Hardware.ETHERNET)
     label = adapter.description
     if hardware == Hardware.LOOPBACK:
-        flags, label = Flag.LOOPBACK | Flag.MULTICAST, "lo"
+        flags = Flag.LOOPBACK | Flag.MULTICAST
+        label = "lo"
     elif _TUNNEL.search(f"{adapter.name} {label}"):
         hardware = Hardware.TUNNEL
     elif _PEER_TO_PEER in label:

@@ -94,7 +94,8 @@ def _zmq_sender(spec: PeerSpec) -> Callable[[bytes], object]:
 def _lcm_receiver() -> Callable[[], Sequence[bytes]]:
     import lcm
 
-    client, messages = lcm.LCM(LCM_ADDRESS), list[bytes]()
+    client = lcm.LCM(LCM_ADDRESS)
+    messages = list[bytes]()
     subscription = client.subscribe(CHANNEL, lambda _channel, data: messages.append(data))
     subscription.set_queue_capacity(0)
 

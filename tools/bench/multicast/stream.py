@@ -124,7 +124,8 @@ class Observer:
         if self._window is None:
             self._window = Window(now, WARM_UP)
         elif not self._is_warm and now >= (start := self._window.start + WARM_UP):
-            self._window, self._is_warm = Window(start, self._spec.seconds, self.total), True
+            self._window = Window(start, self._spec.seconds, self.total)
+            self._is_warm = True
             self.delays.clear()
         self._last_received = now
         self.total += len(messages)

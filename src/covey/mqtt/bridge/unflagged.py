@@ -56,7 +56,8 @@ class UnflaggedValues:
         while True:
             await self._has_pending.wait()
             self._has_pending.clear()
-            pending, self._pending = self._pending, set()
+            pending = self._pending
+            self._pending = set()
             started = time.monotonic()
             for message in await self._route.kept_values(self._node, pending):
                 if (

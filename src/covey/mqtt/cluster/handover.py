@@ -229,7 +229,8 @@ class Handover:
         while True:
             await self._has_moved.wait()
             self._has_moved.clear()
-            moved, self._moved = self._moved, []
+            moved = self._moved
+            self._moved = []
             try:
                 await self._exchange.feed.synchronize(_MAX_STALL)
             finally:

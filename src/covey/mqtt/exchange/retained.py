@@ -17,8 +17,10 @@ MAX_RETAINED = 100_000
 MAX_RETAINED_BYTES = 256 << 20
 """Memory limit for all retained messages, with their topics, levels and properties."""
 _MAX_CLEARED_BYTES = 32 << 20
-_MESSAGE_OVERHEAD, _CLEARED_OVERHEAD = 1000, 200
-_TOPIC_COPIES, _CONTENT_COPIES = 6, 2
+_MESSAGE_OVERHEAD = 1000
+_CLEARED_OVERHEAD = 200
+_TOPIC_COPIES = 6
+_CONTENT_COPIES = 2
 """How many copies of the topic, and of the payload and properties, the broker and its node hold."""
 HALF_TICK = 5e-7
 """Half the minimum interval between two changes to a topic, in seconds."""

@@ -400,7 +400,8 @@ class Retention:
 
     def _correct_order(self) -> None:
         """Repeat the newest retained messages where subscribers would otherwise be left with older ones."""
-        overtaken, self._overtaken = self._overtaken, set()
+        overtaken = self._overtaken
+        self._overtaken = set()
         for topic in overtaken:
             known = self.messages.get(topic)
             at = self.messages.known_at(topic)

@@ -459,7 +459,8 @@ class _Output:
                     )  # Writing to a fast client never waits, and would starve the others.
 
     async def flush(self) -> None:
-        data, self._buffer = self._buffer, bytearray()
+        data = self._buffer
+        self._buffer = bytearray()
         if not data or self._request.method == "HEAD":
             return
         try:

@@ -134,7 +134,8 @@ class HttpConnection(asyncio.Protocol):
 
     def connection_made(self, transport: Any) -> None:
         """Start the deadline. This is called a second time if the client turns out to use TLS."""
-        is_new, self._transport = self._transport is None, transport
+        is_new = self._transport is None
+        self._transport = transport
         if is_new:
             self._address = (transport.get_extra_info("peername") or ("",))[0]
             self._deadline = asyncio.get_running_loop().call_later(HEADER_TIMEOUT, self._expire)
@@ -179,13 +180,15 @@ class HttpConnection(asyncio.Protocol):
             self._handler.resume_writing()
 
     def _start_tls(self, data: bytes) -> None:
-        context, admission = self._listener.tls, self._listener.admission
+        context = self._listener.tls
+        admission = self._listener.admission
         if context is None:
             self._refuse("it uses HTTPS, which needs --certificate here")
         elif admission is not None and not admission.admits(self._address):
             self.abort()
         else:
-            transport, layer = self._transport, TlsLayer(context, self, self._report)
+            transport = self._transport
+            layer = TlsLayer(context, self, self._report)
             transport.set_protocol(layer)
             layer.connection_made(transport)
             layer.data_received(data)

@@ -15,7 +15,8 @@ DUPLICATE: Final = 8
 """PUBLISH flags (3.3.1)."""
 SERVICE: Final = "\0"
 """The `Batch.sender` of an answer to a call. No session has this key."""
-_BATCH_OVERHEAD, _MESSAGE_OVERHEAD = 600, 200
+_BATCH_OVERHEAD = 600
+_MESSAGE_OVERHEAD = 200
 """Memory overhead in bytes per batch, and per message including its entry in the in-flight table."""
 
 

@@ -21,7 +21,8 @@ from .session import ClientSession, Outlet, session_key, session_tag
 _SESSION_OVERHEAD = 3000
 _WILL_COPIES = 4
 """The broker and its node hold a will several times."""
-_TAKEOVERS_BEFORE_WARNING, _TAKEOVER_PERIOD = 3, 60.0
+_TAKEOVERS_BEFORE_WARNING = 3
+_TAKEOVER_PERIOD = 60.0
 """This many takeovers within this many seconds suggest that two devices share a client identifier."""
 
 
@@ -181,7 +182,8 @@ class Sessions:
     # -- ending
 
     def _disconnect(self, session: ClientSession, reason: int) -> None:
-        outlet, session.outlet = session.outlet, None
+        outlet = session.outlet
+        session.outlet = None
         self._exchange.presence_changed(session)
         if outlet is not None:
             outlet.close(reason)
@@ -283,7 +285,8 @@ class Sessions:
 
     def finish_will(self, session: ClientSession, *, publishes: bool = True) -> None:
         """Publish or discard a session's will, if it has one."""
-        will, session.will = session.will, None
+        will = session.will
+        session.will = None
         if will is None:
             return
         timer = self._will_timers.pop(session, None)
