@@ -20,6 +20,8 @@ _STRUCTURES = 2
 """The extension types of arrays."""
 _LARGE = 1 << 16
 """Arrays larger than this many bytes bypass the encoder, which would copy them."""
+_ALWAYS_COPIED = 8 << 10
+"""Up to this many bytes, copying an array is faster than finding out whether it is aligned."""
 _MIN_PADDED = 2_000_000
 """Arrays of this many bytes are padded. For smaller ones, the receiver's copy hardly matters."""
 _MAX_EMPTY_ITEMS = 1 << 20
@@ -104,7 +106,7 @@ def _array_content(value: Any) -> tuple[int, bytes, memoryview]:
 
 
 def from_extension(code: int, data: memoryview) -> Any:
-    """Return the read-only array in an extension. Its elements are copied only if they are not aligned."""
+    """Return the read-only array in an extension. A large one is copied only if its elements are not aligned."""
     if code == _ARRAY:
         end = 2 + data[0] + 8 * data[1 + data[0]]
         make, shape, dtype = _plain_layout(data[:end].tobytes(), len(data) - end)
@@ -114,8 +116,9 @@ def from_extension(code: int, data: memoryview) -> Any:
         make, shape, dtype = _checked_layout(descr, shape, max(0, len(data) - end))
     else:
         raise ValueError(f"a MessagePack extension of unknown type {code}")
-    array = make(data, dtype, -1, end)
-    if not array.flags.aligned:  # Computing with it would be several times slower, and C code may crash.
+    # A copy is aligned. Computing with an unaligned array is several times slower, and C code may crash.
+    array = make(data, dtype, -1, end) if len(data) > _ALWAYS_COPIED else None
+    if array is None or not array.flags.aligned:
         array = make(data[end:].tobytes(), dtype)
     return array if len(shape) == 1 else array.reshape(shape)
 

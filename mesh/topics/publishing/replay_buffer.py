@@ -98,7 +98,9 @@ class ReplayBuffer:
     def _drop_index(self) -> None:
         if self._index_expiry is not None:
             self._index_expiry.cancel()
-        self._by_topic, self._indexed_until, self._index_expiry = {}, 0, None
+        self._by_topic = {}
+        self._indexed_until = 0
+        self._index_expiry = None
 
     def is_filling(self, size: int, count: int = 1) -> bool:
         """Return whether `count` more messages with `size` bytes in total would exceed half of a limit."""

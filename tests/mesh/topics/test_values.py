@@ -118,8 +118,8 @@ def test_a_value_that_behaves_like_a_known_type_is_sent_as_one() -> None:
     assert decode_value(*encode_value(value)) == {"a": [1], "b": {"c": "d"}, "e": [0, 1]}
 
 
-def test_an_aligned_array_is_read_in_place() -> None:
-    encoding, data = encode_value(numpy.zeros(1000, "u1"))
+def test_a_large_aligned_array_is_read_in_place() -> None:
+    encoding, data = encode_value(numpy.zeros(10_000, "u1"))
     found = decode_value(encoding, data)
     begin = numpy.frombuffer(data, "u1").__array_interface__["data"][0]
     assert begin < found.__array_interface__["data"][0] < begin + len(data)

@@ -60,3 +60,13 @@ def test_the_frames_of_all_parts_have_each_message_once_and_in_order(seed):
         else:
             found += [frame for *_, frame in part.messages()]
     assert found == [frame for *_, frame in batch.messages()]
+
+
+@pytest.mark.parametrize("length", [15, 16, 17])
+@pytest.mark.parametrize("offset", range(1, 9))
+def test_a_run_of_sixteen_is_found_wherever_it_begins(offset, length):
+    others = [(A, 0, size) for size in range(offset)]
+    blocks = [
+        count for kind, count in kinds_of([*others, *[(A, 0, 50)] * length, *others]) if kind == "BLOCK"
+    ]
+    assert blocks == ([length] if length >= 16 else [])
