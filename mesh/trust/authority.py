@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.errors import KeyFileError, OptionError, ProtocolError
+from covey.security.member_files import is_folder_name, system_store
 from covey.security.secret import Secret
 from covey.security.trust.announcement_secrets import EpochKeys, EpochSecret, secret_in
-from covey.security.trust.authority import Authority, MemberDocuments
+from covey.security.trust.authority import MEMBERSHIP_FILE, Authority, MemberDocuments, share_revocations
 from covey.security.trust.certificate import Certificate, RevocationList
 from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
 from covey.security.trust.node_ids import belongs_to
@@ -24,6 +26,7 @@ from covey.security.trust.registry import (
     Refusal,
     Rejection,
 )
+from covey.system.accounts import own_uid
 from covey.system.shell import shell_command
 
 from ..peer import Timings
@@ -65,6 +68,8 @@ class AuthorityTrust(KeyTrust):
         self._has_changes = asyncio.Event()
         """Set when the directory must be reloaded."""
         self._must_save = asyncio.Event()
+        self._shared = b"", b""
+        """The list and the key rotation that were last offered to the machine's membership."""
         self._has_new_secret = asyncio.Event()
         self._signed = float("-inf"), 0.0
         """The latest timestamp signed by the authority, and the monotonic time at which it was received."""
@@ -386,12 +391,31 @@ class AuthorityTrust(KeyTrust):
 
     async def _save(self) -> None:
         while True:
-            await self._must_save.wait()
             await self._save_list()
+            await self._must_save.wait()
 
     async def _save_list(self) -> None:
-        if not self._must_save.is_set():
+        if self._must_save.is_set():
+            await self._save_own_list()
+        current = self.list_data, self.rotation
+        if own_uid() == 0 and current != self._shared:
+            await asyncio.to_thread(self._save_for_machine, *current)
+            self._shared = current
+
+    def _save_for_machine(self, data: bytes, rotation: bytes) -> None:
+        """As root, also update the list of the machine's membership, which a personal membership may hide."""
+        if not is_folder_name(self._mesh):
             return
+        folder = system_store().folder(self._mesh)
+        is_own = os.path.abspath(folder) == os.path.abspath(self._authority.directory)
+        if is_own or not os.path.lexists(os.path.join(folder, MEMBERSHIP_FILE)):
+            return
+        try:
+            share_revocations(folder, data, rotation)
+        except KeyFileError as error:
+            _log.warning("cannot save the revocation list for this machine: %s", error)
+
+    async def _save_own_list(self) -> None:
         self._must_save.clear()
         try:
             await asyncio.to_thread(self._authority.save_revocations, self.list_data, self.rotation)

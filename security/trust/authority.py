@@ -57,6 +57,7 @@ __all__ = [
     "remember_authority",
     "rotation_in",
     "read_existing",
+    "share_revocations",
 ]
 
 KEY_FILE: Final = "key"
@@ -235,6 +236,24 @@ class Authority:
 
     def __repr__(self) -> str:
         return f"Authority({self.directory!r}, {self.keys!r})"
+
+
+def share_revocations(directory: str, data: bytes, rotation: bytes) -> None:
+    """Store a list in another member's folder, if it is from that member's authority and newer than its own.
+
+    Raises:
+        KeyFileError: it cannot be written.
+    """
+    text = document_text(REVOCATIONS_TITLE, data, rotation)
+    path = os.path.join(directory, REVOCATIONS_FILE)
+    with locked(directory):
+        try:
+            is_stored = read_existing(path).get(path) == text
+            if is_stored or newer_list(directory, f"{path} (shared)", text) is not None:
+                return
+        except KeyFileError:  # Meshes of different authorities may have the same name.
+            return
+        write_key_file(path, text, secret=False, overwrite=True)
 
 
 def remember_authority(directory: str, public_key: bytes) -> None:

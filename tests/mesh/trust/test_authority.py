@@ -15,6 +15,7 @@ from covey.errors import OptionError
 from covey.mesh.peer import Timings
 from covey.mesh.trust.authority import AuthorityTrust
 from covey.security.key_file import STATE_VARIABLE
+from covey.security.member_files import system_store
 from covey.security.trust.authority import Authority
 from covey.security.trust.issuer import Issuer
 from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
@@ -41,6 +42,25 @@ async def run_until(
     await until(lambda: condition(expelled))
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)
+
+
+@pytest.mark.parametrize("case", ["heard now", "heard before", "older", "another authority"])
+async def test_root_also_saves_the_list_for_the_machine(ca, tmp_path, monkeypatch, case):
+    monkeypatch.setattr("covey.mesh.trust.authority.own_uid", lambda: 0)
+    admin, stolen = ca.member("admin"), ca.member("stolen")
+    issuer = CertificateAuthority(tmp_path / "other") if case == "another authority" else ca
+    machine = shutil.copytree(issuer.member("machine").directory, system_store().folder("lab"))
+    news = ca.revoke(stolen)
+    if case == "older":
+        Authority(machine).save_revocations(ca.revoke(ca.member("lost")))
+    if case == "heard before":
+        admin.save_revocations(news)
+    before = Authority(machine).papers.revocations.encode()
+
+    trust = AuthorityTrust(Authority(admin.directory), "lab")
+    trust.apply_list(news)
+    await run_until(trust, lambda _: True)
+    assert Authority(machine).papers.revocations.encode() == (news if "heard" in case else before)
 
 
 async def test_a_revocation_is_remembered_though_the_folder_is_read_only(
