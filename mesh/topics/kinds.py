@@ -40,7 +40,7 @@ def pydantic_validator(kind: Any) -> Any:
         TypeError: it is a model that is not fully defined, or has a field that no message can fill.
     """
     pydantic = sys.modules.get("pydantic")
-    if pydantic is None or not _names_pydantic(kind):
+    if pydantic is None or not (_names_pydantic(kind) or _holds_pydantic_dataclass(kind)):
         return None
     if kind is pydantic.BaseModel:
         raise TypeError("BaseModel has no fields; name one of its subclasses")
@@ -67,6 +67,18 @@ def _names_pydantic(kind: Any) -> bool:
     if is_pydantic(kind) or package in _PYDANTIC_PACKAGES:
         return True
     return any(_names_pydantic(argument) for argument in get_args(kind))
+
+
+def _holds_pydantic_dataclass(kind: Any) -> bool:
+    """Return whether a type has a pydantic dataclass in a field. Only pydantic can read what its serializers write."""
+    if "pydantic.dataclasses" not in sys.modules:
+        return False
+    try:
+        parts = list(_walk(inspect.type_info(kind), set(), only_required=False))
+    except (NameError, TypeError):  # `check_decodable` reports it.
+        return False
+    needs_msgspec = any(isinstance(part, inspect.CustomType) and not is_pydantic(part.cls) for part in parts)
+    return has_pydantic_dataclass(kind) and not needs_msgspec
 
 
 def _required_classes(schema: Any) -> Iterator[type]:

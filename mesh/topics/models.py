@@ -8,10 +8,19 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable
-from functools import cache
+from collections import deque
+from collections.abc import Callable, Iterable
+from functools import cache, lru_cache
 from importlib import import_module
+from operator import is_
 from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import force_setattr
+
+_SCALARS = frozenset({bytes, str, bool, int, float, type(None)})
+_SEQUENCES = (list, tuple, set, frozenset)
+_CACHE_SIZE = 256
 
 
 def is_pydantic(kind: Any) -> bool:
@@ -36,8 +45,110 @@ def _validates_by_name() -> bool:
 
 
 def dump_pydantic(model: Any) -> Any:
-    """Return the fields of a model in the form that `validate_pydantic` reads."""
-    return model.__pydantic_serializer__.to_python(model, round_trip=True, by_alias=not _validates_by_name())
+    """Return the fields of a model in the form that `validate_pydantic` reads.
+
+    Raises:
+        TypeError: pydantic would drop some of them.
+    """
+    dumped = model.__pydantic_serializer__.to_python(
+        model, round_trip=True, by_alias=not _validates_by_name()
+    )
+    _check_complete(model, dumped)
+    return dumped
+
+
+def _check_complete(value: Any, dumped: Any) -> None:
+    """Raise a TypeError if pydantic has dumped an object within a value with only the fields of a base class.
+
+    It does so wherever a field's annotation names the base class, to protect fields such as passwords. So the missing
+    fields are not simply added.
+    """
+    kind = type(value)
+    pairs: Iterable[tuple[Any, Any]] = ()
+    if isinstance(value, (list, tuple, deque)) and isinstance(dumped, (list, tuple, deque)):
+        if not _SCALARS.issuperset(map(type, value)):
+            pairs = zip(value, dumped, strict=False)
+    elif isinstance(value, dict) and isinstance(dumped, dict):
+        pairs = zip(value.values(), dumped.values(), strict=False)
+    elif getattr(kind, "__pydantic_root_model__", False):
+        pairs = [(value.root, dumped)]
+    elif isinstance(dumped, dict) and (fields := _dumped_fields(kind)) is not None:
+        extra = getattr(value, "__pydantic_extra__", None) or {}
+        if len(dumped) < len(fields) + len(extra):
+            _check_not_dumped_as_base(kind, [*fields, *extra], dumped)
+        pairs = [(getattr(value, name, None), dumped[key]) for key, name in fields.items() if key in dumped]
+    for part, dumped_part in pairs:
+        if type(part) not in _SCALARS:
+            _check_complete(part, dumped_part)
+
+
+def _check_not_dumped_as_base(kind: type, keys: list[str], dumped: dict[str, Any]) -> None:
+    for base in kind.__mro__[1:]:
+        fields = _dumped_fields(base)
+        if fields is not None and fields.keys() == dumped.keys():
+            lost = ", ".join(key for key in keys if key not in dumped)
+            raise TypeError(
+                f"a {kind.__name__} in a field of type {base.__name__} would arrive without {lost}; annotate the field "
+                f"with `SerializeAsAny[{base.__name__}]` or a union, or convert the value to {base.__name__}"
+            )
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _dumped_fields(kind: Any) -> dict[str, str] | None:
+    """Return the names of the fields that pydantic dumps for a class, by their keys; None if it has no fields."""
+    fields = getattr(kind, "model_fields", None) or getattr(kind, "__pydantic_fields__", None)
+    if is_pydantic(kind) and fields is not None:
+        uses_aliases = not _validates_by_name()
+        return {
+            (uses_aliases and field.serialization_alias) or name: name
+            for name, field in fields.items()
+            if not field.exclude
+        }
+    if hasattr(kind, "__dataclass_fields__"):
+        return {field.name: field.name for field in import_module("dataclasses").fields(kind)}
+    return {} if is_pydantic(kind) else None
+
+
+def replace_dataclasses(value: Any, convert: Callable[[Any], object]) -> Any:
+    """Return a value in which each pydantic dataclass is converted, because msgspec would skip its serializers.
+
+    Only the containers around those are copied.
+    """
+    kind = type(value)
+    if kind in _SCALARS:
+        return value
+    names: list[str] = []
+    parts: Iterable[Any]
+    if isinstance(value, dict):
+        parts = value.values()
+    elif isinstance(value, _SEQUENCES):
+        parts = value
+    elif is_pydantic(kind):
+        return convert(value)
+    else:
+        names = [name for name in _field_names(kind) if hasattr(value, name)]
+        parts = [getattr(value, name) for name in names]
+    if _SCALARS.issuperset(map(type, parts)):
+        return value
+
+    replaced = [replace_dataclasses(part, convert) for part in parts]
+    if all(map(is_, parts, replaced)):
+        return value
+    if isinstance(value, dict):
+        return dict(zip(value, replaced, strict=True))
+    if not names:
+        return replaced
+    changed = import_module("copy").copy(value)
+    assign = force_setattr if isinstance(value, Struct) else object.__setattr__
+    for name, part in zip(names, replaced, strict=True):
+        assign(changed, name, part)
+    return changed
+
+
+def _field_names(kind: type) -> Iterable[str]:
+    """Return the fields of a `msgspec.Struct`, a dataclass or an attrs class; none for other classes."""
+    attributes = [attribute.name for attribute in getattr(kind, "__attrs_attrs__", ())]
+    return getattr(kind, "__struct_fields__", None) or getattr(kind, "__dataclass_fields__", attributes)
 
 
 def dump_pydantic_field(value: Any) -> Any:
@@ -95,12 +206,12 @@ def validate_dataclasses(value: Any) -> Any:
         ValueError: one of them is invalid.
     """
     kind = type(value)
-    names = getattr(kind, "__struct_fields__", None) or getattr(kind, "__dataclass_fields__", ())
+    names = _field_names(kind)
     fields = {name: getattr(value, name) for name in names if hasattr(value, name)}
     parts: Iterable[Any] = fields.values()
     if isinstance(value, dict):
         parts = value.values()
-    elif isinstance(value, (list, tuple, set, frozenset)):
+    elif isinstance(value, _SEQUENCES):
         parts = value
     for part in parts:
         validate_dataclasses(part)

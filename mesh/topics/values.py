@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 import struct
+import sys
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -26,6 +27,7 @@ from .models import (
     is_protobuf,
     is_pydantic,
     parse_protobuf,
+    replace_dataclasses,
     validate_dataclasses,
     validate_pydantic,
 )
@@ -118,7 +120,7 @@ class _Codecs(dict[type, _Codec]):
     """The encoding and the encoder for each type."""
 
     def __missing__(self, kind: type) -> _Codec:
-        codec: _Codec = MSGPACK, _encoder.encode
+        codec: _Codec = MSGPACK, _encode_msgpack
         if issubclass(kind, (bytes, bytearray, memoryview)):
             codec = Encoding.BYTES.value, bytes
         elif issubclass(kind, str):
@@ -185,6 +187,14 @@ def _decode_any(data: bytes, kind: Any) -> Any:
         raise
 
 
+def _encode_msgpack(value: object) -> bytes:
+    if (
+        "pydantic.dataclasses" in sys.modules
+    ):  # Only a program that may have such classes pays for the search.
+        value = replace_dataclasses(value, _encode_other)
+    return _encoder.encode(value)
+
+
 def _encode_other(value: Any) -> object:
     """Convert a value that msgspec does not support to one that it does."""
     if hasattr(value, "__array__"):
@@ -197,7 +207,8 @@ def _encode_other(value: Any) -> object:
         return to_plain_time(value)
     for kind, convert in _CONVERSIONS:
         if isinstance(value, kind):
-            return convert(value)
+            converted = convert(value)
+            return converted if kind in _PLAIN else msgspec.Raw(_encode_msgpack(converted))
     raise TypeError(
         f"{type(value).__name__} objects cannot be published; convert them to numbers, text, lists and dicts"
     )

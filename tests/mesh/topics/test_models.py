@@ -1,5 +1,6 @@
 """pydantic models and protobuf messages work wherever a dataclass does."""
 
+import collections
 import dataclasses
 import datetime
 import decimal
@@ -161,6 +162,63 @@ def test_the_models_of_a_union_are_told_apart():
 
     for kind in Go | Stop, Annotated[Go | Stop, pydantic.Field(discriminator="kind")]:
         assert round_trip(Stop(), kind) == Stop()
+
+
+@pytest.mark.parametrize("style", ["model", "pydantic dataclass", "dataclass", "extra"])
+def test_the_fields_of_a_subclass_are_not_dropped_silently(style):
+    import pydantic
+
+    if style == "model":
+        base = pydantic.create_model("Base", x=(int, pydantic.Field(alias="X")))
+        value = pydantic.create_model("Sub", __base__=base, z=(int, ...))(X=1, z=2)
+    elif style == "extra":
+        base = pydantic.create_model("Base", x=(int, ...))
+        value = type("Sub", (base,), {"model_config": {"extra": "allow"}})(x=1, z=2)
+    else:
+        decorate = dataclasses.dataclass if style == "dataclass" else pydantic.dataclasses.dataclass
+        base = decorate(type("Base", (), {"__annotations__": {"x": int}}))
+        value = decorate(type("Sub", (base,), {"__annotations__": {"z": int}}))(1, 2)
+
+    def holder(annotation):
+        return pydantic.create_model("Holder", inner=(dict[str, list[annotation]], ...))(inner={"a": [value]})
+
+    with pytest.raises(TypeError, match=r"without z;.*SerializeAsAny\[Base\]"):
+        encode_value([holder(base)])
+    for annotation in (pydantic.SerializeAsAny[base], type(value)):
+        assert decode_value(*encode_value(holder(annotation)))["inner"]["a"][0]["z"] == 2
+
+
+def test_a_field_that_the_application_excludes_is_left_out():
+    import pydantic
+
+    class User(pydantic.BaseModel):
+        name: str
+
+    class Login(User):
+        password: str = pydantic.Field(exclude=True)
+
+    holder = pydantic.create_model("Holder", user=(User, ...))(user=Login(name="a", password="b"))
+    assert decode_value(*encode_value(holder)) == {"user": {"name": "a"}}
+
+
+def test_a_nested_pydantic_dataclass_uses_its_serializers():
+    import pydantic
+
+    @pydantic.dataclasses.dataclass
+    class Register:
+        address: Annotated[
+            int,
+            pydantic.PlainSerializer(lambda number: hex(number)),
+            pydantic.BeforeValidator(lambda text: int(str(text), 0)),
+        ]
+
+    for kind, wrap in containers(Register):
+        value = wrap(Register(16))
+        assert encode_value(value) == encode_value(wrap({"address": "0x10"}))
+        assert value == wrap(Register(16))
+        if not isinstance(value, msgspec.Struct):
+            assert round_trip(value, kind) == value
+    assert decode_value(*encode_value(collections.deque([Register(16)]))) == [{"address": "0x10"}]
 
 
 def test_a_secret_is_not_replaced_by_asterisks():
