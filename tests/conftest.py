@@ -69,7 +69,7 @@ _FOREIGN_VARIABLES = frozenset(
     }
 )
 _POSIX_IMPORT = re.compile(r"^import (fcntl|pty|resource|termios)$", re.MULTILINE)
-_LINUX_IMPORT = re.compile(r"^from covey\..*\blinux(_interfaces)?\b", re.MULTILINE)
+"""Only a module in which no test can run on Windows may have such an import. Others import it in a function."""
 _TEARDOWN_TIMEOUT = 120
 
 _why_not_isolated = pytest.StashKey[str]()
@@ -176,7 +176,7 @@ def _why_not_importable(path: Path) -> str:
     source = path.read_text("utf-8")
     if path.is_relative_to(_TESTS / "simulation") or "tests.simulation" in source:
         return "the simulator imitates Linux's socket calls"
-    if _LINUX_IMPORT.search(source):
+    if path.name == "test_linux_interfaces.py":
         return "tests a module for Linux"
     if sys.platform == "win32" and (found := _POSIX_IMPORT.search(source)):
         return f"Windows has no module {found[1]}"
@@ -335,6 +335,7 @@ def _blockbuster() -> BlockBuster:
         function.can_block_in("member_files.py", ("memberships", "stores"))
         function.can_block_in("messaging/waiting.py", "resume")  # The test's own task continues in it.
         function.can_block_in("system/readers.py", "interrupt")  # It waits only for a thread switch.
+        function.can_block_in("blocking/coroutines.py", "work")  # The application's own code runs in it.
         # Loops in two threads may import the same module at once.
         function.can_block_in("<frozen importlib._bootstrap>", ("acquire", "release"))
         function.can_block_predicate = _or_outside_covey(function.can_block_predicate)

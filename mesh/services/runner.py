@@ -28,6 +28,7 @@ from typing import Any, TypeAlias
 
 from covey.errors import InvalidValue, ServiceError
 from covey.system.clock import boot_time
+from covey.system.loops import application_loop
 from covey.system.threads import ThreadCache
 
 from ..topics.deferred import Encoded
@@ -47,10 +48,10 @@ _MAX_PREFETCH, _CALLS_PER_PREFETCH = 15, 8
 """Prefetching grows slowly, so that a few short jobs do not attract all the long ones that follow."""
 _MAX_BLOCKING_TIME = 0.5
 """Seconds for which a handler may block the event loop without a warning."""
-_PLAIN_TYPES = frozenset((bytes, str, dict, list, tuple, int, float, bool, type(None), Encoded))
+_PLAIN_TYPES = frozenset((bytes, str, dict, list, tuple, int, float, bool, type(None), Encoded, Failure))
 """Answers that are known to be neither awaitables nor iterators, which is slow to find out."""
 _THREAD_CLOSE_TIME = 1.0
-"""Seconds that a closing service waits for the `finally` of generators in threads."""
+"""Seconds that a closing service waits for the `finally` of generators and coroutines in other threads."""
 _EXPIRED = Failure(0, EXPIRED, "its timeout passed before it could start")
 _STREAM_ONLY = Failure(0, NOT_PERMITTED, "it streams its answers, so it must be read with `node.stream`")
 
@@ -137,6 +138,8 @@ class Runner:
         self._handler = handler
         self._capacity_changed = capacity_changed
         self._threads = ThreadCache() if thread else None
+        self._application = application_loop()
+        self._uses_threads = thread or self._application is not None
         self._is_lazy = is_async(handler) or _is_kind(handler, inspect.isgeneratorfunction)
         """Whether calling the handler runs none of its code yet."""
         self._is_concurrent = thread or self._is_lazy
@@ -209,7 +212,7 @@ class Runner:
         if self._threads is not None:
             self._threads.release()
         tasks = [execution.work[0] for execution in self.running if execution.work is not None]
-        if tasks and self._threads is not None:
+        if tasks and self._uses_threads:
             try:
                 await asyncio.wait(tasks, timeout=_THREAD_CLOSE_TIME)
             finally:
@@ -297,6 +300,9 @@ class Runner:
             return
         try:
             if type(answer) is types.CoroutineType or inspect.isawaitable(answer):
+                if self._application is not None:
+                    work = _answer_in_other_loop(answer, execution, is_lazy=self._is_lazy)
+                    answer = self._application.run(work)
                 answer = await self._watch(execution, answer)
             if type(answer) not in _PLAIN_TYPES and _is_iterator(answer):
                 if execution.writer is None:
@@ -325,7 +331,9 @@ class Runner:
         execution.state.deadline = execution.state.expires_at = inf
         self._deadlines.discard(execution)
         if not isinstance(items, AsyncIterator):
-            items = LoopItems(items) if self._threads is None else ThreadItems(items, writer)
+            items = ThreadItems(items, writer) if self._uses_threads else LoopItems(items)
+        elif self._application is not None:
+            items = self._application.iterate(items, _detached)
         return await self._watch(execution, writer.pump(items, execution))
 
     @types.coroutine
@@ -374,7 +382,9 @@ class Runner:
     def _conclude(self, execution: Execution, answer: object, error: BaseException | None) -> None:
         """End a call with what its handler returned or raised."""
         outcome: Outcome = None
-        if error is None and not execution.state.is_cancelled:
+        if type(answer) is Failure and not execution.state.is_cancelled:
+            outcome = answer
+        elif error is None and not execution.state.is_cancelled:
             try:
                 outcome = encode_answer(execution.call.service, answer)
             except Exception as refusal:
@@ -413,8 +423,40 @@ class Runner:
 
 def _answer_in_thread(handler: Callable[[Call], object], call: Call) -> object:
     """Call a handler, and encode its answer in the same thread, because the application's serializers may block too."""
-    answer = handler(call)
-    return encode_early(answer) if type(answer) in _PLAIN_TYPES or not _needs_task(answer) else answer
+    try:
+        return _detached_answer(handler(call))
+    except Exception as error:
+        return _detached_failure(call, error)
+
+
+async def _answer_in_other_loop(
+    awaitable: Awaitable[object], execution: Execution, *, is_lazy: bool
+) -> object:
+    """Await a handler, and encode its answer in the same loop."""
+    state = execution.state
+    # Other handlers may have blocked this loop since `_invoke`.
+    if is_lazy and (state.is_cancelled or boot_time() >= state.deadline):
+        _close_coroutine(awaitable)
+        return _EXPIRED
+    try:
+        return _detached_answer(await awaitable)
+    except Exception as error:
+        return _detached_failure(execution.call, error)
+
+
+def _detached_answer(answer: object) -> object:
+    return _detached(answer) if type(answer) in _PLAIN_TYPES or not _needs_task(answer) else answer
+
+
+def _detached(value: object) -> object:
+    """Encode a value and drop it, so that neither its serializer nor its finalizer runs in the node's loop."""
+    encoded = encode_early(value)
+    return Encoded(None, encoded.outcome) if isinstance(encoded, Encoded) else encoded
+
+
+def _detached_failure(call: Call, error: Exception) -> Failure | None:
+    """Convert a handler's exception outside the node's loop, because its traceback holds the handler's objects."""
+    return None if call._state.is_cancelled else _failure(call, error)
 
 
 def _needs_task(answer: object) -> bool:

@@ -228,10 +228,10 @@ def test_a_signal_during_a_finalizer_is_handled_once_and_not_lost(wait, name, ha
                 del push
                 {wait}
             except BaseException as error:
-                print(repr(error), signal.getsignal(signal.SIGURG) is signal.SIG_DFL)
+                print(repr(error))
         """
     )
-    assert output == f"{expected} True\n"
+    assert output == f"{expected}\n"
 
 
 @pytest.mark.integration
@@ -590,11 +590,11 @@ def test_a_forked_process_starts_with_fresh_state() -> None:
         assert os.waitpid(child, 0)[1] == 0
 
 
-def test_an_async_handler_is_refused_with_advice() -> None:
+def test_a_wait_inside_the_loop_is_refused() -> None:
     async def handler() -> bytes:
         return pull.recv()
 
-    with covey.Pull() as pull, pytest.raises(covey.StateError, match="write `def`"):
+    with covey.Pull() as pull, pytest.raises(covey.StateError, match="inside covey's event loop"):
         program().wait_for(handler)
 
 

@@ -1,6 +1,8 @@
 """The application's serializers and validators never run under the loop's lock."""
 
+import itertools
 from collections import UserDict
+from contextlib import suppress
 from dataclasses import dataclass
 
 import pytest
@@ -8,6 +10,7 @@ import pytest
 import covey.blocking as covey
 from covey.blocking.signals import Lock
 
+SECRET = covey.Secret.generate()
 conversions = []
 """For each conversion, whether its thread held the lock."""
 
@@ -38,7 +41,7 @@ def items(call):
 
 @pytest.fixture(scope="module")
 def node():
-    options = {"secret": covey.Secret.generate(), "interface": "lo"}
+    options = {"secret": SECRET, "interface": "lo"}
     with (
         covey.Node("provider", **options) as provider,
         covey.Node("user", **options) as user,
@@ -80,6 +83,54 @@ def test_values_are_converted_outside_the_lock(node, path):
     assert len(conversions) >= 2
     assert not any(conversions)
     assert value == Reading(1)
+
+
+class Answer(Source):
+    def __del__(self):
+        conversions.append(Lock.is_any_held())
+
+
+def fail(call):
+    _local = Answer()
+    raise covey.ServiceError("no")
+
+
+@pytest.mark.parametrize("handler", [lambda _: Answer(), fail], ids=["answer", "exception"])
+def test_a_handlers_objects_are_finalized_outside_the_lock(node, handler):
+    with covey.Node(secret=SECRET, interface="lo") as provider, provider.serve("drop", handler):
+        node.wait_for_service("drop", timeout=60)
+        conversions.clear()
+        with suppress(covey.ServiceError):
+            node.call("drop", timeout=60)
+    assert conversions
+    assert not any(conversions)
+
+
+def watched(*items):
+    for item in items:
+        conversions.append(Lock.is_any_held())
+        yield item
+
+
+def test_iterators_are_read_outside_the_lock(node):
+    conversions.clear()
+    node.call_all("echo", tags=watched("a")).close()
+    with covey.Pull() as pull, covey.Push() as push:
+        push.connect(pull.bind("tcp://127.0.0.1:*"))
+
+        def messages():
+            yield from watched(b"1", [b"2", b"3"])
+            assert [pull.recv_multipart(timeout=60) for _ in range(2)] == [[b"1"], [b"2", b"3"]]
+            yield b"4"
+
+        assert push.send_many(messages=messages(), timeout=60) == 3
+        assert pull.recv(timeout=60) == b"4"
+    assert conversions == [False] * 3
+
+
+def test_a_timeout_ends_an_endless_iterator():
+    with covey.Push() as push, pytest.raises(TimeoutError):
+        push.send_many(itertools.repeat(b""), timeout=0.01)
 
 
 def test_results_have_their_original_jobs_and_their_own_errors(node):

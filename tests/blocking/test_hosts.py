@@ -19,7 +19,7 @@ def run(program, *arguments, status=0):
 
 
 GEVENT = """
-import queue, sys, tempfile, threading
+import asyncio, queue, sys, tempfile, threading
 import gevent, gevent.event
 import covey.blocking as covey
 from covey.mesh import preload
@@ -44,6 +44,13 @@ with covey.Node("a", **options) as a, covey.Node("b", **options) as b:
     calls = gevent.joinall([gevent.spawn(b.call, "meet", timeout=60) for _ in range(4)], raise_error=True)
     assert sorted(call.value for call in calls) == [0, 1, 2, 3]
     assert len(list(b.map("meet", iter(range(4))))) == 4
+
+    async def napping(call):
+        await asyncio.sleep(0.01)
+        return await asyncio.to_thread(int, "7")
+    a.serve("nap", napping).open()
+    b.wait_for_service("nap", timeout=60)
+    assert b.call("nap", timeout=60) == 7
 
     with gevent.Timeout(0.01, False):
         b.subscribe("nothing").next()

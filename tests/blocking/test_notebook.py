@@ -7,6 +7,7 @@ import sys
 import textwrap
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -57,6 +58,15 @@ def start():
     node.serve("measure", lambda call: b"{version}").open()
 start()
 """
+CLASS = """
+class App:
+    def __init__(self):
+        self.node = covey.Node({name}secret=secret, interface="lo").open()
+        self.node.serve("measure", self.measure).open()
+    def measure(self, call):
+        return b"{version}"
+app = App()
+"""
 
 
 NAMED = NODE.replace("{name}", '"lab", ')
@@ -69,6 +79,13 @@ CELLS = {
     "a callback without a name": NODE.replace("{name}", "")
     + SERVICE
     + 'lab.subscribe("t").on_message(print)',
+    "a node in IPython's output": NAMED + SERVICE + "_ = _7 = Out[len(Out)] = lab",
+    "a node with a subscription of another cell": NAMED
+    + SERVICE
+    + 'vars().setdefault("s", lab.subscribe("t"))',
+    "an object with a node": CLASS.replace("{name}", '"lab", '),
+    "an object with a node without a name": CLASS.replace("{name}", ""),
+    "a handler that uses its node": FUNCTION.replace("lambda call: ", "lambda call: node.name and "),
     "a service": SERVICE,
     "a function without variables": FUNCTION,
 }
@@ -94,16 +111,37 @@ def test_rerunning_a_cell_replaces_its_objects(cell: str) -> None:
         assert {client.call("measure", timeout=60) for _ in range(4)} == {b"new"}
 
 
-@pytest.mark.parametrize("has_new_globals", [False, True])
+@pytest.mark.parametrize("keep", ["other = lab", "others = {'a': [lab]}"])
 @pytest.mark.usefixtures("end_of_program")
-def test_a_script_whose_runs_leave_nodes_open_gets_one_warning(has_new_globals, caplog) -> None:
+def test_a_node_in_another_variable_is_not_replaced(keep) -> None:
+    notebook = {"covey": covey, "secret": covey.Secret.generate()}
+    cell = NAMED + SERVICE.format(version="")
+    exec(cell + keep, notebook)
+    first = notebook["lab"]
+    exec(cell, notebook)
+    notebook["lab"].wait_for_service("measure", timeout=60)
+    assert notebook["lab"].call("measure", peer=first.uuid, timeout=60) == b""
+    assert first._is_entered
+
+
+@pytest.mark.parametrize("node", [NAMED, NODE.replace("{name}", "")], ids=["named", "unnamed"])
+@pytest.mark.parametrize(("sessions", "expected"), [("aaaaa", 1), ("ababa", 2), ("abcde", 5)])
+@pytest.mark.usefixtures("end_of_program")
+def test_a_streamlit_script_has_one_node_for_each_session(
+    node, sessions, expected, monkeypatch, caplog
+) -> None:
     """Streamlit runs its script with new globals, which the old callbacks keep alive."""
-    script = NAMED + 'lab.subscribe("t").on_message(lambda _: None)'
+    context = SimpleNamespace()
+    runner = SimpleNamespace(get_script_run_ctx=lambda **_: context)
+    monkeypatch.setitem(sys.modules, "streamlit.runtime.scriptrunner", runner)
+    script = node + 'readings = lab.subscribe("t").on_message(lambda _: None)'
     names = {"covey": covey, "secret": covey.Secret.generate()}
-    for _ in range(5):
-        exec(script, dict(names) if has_new_globals else names)
+    for session in sessions:
+        context.session_id = session
+        exec(script, dict(names))
+    blocking_until(lambda: len(program.program().reruns._callbacks) == expected)
     logs.log_thread.catch_up(60)
-    assert sum("st.cache_resource" in message for message in caplog.messages) == has_new_globals
+    assert sum("st.cache_resource" in message for message in caplog.messages) == (expected > 2)
 
 
 ATTACH = 'lab.subscribe("t", own=True).on_message(lambda _: seen.append({}))'

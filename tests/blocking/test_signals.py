@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 import threading
 import time
 from collections.abc import Iterator
 
 import pytest
 
-from covey.blocking.signals import Interrupted, Lock
+from covey.blocking.signals import Interrupted, Lock, signals
 from tests.blocking.test_blocking import run
 from tests.marks import not_on_windows
 
-pytestmark = not_on_windows("a process cannot send itself a signal there")
+ALARM = signal.SIGBREAK if sys.platform == "win32" else signal.SIGUSR1
 
 
 class _Alarm(Exception):
@@ -26,16 +27,16 @@ def alarm() -> Iterator[None]:
     def handle(number: int, _: object) -> None:
         raise _Alarm(number)
 
-    before = signal.signal(signal.SIGUSR1, handle)
+    before = signal.signal(ALARM, handle)
     yield
     _pause()
-    signal.signal(signal.SIGUSR1, before)
+    signal.signal(ALARM, before)
 
 
 def _pause() -> None:
     """Wait until the program's own handlers are in place after a run of calls."""
     until = time.monotonic() + 60
-    while signal.getsignal(signal.SIGURG) != signal.SIG_DFL:
+    while signals._keeps_wrappers:
         assert time.monotonic() < until
 
 
@@ -45,7 +46,7 @@ def test_a_handler_waits_until_the_lock_is_free() -> None:
     def work() -> None:
         with lock:
             with lock:
-                os.kill(os.getpid(), signal.SIGUSR1)
+                signal.raise_signal(ALARM)
                 steps.append("inner")
             steps.append("outer")
         steps.append("after it")
@@ -55,11 +56,12 @@ def test_a_handler_waits_until_the_lock_is_free() -> None:
     assert steps == ["inner", "outer"]
 
 
+@not_on_windows("`os.kill` ends the process there")
 def test_a_signal_ends_a_wait_and_its_handler_is_called_after_it() -> None:
     lock = Lock()
 
     def wait(timeout: float) -> None:
-        threading.Timer(0.05, os.kill, (os.getpid(), signal.SIGUSR1)).start()
+        threading.Timer(0.05, os.kill, (os.getpid(), ALARM)).start()
         threading.Event().wait(timeout)
 
     with pytest.raises(_Alarm), lock, pytest.raises(Interrupted):
@@ -67,10 +69,10 @@ def test_a_signal_ends_a_wait_and_its_handler_is_called_after_it() -> None:
 
 
 def test_the_programs_own_handlers_are_restored() -> None:
-    before = [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGUSR1)]
+    before = [signal.getsignal(number) for number in (signal.SIGINT, ALARM)]
     with Lock():
         assert signal.getsignal(signal.SIGINT) is not before[0]
-    assert [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGUSR1)] == before
+    assert [signal.getsignal(number) for number in (signal.SIGINT, ALARM)] == before
 
 
 def _call_without_a_pause(lock: Lock) -> None:
@@ -82,39 +84,43 @@ def _call_without_a_pause(lock: Lock) -> None:
     raise AssertionError("the handlers are replaced again and again")
 
 
+@not_on_windows("without SIGURG, the handlers are restored after every call")
 def test_between_calls_without_a_pause_handlers_stay_replaced_and_work_at_once() -> None:
     lock = Lock()
     _call_without_a_pause(lock)
     with pytest.raises(_Alarm):
-        signal.raise_signal(signal.SIGUSR1)
+        signal.raise_signal(ALARM)
     with pytest.raises(KeyboardInterrupt):
         signal.raise_signal(signal.SIGINT)
     with pytest.raises(_Alarm), lock:
-        signal.raise_signal(signal.SIGUSR1)
+        signal.raise_signal(ALARM)
 
 
+@not_on_windows("without SIGURG, the handlers are restored after every call")
 def test_the_programs_own_handlers_are_restored_after_a_pause() -> None:
-    before = [signal.getsignal(number) for number in (signal.SIGUSR1, signal.SIGINT)]
+    before = [signal.getsignal(number) for number in (ALARM, signal.SIGINT)]
     _call_without_a_pause(Lock())
     _pause()
-    assert [signal.getsignal(number) for number in (signal.SIGUSR1, signal.SIGINT)] == before
+    assert [signal.getsignal(number) for number in (ALARM, signal.SIGINT)] == before
 
 
+@not_on_windows("without SIGURG, the handlers are restored after every call")
 def test_handlers_that_a_program_replaces_and_restores_between_two_calls_are_its_own() -> None:
     def expire(*_: object) -> None:
         raise TimeoutError
 
     lock = Lock()
     _call_without_a_pause(lock)
-    former = signal.signal(signal.SIGUSR1, expire)
+    former = signal.signal(ALARM, expire)
     with pytest.raises(TimeoutError), lock:
-        signal.raise_signal(signal.SIGUSR1)
-    signal.signal(signal.SIGUSR1, former)
+        signal.raise_signal(ALARM)
+    signal.signal(ALARM, former)
     with pytest.raises(_Alarm), lock:
-        signal.raise_signal(signal.SIGUSR1)
+        signal.raise_signal(ALARM)
 
 
 @pytest.mark.integration
+@not_on_windows("`os.kill` ends the process there")
 def test_handlers_may_use_the_api_and_end_a_wait() -> None:
     program = """
         import os, signal, threading

@@ -11,21 +11,22 @@ import inspect
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
-from types import FrameType, GenericAlias, TracebackType
+from time import monotonic
+from types import GeneratorType, GenericAlias, TracebackType
 from typing import Any, NoReturn, Self
 
 from covey.draining import DEFAULT_DRAIN
 from covey.errors import ResourceError, StateError, WouldBlock
 from covey.marks import Role, fast_path_of, is_asynchronous, role_of
-from covey.messaging.authenticators import Asking
+from covey.messaging.authenticators import Asking, Passwords
 from covey.messaging.socket import Socket
 from covey.system import greenlets
 from covey.transports.authentication import with_authenticator
 
 from .iterators import Reader
 from .messages import FAST_PATHS
-from .program import Program, in_threads, program
-from .reruns import current_run
+from .program import Program, in_application_loop, in_threads, program
+from .reruns import Run, current_run
 from .signals import signals
 from .socket import BlockingSocket
 
@@ -37,6 +38,8 @@ _EXIT_LINGER = 1000
 """Time limit in milliseconds for sending queued messages after an interruption."""
 _TAKES_CODE = ("takes data", "takes handler", "takes jobs", "takes values")
 """The roles of methods whose arguments may run the application's code."""
+_LAZY_ITERATORS = frozenset({GeneratorType, map, filter})
+"""Reading one of these runs the application's code."""
 _Call = Callable[["Blocking", tuple[Any, ...], dict[str, Any], float | None], Any]
 
 
@@ -135,7 +138,7 @@ class Blocking:
             return self
         return _wrapped(value, self)
 
-    def _hand_over_node(self, run: FrameType | None) -> None:
+    def _hand_over_node(self, run: Run | None) -> None:
         """Stop referencing the node that made this object. A notebook may keep this one long after it is replaced."""
         maker = self._keep_alive
         if isinstance(maker, Blocking) and maker._is_entered and maker._fast is None:
@@ -152,6 +155,8 @@ class Blocking:
 
     def _enter(self, timeout: float | None) -> Self:
         inner, running = self._inner, self._program
+        if threading.current_thread() is threading.main_thread():
+            running.watch_signals()
 
         async def enter() -> None:
             await inner.__aenter__()
@@ -309,22 +314,31 @@ def _unwrap(value: Any) -> Any:
     """Return an argument in the form that the asynchronous API expects."""
     if isinstance(value, Blocking):
         return value._inner
+    if type(value) in _LAZY_ITERATORS:
+        return list(value)
     if not type(value).__module__.startswith("covey.security."):
         return value
     authenticator = getattr(value, "authenticator", None)
     if isinstance(authenticator, Asking):
-        if not inspect.iscoroutinefunction(authenticator.function):
-            asking = Asking(in_threads(authenticator.function, _AUTHENTICATIONS))
-            return with_authenticator(value, asking)
-    elif callable(authenticator) and not _is_non_blocking(authenticator):
-        return with_authenticator(value, in_threads(authenticator, _AUTHENTICATIONS))
+        return with_authenticator(value, Asking(_outside_lock(authenticator.function)))
+    if callable(authenticator) and not _is_built_in(authenticator):
+        return with_authenticator(value, _outside_lock(authenticator))
     return value
 
 
-def _is_non_blocking(authenticator: Any) -> bool:
-    """Return whether an authenticator never blocks the loop, like the built-in ones and coroutine functions."""
-    is_ours = type(authenticator).__module__.startswith("covey.")
-    return is_ours or inspect.iscoroutinefunction(authenticator)
+def _outside_lock(authenticator: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    if getattr(authenticator, "__module__", None) == in_threads.__module__:
+        return authenticator  # The program has read it from a socket, so it is wrapped already.
+    if inspect.iscoroutinefunction(authenticator):
+        return in_application_loop(authenticator)
+    return in_threads(authenticator, _AUTHENTICATIONS)
+
+
+def _is_built_in(authenticator: Any) -> bool:
+    """Return whether an authenticator runs none of the application's code."""
+    if isinstance(authenticator, Passwords) and type(authenticator._table) is not dict:
+        return False
+    return type(authenticator).__module__.startswith("covey.")
 
 
 @functools.cache
@@ -406,6 +420,8 @@ def _method(original: Callable[..., Any], role: Role | None) -> Callable[..., An
             return self._wait(name, role, arguments, options, timeout)
         return self._call(name, arguments, options)
 
+    if role == "sends" and "messages" in signature.parameters:
+        call = _with_lazy_messages(call, name)  # type: ignore[assignment]
     takes_type = "type" in signature.parameters and signature.parameters["type"].default is Any
     if takes_type or role in _TAKES_CODE:
         call = _with_code_outside_loop(call, role, signature, takes_type=takes_type)  # type: ignore[assignment]
@@ -416,6 +432,29 @@ def _method(original: Callable[..., Any], role: Role | None) -> Callable[..., An
         return call(self, arguments, options, timeout)
 
     return _copy_signature(method, original, signature, adds_timeout=adds_timeout)
+
+
+def _with_lazy_messages(call: _Call, name: str) -> _Call:
+    """Return a `send_many` that reads an iterator outside the lock, and sends each message before it takes the next."""
+
+    def sending(
+        self: Blocking, arguments: tuple[Any, ...], options: dict[str, Any], timeout: float | None
+    ) -> Any:
+        messages = arguments[0] if arguments else options.get("messages", ())
+        if type(messages) in (list, tuple):
+            return call(self, arguments, options, timeout)
+        options.pop("messages", None)
+        deadline = None if timeout is None else monotonic() + timeout
+        count = 0
+        for message in messages:
+            left = None if deadline is None else max(0.0, deadline - monotonic())
+            self._settle(left)
+            send = functools.partial(getattr(self._inner, name), (message,), *arguments[1:], **options)
+            count += self._program.call_quickly(send, left, can_wait=True)
+        self._program.run_pending()
+        return count
+
+    return sending
 
 
 def _with_code_outside_loop(

@@ -19,7 +19,7 @@ from covey.mesh.topics.deferred import DeferredType, Encoded, Unconverted
 from covey.mesh.topics.values import PLAIN_TYPES, check_type, encode_early
 from covey.system.threads import ThreadedIterator, run_in_thread
 
-from .program import Program
+from .program import Program, program
 
 _COLLECTIONS = (list, tuple, set, frozenset)
 _MAX_JOBS_AHEAD = 128
@@ -46,9 +46,13 @@ def encode_values(arguments: dict[str, Any]) -> None:
 def encode_jobs(arguments: dict[str, Any]) -> None:
     """Let a thread read and encode the argument `jobs`, unless neither can run the application's code."""
     jobs = arguments["jobs"]
-    if isinstance(jobs, AsyncIterable) or _is_built_in(jobs, _MAX_DEPTH):
+    if _is_built_in(jobs, _MAX_DEPTH):
         return
-    if arguments.get("encoding"):
+    if isinstance(jobs, AsyncIterable):
+        unowned = (job async for job in jobs)  # Closing this leaves the application's iterator open.
+        convert = (lambda job: job) if arguments.get("encoding") else encode_early
+        arguments["jobs"] = program().application.iterate(unowned, convert)
+    elif arguments.get("encoding"):
         arguments["jobs"] = ThreadedIterator(iter(jobs), "covey jobs")
     elif type(jobs) in _COLLECTIONS:
         arguments["jobs"] = _EncodedJobs(iter(jobs))
@@ -112,20 +116,20 @@ def finish(result: Any) -> Any:
     return result.convert() if type(result) is Unconverted else result
 
 
-def converter(program: Program, source: Any, *, is_typed: bool) -> Callable[[list[Any]], list[Any]] | None:
+def converter(running: Program, source: Any, *, is_typed: bool) -> Callable[[list[Any]], list[Any]] | None:
     """Return the function that finishes the items of a subscription, a stream, `map` or `call_all`, if any."""
     if hasattr(source, "next_many"):
         return source._read_all if is_typed else None
     if hasattr(source, "is_streamed"):
-        return partial(_finish_items, program, source) if is_typed else None
+        return partial(_finish_items, running, source) if is_typed else None
     return lambda results: [*map(_finish_result, results)]
 
 
-def _finish_items(program: Program, stream: Any, items: list[Unconverted]) -> list[Any]:
+def _finish_items(running: Program, stream: Any, items: list[Unconverted]) -> list[Any]:
     try:
         return [item.convert() for item in items]
     except Exception as error:  # The application's type may raise anything.
-        program.call(partial(stream._fail, error))
+        running.call(partial(stream._fail, error))
         raise
 
 

@@ -116,8 +116,8 @@ class Reader:
             while self._source._is_open:  # Closing drops the messages that were read ahead, too.
                 message = self.read(None)
                 try:
-                    if inspect.iscoroutine(result := callback(message)):
-                        self._program.wait_for(lambda: result)
+                    if inspect.isawaitable(result := callback(message)):
+                        self._program.wait_for(partial(self._program.application.run, result))
                 except Exception:
                     _log.exception(
                         "the callback for %r failed on a message of topic %r",

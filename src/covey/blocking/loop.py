@@ -48,7 +48,19 @@ _get_ident = native("_thread", "get_ident")
 _start_thread = native("_thread", "start_new_thread")
 
 
-class Loop(asyncio.SelectorEventLoop):
+class NativeLoop(asyncio.SelectorEventLoop):
+    """An event loop that also works in a native thread of a program that gevent has patched."""
+
+    def run_in_executor(
+        self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
+    ) -> asyncio.Future[T]:
+        """Call a function in a native thread, because a gevent thread cannot run while this one waits."""
+        if is_patched():
+            return in_thread(self, func, *args)
+        return super().run_in_executor(executor, func, *args)
+
+
+class Loop(NativeLoop):
     """An event loop that is run by the threads that wait for it.
 
     Attributes:
@@ -296,7 +308,7 @@ class Loop(asyncio.SelectorEventLoop):
     def _check_thread(self) -> None:
         if self._leader == _get_ident():
             raise StateError(
-                "an async function must not call covey.blocking; write `def` instead of `async def`, and it may wait"
+                "a call cannot wait inside covey's event loop, as in a `__del__` method; make it from another thread"
             )
 
     def _wait(self, is_done: Callable[[], object], until: float) -> bool:
@@ -410,14 +422,6 @@ class Loop(asyncio.SelectorEventLoop):
         if not self._is_woken:
             self._is_woken = True
             self.call_soon_threadsafe(_noop)
-
-    def run_in_executor(
-        self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
-    ) -> asyncio.Future[T]:
-        """Call a function in a native thread, because a gevent thread cannot run while this one waits."""
-        if is_patched():
-            return in_thread(self, func, *args)
-        return super().run_in_executor(executor, func, *args)
 
     async def subprocess_exec(self, *arguments: Any, **options: Any) -> Any:
         """Start a subprocess, which gevent does not allow in the helper thread."""

@@ -24,10 +24,12 @@ from covey.system.threads import run_in_thread
 from covey.unexpected import contained, note
 
 from .bursts import MAX_GAP, BurstPredictor
+from .coroutines import ApplicationLoop
 from .logs import log_thread
 from .loop import Loop
 from .reruns import Reruns
 from .socket import BlockingSocket
+from .wakeup import watch_signals
 
 _Arguments = TypeVarTuple("_Arguments")
 _Result = TypeVar("_Result")
@@ -44,6 +46,7 @@ class Program(Loop):
 
     Attributes:
         is_usable: False once the program has begun to exit, and in a forked child.
+        application: runs the application's coroutines.
         bursts: tells whether the program is likely to publish again at once.
         reruns: what earlier runs of notebook cells have left open.
         main_blocks: the `id` of each asynchronous object whose `with` block the main thread is in.
@@ -67,14 +70,21 @@ class Program(Loop):
         self._has_posts = False
         self._ending = threading.Lock()
         self._is_aborted = False
+        self._watches_signals = False
+        self.application = ApplicationLoop()
         self.bursts = BurstPredictor()
-        self.reruns = Reruns(lambda subscription: self.spawn(subscription.aclose()))
+        self.reruns = Reruns(lambda subscription: self.spawn(subscription.aclose()), self._close_one)
         self.main_blocks: set[int] = set()
         self.hand_to_helper()  # other event loops may use it before any thread does
         threading.Thread(target=self._watch_main_thread, name="covey exit watcher", daemon=True).start()
-        # A forked child of `multiprocessing` ends with `os._exit`, and runs only these finalizers.
         if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
-            multiprocessing.Finalize(None, self._send_held, exitpriority=0)
+            self._add_finalizer()
+            # A child of a fork server imports the main module, and then discards all finalizers.
+            multiprocessing.register_after_fork(self, Program._add_finalizer)
+
+    def _add_finalizer(self) -> None:
+        """Prepare for the end of a child of `multiprocessing`, which runs only its finalizers before `os._exit`."""
+        sys.modules["multiprocessing.util"].Finalize(None, self._send_held, exitpriority=0)
 
     def _send_held(self) -> None:
         """Run the loop for a moment, so that it writes the end of a burst."""
@@ -84,6 +94,12 @@ class Program(Loop):
         if self.is_usable and not is_closing:
             log_thread.catch_up()
             self.run(partial(asyncio.sleep, _FLUSH_TIME))
+
+    def watch_signals(self) -> None:
+        """Make sure that the main thread, which must be the caller, does not sleep through SIGTERM or Ctrl-C."""
+        if not self._watches_signals:
+            self._watches_signals = True
+            self.call(partial(watch_signals, self))
 
     def _watch_main_thread(self) -> None:
         """Interrupt other threads if Ctrl-C ends the main thread. Otherwise Python would wait for them."""
@@ -109,6 +125,7 @@ class Program(Loop):
             finally:
                 self.is_usable = False  # Set before closing, so that waiting threads end without an error.
                 self.run(self._close_all)
+                self.application.stop()
 
     def run_in_executor(
         self,
@@ -344,7 +361,16 @@ def in_threads(function: Callable[[Any], Any], limit: int) -> Callable[[Any], Aw
             raise
         running.add_done_callback(lambda _: slots.release())
         result = await asyncio.shield(running)
-        return await result if inspect.isawaitable(result) else result
+        return await program().application.run(result) if inspect.isawaitable(result) else result
+
+    return call
+
+
+def in_application_loop(function: Callable[[Any], Awaitable[Any]]) -> Callable[[Any], Awaitable[Any]]:
+    """Return a coroutine function that awaits an `async def` function with one argument outside the lock."""
+
+    async def call(argument: Any) -> Any:
+        return await program().application.run(function(argument))
 
     return call
 

@@ -6,51 +6,113 @@ addition. A callback replaces only one that an earlier *run* attached: another e
 
 from __future__ import annotations
 
+import dis
+import gc
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from types import FrameType
+from types import FrameType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakSet, ref
 
 _log = logging.getLogger(__name__)
 _MAX_LEFT_OPEN = 2
 """Nodes of earlier runs that may be open without a warning. The newest is about to close, and others may be garbage."""
+_MAX_DEPTH, _MAX_WIDTH = 6, 2000
+"""Limits of the search for an object in a variable: levels, and objects that are opened on each."""
 
 
-def current_run() -> FrameType | None:
-    """Return the frame of the top-level code that this thread is executing, if any."""
-    frame: FrameType | None = sys._getframe()
-    while frame is not None and frame.f_code.co_name != "<module>":
+@dataclass
+class Run:
+    """A statement in an execution of top-level code.
+
+    Attributes:
+        frame: that of the top-level code.
+        variable: the name that the statement is about to assign, if any.
+        session: identifies the user in Streamlit, which runs one script for many.
+    """
+
+    frame: FrameType
+    variable: str | None
+    session: object
+
+
+def current_run() -> Run | None:
+    """Return the top-level statement that this thread is executing, if any."""
+    for frame in _stack(sys._getframe()):
+        if frame.f_code.co_name == "<module>":
+            return Run(frame, _assigned_variable(frame), _streamlit_session())
+    return None
+
+
+def _stack(frame: FrameType | None) -> Iterator[FrameType]:
+    while frame is not None:
+        yield frame
         frame = frame.f_back
-    return frame
 
 
-def _is_later_run(run: FrameType | None, previous: FrameType | None) -> bool:
-    if run is None or previous is None or run is previous:
+def _assigned_variable(frame: FrameType) -> str | None:
+    """Return the variable that gets the result of the call that a frame is making."""
+    for instruction in dis.get_instructions(frame.f_code):
+        if instruction.offset > frame.f_lasti and instruction.opname != "EXTENDED_ARG":
+            return instruction.argval if instruction.opname in ("STORE_NAME", "STORE_GLOBAL") else None
+    return None
+
+
+def _streamlit_session() -> object:
+    runner = sys.modules.get("streamlit.runtime.scriptrunner")
+    context = None if runner is None else runner.get_script_run_ctx(suppress_warning=True)
+    return getattr(context, "session_id", None)
+
+
+def _is_later_run(run: Run, earlier: Run) -> bool:
+    frame, previous = run.frame, earlier.frame
+    if frame is previous or frame.f_globals.get("__name__") != previous.f_globals.get("__name__"):
         return False
-    if run.f_globals.get("__name__") != previous.f_globals.get("__name__"):
-        return False
-    # IPython executes the statements of a cell one by one.
-    is_same_file = run.f_code.co_filename == previous.f_code.co_filename
-    return not (is_same_file and _first_line(run) > _first_line(previous))
+    # IPython executes the statements of a cell one by one, and with the same globals.
+    is_same_file = frame.f_code.co_filename == previous.f_code.co_filename
+    is_same_cell = is_same_file and frame.f_globals is previous.f_globals
+    return not (is_same_cell and _first_line(frame) > _first_line(previous))
 
 
 def _first_line(frame: FrameType) -> int:
     return min((line for _, _, line in frame.f_code.co_lines() if line), default=0)
 
 
-def _has_variable(wrapper: object, run: FrameType) -> bool:
-    return any(value is wrapper for name, value in list(run.f_globals.items()) if not name.startswith("_"))
+def _is_abandoned(wrapper: object, run: Run, earlier: Run) -> bool:
+    """Return whether the program will have no variable for an earlier run's object once this statement has ended.
 
-
-def _is_only_output(wrapper: object, run: FrameType) -> bool:
-    """Return whether an object has no variable, but was a cell's last value, which IPython keeps in `Out`."""
-    outputs = run.f_globals.get("Out")
-    if not isinstance(outputs, dict) or not any(value is wrapper for value in list(outputs.values())):
+    Reference counts cannot tell, because the object's own handlers and callbacks often refer to it, and IPython keeps
+    a cell's last value in `Out` and `_`.
+    """
+    is_running = any(earlier.frame in _stack(frame) for frame in sys._current_frames().values())
+    if is_running or run.session != earlier.session:
         return False
-    return not _has_variable(wrapper, run)
+    variables = list(run.frame.f_globals.items())
+    ignored = (run.variable, "Out")
+    return not any(
+        _contains(value, wrapper)
+        for name, value in variables
+        if name not in ignored and not name.startswith("__") and name.strip("_0123456789")
+    )
+
+
+def _contains(value: object, wrapper: object) -> bool:
+    """Return whether a value is a blocking object, or has it among its items or attributes."""
+    level = [value]
+    for _ in range(_MAX_DEPTH):
+        if any(item is wrapper for item in level):
+            return True
+        level = gc.get_referents(*filter(_is_container, level[:_MAX_WIDTH]))
+    return False
+
+
+def _is_container(value: object) -> bool:
+    """Return False for code, and for covey's objects. A subscription is no reason to keep its replaced node."""
+    kind = type(value)
+    is_ours = str(kind.__module__).startswith("covey.")
+    return not is_ours and not issubclass(kind, (type, ModuleType, FunctionType, FrameType))
 
 
 @dataclass
@@ -64,7 +126,7 @@ class _Callback:
     subscription: Any
     wrapper: ref[Any]
     label: tuple[object, ...]
-    run: FrameType | None
+    run: Run | None
     has_successor: bool = False
 
 
@@ -73,12 +135,14 @@ class Reruns:
 
     Args:
         close: closes an asynchronous subscription in the background.
+        close_node: does the same for a node.
     """
 
-    def __init__(self, close: Callable[[Any], None]) -> None:
+    def __init__(self, close: Callable[[Any], None], close_node: Callable[[Any], None]) -> None:
         self._close = close
+        self._close_node = close_node
         self._callbacks: dict[int, _Callback] = {}
-        self._nodes: dict[int, tuple[FrameType | None, Any]] = {}
+        self._nodes: dict[int, tuple[Run | None, Any]] = {}
         """The run and the blocking node of each open service, callback and so on, by its `id`."""
         self._released: WeakSet[Any] = WeakSet()
         """The blocking nodes of earlier runs that something still references."""
@@ -86,7 +150,7 @@ class Reruns:
 
     # -- nodes
 
-    def hold_node(self, user: object, node: object, run: FrameType | None) -> None:
+    def hold_node(self, user: object, node: object, run: Run | None) -> None:
         """Keep a node from being replaced while `user` is open, but only during this run."""
         self._nodes[id(user)] = run, node
 
@@ -94,20 +158,27 @@ class Reruns:
         """Undo `hold_node`."""
         self._nodes.pop(id(user), None)
 
-    def release_earlier_nodes(self, label: tuple[object, ...], run: FrameType | None) -> None:
+    def release_earlier_nodes(self, label: tuple[object, ...], run: Run | None) -> None:
         """Let a node that `run` opens replace those of earlier runs with its name or variable."""
+        if run is None:
+            return
         is_named = label[-1] is not None
         for key, (earlier, node) in list(self._nodes.items()):
             if earlier is None or node._label != label or not _is_later_run(run, earlier):
                 continue
-            if is_named or _has_variable(node, earlier):
-                del self._nodes[key]
+            variables = earlier.frame.f_globals
+            is_replaced = is_named or _contains(variables.get(run.variable or ""), node)
+            if is_replaced or any(value is node for value in list(variables.values())):
                 self._released.add(node)
+                if run.session == earlier.session:
+                    self._nodes.pop(key, None)
+            if is_replaced and node._is_entered and _is_abandoned(node, run, earlier):
+                node._is_entered = False
+                self._close_node(node._inner)
         self._warn_of_leak()
 
     def _warn_of_leak(self) -> None:
-        # Streamlit gives each run new globals, and a callback keeps those of its run alive. Closing such a node is no
-        # option, because another user's session may depend on it.
+        # In Streamlit, each user has a session of their own, and nothing tells when it has ended.
         count = sum(node._is_entered for node in self._released)
         if count > _MAX_LEFT_OPEN and not self._has_warned:
             self._has_warned = True
@@ -123,14 +194,16 @@ class Reruns:
         """Return whether a subscription has a running callback."""
         return id(subscription) in self._callbacks
 
-    def add_callback(self, wrapper: Any, label: tuple[object, ...], run: FrameType | None) -> None:
+    def add_callback(self, wrapper: Any, label: tuple[object, ...], run: Run | None) -> None:
         """Record a callback that has started, and close the ones that it replaces."""
         for earlier in list(self._callbacks.values()):
-            if earlier.label != label or earlier.run is None or not _is_later_run(run, earlier.run):
+            if run is None or earlier.run is None:
+                continue
+            if earlier.label != label or not _is_later_run(run, earlier.run):
                 continue
             earlier.has_successor = True
             previous = earlier.wrapper()
-            if previous is None or _is_only_output(previous, earlier.run):
+            if previous is None or _is_abandoned(previous, run, earlier.run):
                 self._close(earlier.subscription)
 
         subscription = wrapper._inner

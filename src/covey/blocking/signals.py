@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 import threading
 from _thread import interrupt_main
 from collections.abc import Callable
@@ -66,6 +67,7 @@ class Signals:
         main: the main thread's identifier.
         has_deferred: whether there are deferred handlers.
         may_interrupt: whether a signal raises `Interrupted`.
+        notifications: how often the main thread has handled a notification from another thread.
     """
 
     def __init__(self) -> None:
@@ -79,6 +81,9 @@ class Signals:
         """The handlers of all signals after the wrappers were installed."""
         self._keeps_wrappers = False
         """Whether the wrappers stay installed between calls."""
+        self._allows_interrupts = False
+        """Whether the handler for notifications stays installed."""
+        self.notifications = 0
         self._calls = 0
         self._since = 0.0
         self._error: BaseException | None = None
@@ -126,18 +131,34 @@ class Signals:
     def _detect_burst(self) -> None:
         """Keep the wrappers installed if the most recent calls were a burst."""
         now = monotonic()
-        if (
-            now < self._since + _BURST_PERIOD
-            and _NOTIFY_SIGNAL is not None
-            and _get_handler(_NOTIFY_SIGNAL) == _DEFAULT
-        ):
-            _set_handler(_NOTIFY_SIGNAL, self._notified)
+        if now < self._since + _BURST_PERIOD and self._listen():
             try:
                 _start_thread(self._watch, ())
                 self._keeps_wrappers = True
             except RuntimeError:  # the program is exiting, or has too many threads
-                _set_handler(_NOTIFY_SIGNAL, _DEFAULT)
+                self._stop_listening()
         self._since = now
+
+    def _listen(self) -> bool:
+        """Install the handler for notifications; return False if the signal is missing, or the program uses it."""
+        if _NOTIFY_SIGNAL is None or _get_handler(_NOTIFY_SIGNAL) not in (_DEFAULT, self._notified):
+            return False
+        _set_handler(_NOTIFY_SIGNAL, self._notified)
+        return True
+
+    def _stop_listening(self) -> None:
+        if not self._allows_interrupts:
+            _set_handler(_NOTIFY_SIGNAL, _DEFAULT)
+
+    def enable_interrupts(self) -> bool:
+        """Prepare for `interrupt_wait`; return False if it cannot work."""
+        self._allows_interrupts = _get_ident() == self.main and self._listen()
+        return self._allows_interrupts
+
+    def interrupt_wait(self) -> None:
+        """Make the main thread run its pending handlers, even if it sleeps. Any thread may call this."""
+        if sys.platform != "win32" and self.main and _get_handler(_NOTIFY_SIGNAL) == self._notified:
+            signal.pthread_kill(self.main, _NOTIFY_SIGNAL)
 
     def _watch(self) -> None:
         """Wait until the program pauses, and notify the main thread. Runs in a background thread."""
@@ -152,17 +173,14 @@ class Signals:
 
         Repeating the signal would run the handler twice, and a program may take that as a forced quit.
         """
-        if _get_ident() != self.main or _NOTIFY_SIGNAL is None:
-            return False
-        if _get_handler(_NOTIFY_SIGNAL) not in (_DEFAULT, self._notified):
+        if _get_ident() != self.main or not self._listen():
             return False
 
         def notify() -> None:
             _sleep(_FINALIZER_TIME)
             if self._error is error:
-                os.kill(os.getpid(), _NOTIFY_SIGNAL)  # Unlike `interrupt_main`, this ends a sleep.
+                self.interrupt_wait()
 
-        _set_handler(_NOTIFY_SIGNAL, self._notified)
         self._error = error
         try:
             _start_thread(notify, ())
@@ -173,6 +191,7 @@ class Signals:
 
     def _notified(self, number: int, frame: FrameType | None) -> None:
         """Restore the program's handlers, and raise a pending exception. Inside a loop, leave that to `release`."""
+        self.notifications += 1
         if self._depth:
             self._deferred[number] = self._notified, frame
             self.has_deferred = True
@@ -181,7 +200,7 @@ class Signals:
             return
         error, self._error = self._error, None
         self._keeps_wrappers = False
-        _set_handler(_NOTIFY_SIGNAL, _DEFAULT)
+        self._stop_listening()
         self.hold()
         self.release()
         if error is not None and threading.main_thread().is_alive():  # It must not abort the cleanup at exit.

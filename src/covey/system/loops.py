@@ -4,10 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import warnings
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import Any, Protocol, TypeVar
 
 from covey.errors import StateError
+
+T = TypeVar("T")
+
+
+class OtherLoop(Protocol):
+    """An event loop in another thread."""
+
+    async def run(self, awaitable: Awaitable[T]) -> T:
+        """Await something in it."""
+
+    def iterate(self, items: AsyncIterator[Any], convert: Callable[[Any], T]) -> AsyncIterator[T]:
+        """Read, convert and close an iterator in it."""
+
+
+def application_loop() -> OtherLoop | None:
+    """Return the loop for the application's coroutines if the running one holds the lock of `covey.blocking`."""
+    return getattr(asyncio._get_running_loop(), "application", None)
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:

@@ -1,0 +1,87 @@
+"""Wakes the main thread if it sleeps through a signal that should end the program.
+
+Python's C handler only notes a signal, and relies on the signal to interrupt whatever the main thread waits for. That
+fails if the signal arrives between the release of the GIL and the system call, as in `time.sleep`, or if another thread
+receives it. The first is likely in a program with threads: the one that takes the GIL often takes the processor, too.
+
+The C handler also writes the signal's number to the wakeup descriptor. covey's loop reads it, and interrupts the main
+thread with a harmless signal until that has run its handlers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from contextlib import suppress
+from typing import Final
+
+from covey.native import is_patched
+
+from .signals import signals
+
+_ENDING_SIGNALS: Final = frozenset({signal.SIGINT, signal.SIGTERM})
+_RETRY_INTERVAL: Final = 0.1
+"""Seconds between interruptions, which may be missed in the same way."""
+_MAX_ATTEMPTS: Final = 20
+"""The main thread may be in C code that never runs handlers."""
+
+_pipe: tuple[int, int] | None = None
+"""The reading and the writing end. They are never closed, because Python would write to a reused descriptor."""
+
+
+def watch_signals(loop: asyncio.AbstractEventLoop) -> None:
+    """Let a loop wake the main thread. Must be called in that thread, with the loop's lock held.
+
+    This does nothing where another library owns the wakeup descriptor, because that wakes the main thread itself. trio
+    also warns if it finds one in place.
+    """
+    global _pipe
+    if sys.platform == "win32":
+        return
+    if is_patched() or "trio" in sys.modules or not signals.enable_interrupts():
+        return
+    if _pipe is None:
+        _pipe = os.pipe()
+        for end in _pipe:
+            os.set_blocking(end, False)
+    reader, writer = _pipe
+    if _replace_descriptor(-1, writer):
+        loop.add_reader(reader, _read_signals, loop, reader)
+
+
+def _replace_descriptor(expected: int, new: int) -> bool:
+    """Set the wakeup descriptor unless another library has done so; return whether it is now `new`."""
+    previous = signal.set_wakeup_fd(new, warn_on_full_buffer=False)
+    if previous in (expected, new):
+        return True
+    signal.set_wakeup_fd(previous, warn_on_full_buffer=False)
+    return False
+
+
+def _read_signals(loop: asyncio.AbstractEventLoop, reader: int) -> None:
+    with suppress(BlockingIOError):
+        if not _ENDING_SIGNALS.isdisjoint(os.read(reader, 4096)):
+            loop.call_later(_RETRY_INTERVAL, _interrupt, loop, signals.notifications, _MAX_ATTEMPTS)
+
+
+def _interrupt(loop: asyncio.AbstractEventLoop, notifications: int, attempts: int) -> None:
+    if attempts and signals.notifications == notifications:
+        signals.interrupt_wait()
+        loop.call_later(_RETRY_INTERVAL, _interrupt, loop, notifications, attempts - 1)
+
+
+def _reset_after_fork() -> None:
+    """Keep a child's signals from reaching its parent."""
+    global _pipe
+    if _pipe is not None:
+        reader, writer = _pipe
+        _pipe = None
+        _replace_descriptor(writer, -1)
+        os.close(reader)
+        os.close(writer)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_reset_after_fork)
