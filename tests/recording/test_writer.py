@@ -1,7 +1,6 @@
 from __future__ import annotations
 
 import errno
-import resource
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -23,6 +22,8 @@ NOW = BEGIN * 10**9
 @contextmanager
 def limited_files(size: int) -> Iterator[None]:
     """Limit the size of files, as some file systems do."""
+    import resource
+
     former = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, former[1]))
     try:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import sys
 import threading
@@ -14,6 +13,7 @@ import pytest
 from covey.errors import KeyFileError
 from covey.system import files
 from covey.system.files import locked, replace_file
+from tests.marks import not_on_windows
 
 
 def test_a_lock_lets_one_writer_in_at_a_time(tmp_path: Path) -> None:
@@ -77,7 +77,10 @@ def test_replacing_is_not_retried_on_other_systems(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize("has_it", [True, False])
+@not_on_windows("Windows has no `fcntl`")
 def test_macos_uses_full_fsync(has_it: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    import fcntl
+
     done: list[str] = []
 
     def control(_: int, command: int) -> None:

@@ -8,12 +8,20 @@ from collections.abc import Callable, Iterable
 import ifaddr  # noqa: F401 - On Linux, this import runs a program, which would block the loop of a test.
 import pytest
 
-from covey.system import interfaces, linux_interfaces
+from covey.system import interfaces
 from covey.system.interface import Flag, Interface
 from covey.system.interfaces import interface_addresses, zone_number, zone_of
 from tests.conftest import LanFactory
+from tests.marks import linux_only
 
 
+def query_ioctls():
+    from covey.system import linux_interfaces
+
+    return linux_interfaces._query_ioctls()
+
+
+@linux_only("it asks the system for the interface `lo`")
 def test_the_loopback_has_its_addresses_ipv4_first() -> None:
     first = interface_addresses("lo")[0]
     assert (first.name, first.index, first.address) == ("lo", socket.if_nametoindex("lo"), "127.0.0.1")
@@ -25,6 +33,7 @@ def test_an_unknown_interface_has_no_addresses() -> None:
     assert interface_addresses("nowhere0") == []
 
 
+@linux_only("it asks the system for the interface `lo`")
 def test_a_link_local_address_names_its_interface() -> None:
     index = socket.if_nametoindex("lo")
     row = Interface("lo", index, Flag.UP, 772, 6, "fe80::1", 64)
@@ -50,7 +59,7 @@ async def test_kinds_and_masters_are_reported(lan: LanFactory) -> None:
 
 
 @pytest.mark.lan
-@pytest.mark.parametrize("ask", [linux_interfaces._query_ioctls, interfaces._query_getifaddrs])
+@pytest.mark.parametrize("ask", [query_ioctls, interfaces._query_getifaddrs])
 async def test_other_methods_find_the_same_addresses(
     lan: LanFactory, ask: Callable[[], Iterable[Interface]]
 ) -> None:
@@ -73,8 +82,5 @@ async def test_a_socket_reports_the_aliases_of_an_interface(lan: LanFactory) -> 
     (host,) = lan(1).hosts
     host.shell("ip addr add 10.9.0.1/20 dev eth0 label eth0:1")
     with host.inside():
-        found = {
-            interface.address: (interface.name, interface.label)
-            for interface in linux_interfaces._query_ioctls()
-        }
+        found = {interface.address: (interface.name, interface.label) for interface in query_ioctls()}
     assert found["10.9.0.1"] == ("eth0", "eth0:1")

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import json
 import os
-import pty
 import signal
 import struct
 import tempfile
-import termios
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
@@ -155,6 +152,10 @@ def test_every_command_is_run_with_a_hostile_peer() -> None:
 
 async def result_of(run: Run, folder: Path) -> tuple[str, str]:
     """Return a command's standard output, and its notices if they are separate."""
+    import fcntl
+    import pty
+    import termios
+
     words = [word.format(folder=folder, wild=WILD) for word in run.words.split()]
     words += PLACE.get(words[0], ("--mesh", "lab", "--interface", "lo"))
     words += ("--", "cat") if words[0] == "serve" else ()

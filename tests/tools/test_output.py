@@ -4,9 +4,7 @@ import asyncio
 import base64
 import json
 import os
-import pty
 import sys
-import termios
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -24,6 +22,7 @@ from covey.tools.output import (
     write_notice,
     write_progress,
 )
+from tests.marks import not_on_windows
 
 
 @given(st.binary(max_size=64))
@@ -62,9 +61,13 @@ def test_any_text_in_json_is_printable_and_round_trips(text: str) -> None:
 
 
 @pytest.mark.parametrize(("columns", "width"), [(20, 19), (0, 79)])
+@not_on_windows("Windows has no pseudo-terminals")
 def test_progress_is_replaced_and_cleared_by_lines(
     monkeypatch: pytest.MonkeyPatch, columns: int, width: int
 ) -> None:
+    import pty
+    import termios
+
     terminal, inside = pty.openpty()
     with os.fdopen(terminal, "rb", buffering=0) as shown, os.fdopen(inside, "w") as stream:
         termios.tcsetwinsize(inside, (24, columns))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import pty
 import signal
 import sys
 from collections.abc import Callable
@@ -40,6 +39,8 @@ async def read_until(terminal: int, text: bytes) -> bytes:
 @pytest.mark.integration
 @pytest.mark.parametrize("command", ["agent", "top"])
 async def test_a_view_takes_the_screen_only_in_the_foreground(command: str, loopback: str) -> None:
+    import pty
+
     terminal, inside = pty.openpty()
     shell = await asyncio.create_subprocess_exec(
         *("bash", "--norc", "--noprofile", "-i"),

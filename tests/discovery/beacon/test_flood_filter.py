@@ -9,6 +9,7 @@ import pytest
 
 from covey.discovery.beacon.flood_filter import FloodFilter, build_filter
 from covey.discovery.beacon.linux import attach_filter
+from tests.marks import linux_only
 
 BATCH = ["10.0.0.9"] * 63 + ["10.0.0.1"]
 
@@ -77,6 +78,7 @@ def test_the_number_of_blocked_addresses_is_bounded() -> None:
 
 @pytest.mark.parametrize("family", [4, 6])
 @pytest.mark.parametrize("others", [0, 7])
+@linux_only("only Linux has socket filters")
 def test_the_kernel_passes_one_in_64_from_blocked_addresses_and_all_others(family: int, others: int) -> None:
     place, noisy, calm = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
     kind = socket.AF_INET

@@ -16,6 +16,7 @@ from covey.discovery.beacon.routes import Mode, Route
 from covey.discovery.medium import Announcement
 from covey.errors import InterfaceError, ResourceError
 from tests.discovery.sighting_log import SightingLog
+from tests.marks import linux_only
 
 
 def beacon(log: SightingLog, interface: str, uuid: UUID | None = None, port: int = 4000) -> BeaconService:
@@ -152,6 +153,7 @@ async def test_leaving_twice_is_harmless_and_entering_again_works(loopback: str)
         assert [interface.name for interface in service.interfaces] == [loopback]
 
 
+@linux_only("only Linux counts the datagrams that a socket drops")
 def test_kernel_buffer_overruns_are_counted() -> None:
     hearing = LinuxSocket(4, PORT)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sending:

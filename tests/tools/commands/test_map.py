@@ -6,7 +6,6 @@ import json
 import os
 import re
 import select
-import termios
 from subprocess import PIPE, Popen
 
 import pytest
@@ -45,6 +44,8 @@ echo "rendered $job"
 
 @pytest.mark.integration
 def test_a_terminal_shows_the_progress_and_the_standard_error_of_failed_jobs(loopback, tmp_path):
+    import termios
+
     covey.Secret.generate().save(tmp_path / "secret")
     options = ["--interface", loopback, "--secret-file", str(tmp_path / "secret")]
     serve = covey_command(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import random
-import resource
 import sqlite3
 import time
 from collections.abc import Callable, Iterator
@@ -19,6 +18,7 @@ import pytest
 import covey.mesh.topics.storage.ages as ages
 from covey.errors import ResourceError
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
+from tests.marks import not_on_windows
 from tests.mesh.topics.generated import random_pattern, random_topic
 
 PUBLISHER = UUID(int=1)
@@ -59,6 +59,8 @@ def newest(store: MessageStore, prefix: bytes = b"") -> dict[str, int]:
 @contextmanager
 def full_disk(size: int = 0) -> Iterator[None]:
     """Let no file grow beyond a size."""
+    import resource
+
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, limits[1]))
     try:
@@ -189,6 +191,7 @@ def test_only_values_that_their_publisher_forgot_are_deleted(tmp_path: Path) -> 
         assert newest(store) == {"t": 10}
 
 
+@not_on_windows("Windows has no limit on the size of files")
 def test_a_value_forgotten_on_a_full_disk_does_not_return(tmp_path: Path) -> None:
     path = tmp_path / "a.db"
     with opened(path) as store:
@@ -316,6 +319,7 @@ def test_the_newest_of_several_publishers_is_served_and_stays_longest(tmp_path, 
         assert stored(store, matches=lambda topic: topic == "config") == [expected]
 
 
+@not_on_windows("Windows has no limit on the size of files")
 def test_a_message_too_large_for_the_disk_does_not_affect_others(tmp_path: Path) -> None:
     with opened(tmp_path / "a.db") as store:
         store.add([message("t", 1)])
@@ -329,6 +333,7 @@ def test_a_message_too_large_for_the_disk_does_not_affect_others(tmp_path: Path)
 
 
 @pytest.mark.parametrize("umask", [0o000, 0o022, 0o777])
+@not_on_windows("Windows has no permission bits")
 def test_only_its_owner_can_read_a_file(tmp_path: Path, umask: int) -> None:
     former = os.umask(umask)
     try:
