@@ -63,7 +63,7 @@ def _check_complete(value: Any, dumped: Any) -> None:
     It does so wherever a field's annotation names the base class, to protect fields such as passwords. So the missing
     fields are not simply added.
     """
-    kind = type(value)
+    kind: Any = type(value)
     pairs: Iterable[tuple[Any, Any]] = ()
     if isinstance(value, (list, tuple, deque)) and isinstance(dumped, (list, tuple, deque)):
         if not _SCALARS.issuperset(map(type, value)):
