@@ -20,8 +20,11 @@ _MAX_JITTER_DELAY = 0.06
 window would take jitter for a queue, and leave the link idle."""
 _JITTER_SAMPLES = 32
 _BURST_SHARE = 0.1
-"""Acknowledgements form a burst if they all arrive within this fraction of their round-trip time."""
-_BURST_DECAY = 0.8
+"""Acknowledgements form a burst if they all arrive within this fraction of the silence before them."""
+_BURSTS_PER_WINDOW = 3
+"""A loop that is blocked again and again reads an acknowledgement up to this many iterations after its piece."""
+_IDLE_TIME = 1.0
+"""Seconds without data in flight after which the base round-trip time is measured anew: the path may have changed."""
 _MIN_WINDOW = 32 << 10
 _FIRST_WINDOW = 64 << 10
 _MAX_WINDOW = 16 << 20
@@ -37,16 +40,29 @@ class _Sent(NamedTuple):
     may_grow: bool
 
 
+class _Burst(NamedTuple):
+    """The start of a burst of acknowledgements, the seconds without any before it, and the window's state then."""
+
+    time: float
+    silence: float
+    size: int
+    in_flight: int
+    delivered: int
+    base_rtt: float
+    has_seen_queue: bool
+
+
 class Window:
     """Limits the bytes in flight to what the path delivers in its base round-trip time and a short delay.
 
     Args:
-        covers_bursts: whether it grows for a peer that blocks its event loop. That is wrong if large data also flows
-            the other way, because acknowledgements that wait behind it arrive in bursts, too.
+        covers_bursts: whether it allows for an event loop that is blocked at either end. That is wrong if large data
+            also flows the other way, because acknowledgements that wait behind it arrive in bursts, too.
 
     Attributes:
         delivered: all acknowledged bytes.
         rtt: the latest round-trip time in seconds; 0 before the first.
+        has_seen_queue: whether the path has ever been too slow for what was sent.
     """
 
     def __init__(self, *, covers_bursts: bool = False) -> None:
@@ -55,18 +71,17 @@ class Window:
         self.in_flight = 0
         self.delivered = 0
         self.rtt = 0.0
+        self.has_seen_queue = False
         self._sent: deque[_Sent] = deque()
         self._base_rtt = inf
-        self._burst_began = -inf
-        self._burst = 0
-        self._largest_burst = 0.0
-        """The bytes in the current burst of acknowledgements, and in the largest recent one."""
+        self._acknowledged_at = -inf
+        self._burst = _Burst(-inf, 0.0, 0, 0, 0, inf, has_seen_queue=False)
         self._jitter = 0.0
         """The mean difference between consecutive round trips."""
 
     def add(self, serial: int, size: int, now: float, *, may_grow: bool = True) -> None:
         """Record a piece that is being sent. Without `may_grow`, its acknowledgement cannot enlarge the window."""
-        if not self._sent:  # Nothing of ours is queued, and the path may have changed.
+        if not self._sent and now - self._acknowledged_at > _IDLE_TIME:
             self._base_rtt = inf
         self._sent.append(_Sent(serial, size, now, self.delivered, may_grow))
         self.in_flight += size
@@ -75,22 +90,36 @@ class Window:
         """Record that all pieces up to one have arrived, and adapt the size."""
         while self._sent and self._sent[0].serial <= serial:
             piece = self._sent.popleft()
+            if now - self._burst.time > _BURST_SHARE * self._burst.silence:
+                silence = now - max(self._acknowledged_at, piece.time)
+                self._burst = _Burst(
+                    now,
+                    silence,
+                    self.size,
+                    self.in_flight,
+                    self.delivered,
+                    self._base_rtt,
+                    self.has_seen_queue,
+                )
+            self._acknowledged_at = now
             self.in_flight -= piece.size
             self.delivered += piece.size
             self._adapt(piece, max(now - piece.time, 1e-6))
             if self._covers_bursts:
-                self._cover_bursts(piece, now)
+                self._cover_burst(piece)
 
-    def _cover_bursts(self, piece: _Sent, now: float) -> None:
+    def _cover_burst(self, piece: _Sent) -> None:
         """Keep the link busy while an event loop is blocked. That delays acknowledgements too, but is no queue."""
-        if now - self._burst_began > _BURST_SHARE * self.rtt:
-            self._burst_began = now
-            self._burst = 0
-            self._largest_burst *= _BURST_DECAY
-        if piece.may_grow and self.rtt > self._base_rtt + _MAX_JITTER_DELAY:
-            self._burst += piece.size
-        self._largest_burst = max(self._largest_burst, self._burst)
-        self.size = max(self.size, min(int(2 * self._largest_burst), _MAX_WINDOW))
+        burst = self._burst
+        needed = _BURSTS_PER_WINDOW * (self.delivered - burst.delivered)
+        if needed < burst.in_flight:  # A queue releases its pieces one by one.
+            return
+        self.has_seen_queue = burst.has_seen_queue
+        self._base_rtt = min(self._base_rtt, burst.base_rtt)
+        self.size = max(self.size, burst.size)
+        if piece.may_grow and burst.silence > _MAX_JITTER_DELAY:
+            # On a slow link, each piece follows a silence, so a single one counts for less.
+            self.size = max(self.size, min(needed - piece.size, _MAX_WINDOW))
 
     def _adapt(self, piece: _Sent, rtt: float) -> None:
         if self.rtt:
@@ -99,7 +128,9 @@ class Window:
         self._base_rtt = min(self._base_rtt, rtt)
         jitter_delay = min(_JITTER_FACTOR * self._jitter, _MAX_JITTER_DELAY)
         target_rtt = self._base_rtt + max(_TARGET_DELAY, jitter_delay, _TARGET_SHARE * self._base_rtt)
-        ideal_size = int((self.delivered - piece.delivered) * target_rtt / rtt)
+        flight = self.delivered - piece.delivered
+        ideal_size = int(flight * target_rtt / rtt)
+        self.has_seen_queue |= rtt > target_rtt
         if rtt <= target_rtt:
             # It doubles per round trip at most, because a short burst can cross a shaped link at any speed.
             growth = piece.size if piece.may_grow else 0
@@ -108,9 +139,10 @@ class Window:
             # It halves per round trip at most, because acknowledgements may wait behind data in the other direction.
             self.size = max(min(self.size, ideal_size), self.size - piece.size // 2)
         else:
-            # Other traffic or a longer path causes this delay, and yielding to it would starve the transfer.
             self.size = _MIN_WINDOW
-            self._base_rtt = rtt
+            if flight - piece.size <= _MIN_WINDOW:
+                # Other traffic or a longer path causes this delay, and yielding to it would starve the transfer.
+                self._base_rtt = rtt
 
     def clear(self) -> None:
         """Stop waiting for the pieces in flight."""

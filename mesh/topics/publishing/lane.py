@@ -9,6 +9,7 @@ from typing import NamedTuple
 from covey.transports.link import Message, message_size
 
 from ..wire import HEAD, SKIPPED_HEAD, WITH_LONG_NUMBER, Kind
+from .overdraft import Overdraft
 from .reserve import Reserve
 from .topic import Topic
 
@@ -148,9 +149,10 @@ class Lane:
         size: the bytes of its entries.
         catch_ups: how many of them are catch-ups.
         sent: the bytes that it was charged for. The lane with the fewest goes next.
+        passed: the bytes of all entries that have left it.
         has_turn: whether it is waiting for a turn.
         is_full: whether it drops ordinary messages. A full lane has room again when half of it is free.
-        overdraft: the weight of the `wait=True` messages admitted to it while it was long, since it was last empty.
+        overdraft: admits messages with `wait=True` while it is long.
         reserve: the room for kept values while it is full.
         lost: by topic, the dropped messages that it has not reported yet; the key None is an unknown topic.
     """
@@ -164,6 +166,7 @@ class Lane:
         "max_age",
         "number",
         "overdraft",
+        "passed",
         "reserve",
         "sent",
         "size",
@@ -176,8 +179,9 @@ class Lane:
         self.size = 0
         self.catch_ups = 0
         self.sent = 0
+        self.passed = 0
         self.has_turn = False
         self.is_full = False
-        self.overdraft = 0
+        self.overdraft = Overdraft()
         self.reserve = Reserve()
         self.lost: dict[Topic | None, int] = {}

@@ -36,6 +36,9 @@ _MAX_BYTES = 256 << 20
 _ENTRY_BYTES = 300
 """The memory that an entry takes in addition to its frame."""
 _PIECES_PER_WINDOW = 8
+_IDLE_PROBES_PER_WINDOW = 4
+_MAX_UNMEASURED_BYTES = 2 << 20
+"""Until the link has proved slow, new messages may exceed the window up to this many bytes in flight."""
 _MAX_CACHED_TOPICS = 10_000
 _MAX_CATCH_UPS = 10
 """A subscriber that repeats a subscription more often without reading is disconnected."""
@@ -171,11 +174,12 @@ class Lanes:
     # -- taking frames
 
     def pass_through(self, frame: Message, messages: int, *, at_once: bool) -> bool:
-        """Write a frame to the connection if nothing waits and it needs no pieces, and return whether it did."""
+        """Write a frame to the connection if nothing waits and it fits into the window, and return whether it did."""
         size = len(frame) if type(frame) is bytes else message_size(frame)
         if self._busy or self._send_behind_feed:
             return False
-        if size > self._piece_size or not self._has_room():
+        fits = size <= self.window.size - self.window.in_flight - self._unprobed or size <= self._piece_size
+        if not (fits and self._has_room()):
             return False
         self._pipe.flushes_immediately = at_once
         self._write(frame, size, messages)
@@ -194,8 +198,7 @@ class Lanes:
         for lane in accepting:
             if topic in lane.lost:  # The report must precede the message that follows the gap.
                 self._add_report(lane, topic, lane.lost.pop(topic))
-        self._add(entry, accepting, is_for_all=len(accepting) == len(lanes))
-        self.send()
+        self._add_live(entry, accepting, is_for_all=len(accepting) == len(lanes))
         return len(accepting) == len(lanes)
 
     def _accepts(self, lane: Lane, topic: Topic, entry: Entry, flags: int) -> bool:
@@ -227,8 +230,7 @@ class Lanes:
 
     def add_bundle(self, lanes: Collection[Lane], frame: bytes, messages: int, *, waits: bool) -> None:
         """Queue a BUNDLE of topics that all have these lanes."""
-        self._add(Entry(frame, messages, waits=waits), lanes, is_for_all=True)
-        self.send()
+        self._add_live(Entry(frame, messages, waits=waits), lanes, is_for_all=True)
 
     def add_newest(self, topic: Topic, frame: Message, skipped: int, flags: int) -> None:
         """Queue a MESSAGE for `latest` subscriptions, in place of an unsent one. It follows `skipped` others."""
@@ -236,9 +238,8 @@ class Lanes:
         if entry is None:
             entry = Entry(frame, 1, topic, topic.last_time_in(frame), waits=flags >= WAITED)
             entry.skipped = skipped
-            self._add(entry, self.of_topic(topic.encoded), is_for_all=True)
             self._replaceable[topic] = entry
-            self.send()
+            self._add_live(entry, self.of_topic(topic.encoded), is_for_all=True)
             return
         if not entry.is_announced:
             entry.is_announced = True
@@ -320,6 +321,11 @@ class Lanes:
         frame = WITH_LONG_NUMBER.pack(Kind.MISSED, messages) + (b"" if topic is None else topic.encoded)
         self._add(Entry(frame), (lane,), is_for_all=False)
 
+    def _add_live(self, entry: Entry, lanes: Collection[Lane], *, is_for_all: bool) -> None:
+        was_idle = not self._busy
+        self._add(entry, lanes, is_for_all=is_for_all)
+        self.send(is_eager=was_idle)
+
     def _add(self, entry: Entry, lanes: Collection[Lane], *, is_for_all: bool) -> None:
         if not lanes:
             return
@@ -348,10 +354,14 @@ class Lanes:
             return _MAX_BYTES
         return min(self.window.size // _PIECES_PER_WINDOW, MAX_PIECE_BYTES)
 
-    def _has_room(self) -> bool:
-        if self._ignores_window:
+    def _has_room(self, *, is_eager: bool = False) -> bool:
+        in_flight = self.window.in_flight + self._unprobed
+        if in_flight < self.window.size and not self._ignores_window:
+            return self._connection.has_room()
+        may_be_fast = not self.window.has_seen_queue and in_flight < _MAX_UNMEASURED_BYTES
+        if self._ignores_window or (is_eager and may_be_fast):
             return not self._pipe.unsent and self._connection.has_room()
-        return self.window.in_flight + self._unprobed < self.window.size and self._connection.has_room()
+        return False
 
     def handle_receipt(self, serial: int) -> None:
         """Record that everything up to a PROBE has arrived, and send more."""
@@ -364,15 +374,20 @@ class Lanes:
         self._ignores_window = True
         self.send()
 
-    def send(self) -> None:
-        """Give the lanes turns for as long as there is room."""
+    def send(self, *, is_eager: bool = False) -> None:
+        """Give the lanes turns for as long as there is room.
+
+        Args:
+            is_eager: a message was just published, and nothing else waits. Unless the link has proved slow, the kernel
+                gets as much of it as it takes: only the kernel goes on sending if the program blocks its loop next.
+        """
         if self._is_sending:  # A flush calls back.
             return
         self._is_sending = True
         try:
-            while self._busy and self._has_room():
+            while self._busy and self._has_room(is_eager=is_eager):
                 self._pipe.flushes_immediately = False
-                while self._busy and self._has_room():
+                while self._busy and self._has_room(is_eager=is_eager):
                     self._take_turn()
                 self._pipe.flush()
         finally:
@@ -521,6 +536,7 @@ class Lanes:
         entry.lanes.remove(lane)
         entry.generation = -1
         lane.size -= entry.size
+        lane.passed += entry.size
         if not entry.lanes:
             self.messages -= entry.messages
             self.size -= entry.size
@@ -532,7 +548,6 @@ class Lanes:
             self._report_lost(lane)
             self._on_room()
         if not lane.entries:
-            lane.overdraft = 0
             del self._busy[lane]
             self._on_room()
 
@@ -573,7 +588,8 @@ class Lanes:
         self._probe_if_due()
 
     def _probe_if_due(self) -> None:
-        if self._unprobed < self.window.size // _PIECES_PER_WINDOW or self._ignores_window:
+        probes = _PIECES_PER_WINDOW if self._busy else _IDLE_PROBES_PER_WINDOW
+        if self._unprobed < self.window.size // probes or self._ignores_window:
             return
         serial = self._now()
         # Light traffic says nothing about the link, and must not let the next burst fill its queues.

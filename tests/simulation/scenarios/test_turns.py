@@ -16,6 +16,8 @@ pytestmark = pytest.mark.integration
 
 RATE = 2.5e6
 """The link's bytes per second."""
+FIRST_BURST = 3
+"""The alarms that may wait for what the kernel has taken before the link proved slow."""
 
 
 class Listener:
@@ -104,7 +106,7 @@ async def test_an_alarm_passes_what_fills_the_link(world, load, others):
     robot.run(LOADS[load](robot.node))
     await robot.run(raise_alarms(robot.node, 31))
     assert [message.value for message in alarms.messages] == [*range(31)]
-    assert max(alarms.delays) < 0.12
+    assert max(alarms.delays[FIRST_BURST:]) < 0.12
     for listener in bulk:
         assert listener.is_in_order()
         assert listener.size > 0.85 * RATE * (world.now - began)
@@ -143,6 +145,56 @@ async def test_a_subscriber_that_blocks_its_event_loop_still_gets_most_of_the_li
     assert frames.size > 0.7 * RATE * (world.now - began)
 
 
+@pytest.mark.parametrize(("rate", "frames"), [(1e8, 1), (RATE, 10)])
+@simulated
+async def test_frames_arrive_while_their_publisher_blocks_its_event_loop(world, rate, frames):
+    """On a fast link even the first one does. On a slow one, the window first has to grow."""
+    robot, station = await start_nodes(world)
+    robot.host.interface.bandwidth = rate
+    _, camera = [await Listener.start(station, topic) for topic in ("alarm", "cam/")]
+    await asyncio.sleep(0.5)
+    await robot.run(robot.node.publish("cam/0", bytes(300_000 if rate == RATE else 0)))
+    await asyncio.sleep(0.5)
+    for _ in range(frames):
+        await robot.run(robot.node.publish("cam/0", bytes(300_000)))
+        robot.block(0.3)
+        await asyncio.sleep(0.301)
+    assert len(camera.messages) == 1 + frames
+    assert camera.delays[-1] < 0.2
+
+
+@simulated
+async def test_frames_fill_a_link_with_jitter(world):
+    robot, station = await start_nodes(world)
+    _, frames = [await Listener.start(station, topic) for topic in ("alarm", "cam/")]
+    robot.host.interface.link.jitter = 0.04
+    await asyncio.sleep(1.5)
+    robot.run(film(robot.node))
+    await asyncio.sleep(2)
+    before = frames.size
+    await asyncio.sleep(3)
+    assert frames.size - before > 0.85 * RATE * 3
+
+
+@pytest.mark.parametrize("patterns", [[""], ["", "unused"]])
+@simulated
+async def test_reliable_messages_go_on_while_another_topic_floods_their_subscription(world, patterns):
+    robot, station = await start_nodes(world)
+    robot.host.interface.bandwidth = 500_000
+    for pattern in patterns:
+        await Listener.start(station, pattern)
+    await asyncio.sleep(0.5)
+
+    async def publish():
+        for _ in range(1000):
+            await robot.node.publish("cam/0", bytes(5000))
+        for _ in range(400):
+            await robot.node.publish("cam/0", bytes(5000))
+            await robot.node.publish("log", b"", wait=True)
+
+    await asyncio.wait_for(robot.run(publish()), 4)
+
+
 @pytest.mark.parametrize("is_uplink_slow", [True, False])
 @simulated
 async def test_an_alarm_passes_frames_through_a_relay(world, is_uplink_slow):
@@ -154,7 +206,7 @@ async def test_an_alarm_passes_frames_through_a_relay(world, is_uplink_slow):
     began = world.now
     robot.run(film(robot.node))
     await robot.run(raise_alarms(robot.node, 40))
-    assert (len(alarms.messages), max(alarms.delays) < 0.15) == (40, True)
+    assert (len(alarms.messages), max(alarms.delays[FIRST_BURST:]) < 0.15) == (40, True)
     assert frames.size > 0.85 * RATE * (world.now - began)
 
 
@@ -303,6 +355,7 @@ async def test_a_full_lane_drops_nothing_of_the_others(world, monkeypatch):
 @simulated
 async def test_the_limit_of_all_lanes_includes_the_overhead_of_small_messages(world, monkeypatch):
     monkeypatch.setattr("covey.mesh.topics.publishing.lanes._MAX_BYTES", 100_000)
+    monkeypatch.setattr("covey.mesh.topics.publishing.lanes._MAX_UNMEASURED_BYTES", 0)
     robot, station = await start_nodes(world)
     listeners = [await Listener.start(station, topic) for topic in "ab"]
     await robot.run(robot.node.wait_subscribed("b"))
