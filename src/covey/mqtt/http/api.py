@@ -22,18 +22,19 @@ from aiohttp import web
 from covey import timers
 from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, PermissionDenied
 from covey.mesh.internal import ping_publishers
-from covey.mesh.topics.json_values import to_json, to_payload, value_payload
+from covey.mesh.topics.json_values import to_payload, value_payload
 from covey.mesh.topics.message import size_of
-from covey.mesh.topics.values import Encoding, EncodingName
+from covey.mesh.topics.values import EncodingName
 from covey.security.sodium import AeadKey
 
 from ..exchange.feed import NO_TOPIC
 from ..exchange.services import CALL_TIMEOUT
-from ..protocol.content_types import decode_content, detect_encoding
+from ..protocol.content_types import decode_content
 from ..protocol.filters import explicit_prefix
 from ..protocol.packets import BAD_PASSWORD, NOT_AUTHORIZED, QUOTA, SHUTTING_DOWN, TOO_LARGE, PacketRefused
 from ..protocol.properties import encode_call_properties
 from ..sessions.access import Guest
+from .formats import error_json, item_json, kind_of, kind_of_answer, message_json
 from .listener import admit
 from .websocket import serve_websocket
 
@@ -249,7 +250,7 @@ class WebApi:
                 first = await anext(items, _END)  # Until then, a failure can still have its own status.
                 if items.is_streamed or _wants_events(request):
                     return await self._send_items(request, first, items)
-            return await self._respond(request, _kind_of_answer(first), value_payload(first))
+            return await self._respond(request, kind_of_answer(first), value_payload(first))
 
     async def _send_items(
         self, request: web.Request, item: object, rest: AsyncIterator[object]
@@ -259,13 +260,13 @@ class WebApi:
         with self._counting_stream():
             async with _Output(request, _EVENTS) as output:
                 while item is not _END:
-                    with self._holding(len(event := _item_json(item))):
+                    with self._holding(len(event := item_json(item))):
                         await output.add(b"data: ", event, b"\n\n")
                     try:
                         with self._broker.exchange.services.failing_on_stop(service):
                             item = await _next_item(rest, output)
                     except CoveyError as error:
-                        await output.add(b"event: error\ndata: ", _error_json(error), b"\n\n")
+                        await output.add(b"event: error\ndata: ", error_json(error), b"\n\n")
                         break
         return output.response
 
@@ -332,12 +333,12 @@ class WebApi:
         with self._holding(size):
             if exact:
                 return await self._respond(
-                    request, _kind_of(found[0]), to_payload(found[0].encoding, found[0].data)
+                    request, kind_of(found[0]), to_payload(found[0].encoding, found[0].data)
                 )
             async with _Output(request, _CONTENT_TYPES["json"]) as output:
                 await output.add(b"[")
                 for index, message in enumerate(found):
-                    with self._holding(len(entry := _message_json(message, message.missed))):
+                    with self._holding(len(entry := message_json(message, message.missed))):
                         await output.add(b"," * (index > 0), entry)
                 await output.add(b"]")
             return output.response
@@ -372,7 +373,7 @@ class WebApi:
                 if guest.may_read_from_mesh(message.topic):
                     if not is_counted:  # Otherwise, the stream could wait for memory that it holds itself.
                         await self._wait_for_memory(len(message.data))
-                    with self._holding(len(event := _message_json(message, lost - reported))):
+                    with self._holding(len(event := message_json(message, lost - reported))):
                         await output.add(b"data: ", event, b"\n\n")
                     reported = lost
             await output.flush()
@@ -454,9 +455,8 @@ class _Output:
                 self._buffer += view[start : start + _WRITE_SIZE]
                 if len(self._buffer) >= _WRITE_SIZE:
                     await self.flush()
-                    await asyncio.sleep(
-                        0
-                    )  # Writing to a fast client never waits, and would starve the others.
+                    # Writing to a fast client never waits, and would starve the others.
+                    await asyncio.sleep(0)
 
     async def flush(self) -> None:
         data = self._buffer
@@ -577,52 +577,3 @@ def _inflater_for(request: web.Request) -> zlib._Decompress | None:
 
 def _decode_body(request: web.Request, body: bytes) -> tuple[EncodingName, bytes]:
     return decode_content(request.headers.get("Content-Type", ""), body)
-
-
-def _kind_of(message: TopicMessage[Any]) -> str:
-    """Return the kind of a message's payload: json, text or bytes."""
-    if message.encoding in (Encoding.ANY, Encoding.JSON):
-        return detect_encoding(message.data)
-    kinds: dict[int, str] = {Encoding.TEXT: "text", Encoding.MSGPACK: "json"}
-    return kinds.get(message.encoding, "bytes")
-
-
-def _kind_of_answer(answer: object) -> str:
-    if isinstance(answer, bytes):
-        return "bytes"
-    return "text" if isinstance(answer, str) else "json"
-
-
-def _value_fields(encoding: int, data: bytes) -> dict[str, object]:
-    """Return a value as a field of JSON; binary data is in `base64` instead of `value`."""
-    value = to_json(encoding, data)
-    return {"base64": data} if value is None else {"value": msgspec.Raw(value)}
-
-
-def _item_json(item: object) -> bytes:
-    """Return an item of a call as one line of JSON."""
-    encoding = Encoding.TEXT if isinstance(item, bytes | str) else Encoding.JSON
-    return msgspec.json.encode(_value_fields(encoding, value_payload(item)))
-
-
-def _error_json(error: CoveyError) -> bytes:
-    fields = {"error": type(error).__name__, "reason": str(error)}
-    if isinstance(error, CallFailed) and error.code:
-        fields["code"] = error.code
-    return msgspec.json.encode(fields)
-
-
-def _message_json(message: TopicMessage[Any], missed: int) -> bytes:
-    """Return a message as one line of JSON."""
-    fields = _value_fields(message.encoding, message.data)
-    fields |= {
-        "topic": message.topic,
-        "sender": message.sender.name,
-        "sent": message.sent,
-        "kept": message.kept,
-    }
-    if properties := message.properties:
-        fields["properties"] = properties
-    if missed:
-        fields["missed"] = missed
-    return msgspec.json.encode(fields)
