@@ -9,7 +9,7 @@ from ipaddress import IPv4Address, ip_address
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError, OptionError
 from covey.system.interfaces import interface_addresses, route_source
-from covey.transports.lookup import SocketAddress, lookup
+from covey.transports.lookup import SocketAddress, lookup, zoned_host
 
 from .interfaces import INNER, routable_addresses, why_skipped
 
@@ -67,11 +67,7 @@ def _is_inner(address: str) -> bool:
 
 def source_towards(target: SocketAddress) -> str:
     """Return our source address for reaching another address, without zone; empty if there is no route."""
-    host, _, *scope = target[1]
-    zoned = str(host)
-    if scope and scope[1] and "%" not in zoned:
-        zoned = f"{host}%{scope[1]}"
-    return (route_source(zoned) or "").partition("%")[0]
+    return (route_source(zoned_host(target)) or "").partition("%")[0]
 
 
 def check_host(host: str) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from covey.errors import InvalidValue
@@ -37,10 +38,10 @@ def message_fields(message: TopicMessage) -> dict[str, object]:
     return fields | ({"missed": message.missed} if message.missed else {})
 
 
-def content_fields(message: TopicMessage) -> dict[str, object]:
+def content_fields(message: TopicMessage) -> Mapping[str, object]:
     """Return a message's value as a JSON field, or its data if it has no value."""
     value, is_value = _json_value(message)
-    return {"value": value} if is_value else {**_data_fields(message)}
+    return {"value": value} if is_value else _data_fields(message)
 
 
 def message_line(message: TopicMessage, *, with_time: bool = False) -> str:

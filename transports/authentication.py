@@ -64,9 +64,8 @@ def authenticate_peer(
     else:
         timeout = settings.connection.handshake_timeout
         task = spawn(_await_verdict(reply, timeout, address, on_verdict), f"authenticate {address}")
-        if isinstance(
-            reply, Coroutine
-        ):  # Python would warn if the task were cancelled before its first step.
+        # Python would warn if the task were cancelled before its first step.
+        if isinstance(reply, Coroutine):
             task.add_done_callback(lambda _: reply.close())
 
 

@@ -25,6 +25,14 @@ _Query = tuple[str, int, int, int]
 _Waiter = tuple[asyncio.AbstractEventLoop, asyncio.Future[list[SocketAddress]]]
 
 
+def zoned_host(address: SocketAddress) -> str:
+    """Return the host of an address, with its zone if it has one."""
+    host, _, *scope = address[1]
+    if scope and scope[1] and "%" not in str(host):
+        return f"{host}%{scope[1]}"
+    return str(host)
+
+
 async def lookup(
     host: str, port: int, *, family: int = socket.AF_UNSPEC, kind: int = socket.SOCK_STREAM
 ) -> list[SocketAddress]:

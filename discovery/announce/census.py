@@ -21,7 +21,7 @@ _MAX_NODES = 1024
 """Maximum number of nodes whose request or census is remembered."""
 _LARGE_MESH = 16
 _REUSE_TIME = 0.1
-"""A list of this many members is reused for so many seconds. Otherwise the start of a mesh would have cubic cost."""
+"""Seconds for which a large mesh's list of members is reused. Otherwise its start would have cubic cost."""
 
 
 class CensusExchange:

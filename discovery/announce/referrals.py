@@ -15,9 +15,9 @@ from ..sighting import Place, Sighting, announces, udp_place
 from .announcer import Announcer
 
 _STAGGER_ABOVE = 100
+"""A node with at most this many peers queries immediately."""
 _STAGGER = 0.005
-"""A node with at most this many peers queries immediately. With each further one, it waits up to this many seconds
-longer, so that a newcomer is not flooded; usually the newcomer queries first."""
+"""Maximum seconds of delay for each further peer, so that a newcomer is not flooded. Usually it queries first."""
 _OWNER_DELAY = 0.3
 """Extra seconds before a new node's open port is asked for its owner. The node is often just busy meeting everyone."""
 _HEALING_DELAY = 0.9
@@ -126,6 +126,6 @@ class Referrals:
         return True
 
     def _plan_check(self, referral: _Referral, now: float) -> None:
-        is_healing = self._announcer.retries.find.is_retrying_all(now)
+        is_healing = self._announcer.retries.is_healing(now)
         delay = self._unchecked.first + max(self._announcer.rtt.delay(now), is_healing * _HEALING_DELAY)
         self._unchecked.add(referral.sighting.uuid, now, delay, referral)

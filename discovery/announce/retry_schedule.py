@@ -14,11 +14,13 @@ from covey.rate_limits import TokenBucket
 
 _MAX_NODES = 20_000
 _SCAN_INTERVAL = 0.05
+"""Minimum seconds between scans for due attempts."""
 _SLOW_SCAN_INTERVAL = 0.25
-"""Minimum seconds between scans for due attempts; the second value is for kinds that wait over a second anyway."""
+"""The same for the kinds that wait over a second anyway."""
 _SPREAD = 2.0
+"""Seconds in which `retry_all` makes all attempts of a kind."""
 _BATCHES = 4
-"""Seconds and batches in which `retry_all` makes all attempts of a kind. A wake-up costs more than an attempt."""
+"""It makes them in so many batches, because a wake-up costs more than an attempt."""
 
 
 class RetrySchedule:
@@ -55,6 +57,10 @@ class RetrySchedule:
         """Answer a node's call through a hub by connecting to it, after that has failed; until then the hub relays."""
         self.next_endpoint = Retries(2.0, 8.0, backoff=2.0, needs_record=True)
         """Try a node's next endpoint once all have failed, in units of `Timings.retry`. The path may be slow."""
+
+    def is_healing(self, now: float) -> bool:
+        """Whether a partition seems to have just ended, so that all lost nodes are being queried."""
+        return self.find.is_retrying_all(now)
 
     def cancel_for_record(self, uuid: UUID) -> None:
         """Cancel the attempts that improve the path to a node, because it is gone. Those that look for it go on."""

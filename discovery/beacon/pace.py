@@ -24,9 +24,10 @@ _GROWTH = 1.5
 _BACKOFF = 4.0
 """Growth factor of the pauses after a start or a healed partition, until they reach the interval."""
 _MANY_NEW = 8
+"""While so many nodes are new between two timeouts, the burst is postponed. The first beacon has evidently arrived,
+and a repeat would only compete with the remaining answers."""
 _BURST_DELAY = 0.1
-"""While so many nodes are new between two timeouts, the burst is postponed by these seconds. The first beacon has
-evidently arrived, and a repeat would only compete with the remaining answers."""
+"""Seconds by which it is postponed."""
 _MAX_TRANSIENT_NODES = 1024
 """Maximum number of tracked nodes that were heard only once."""
 _TRANSIENT_LIFETIME = 10.0

@@ -63,10 +63,9 @@ _MAX_READ_DELAY = 0.1
 _MAX_READ_DELAY_FRACTION = 1 / 40
 """Maximum time in seconds that reads are delayed in a stable mesh, and its maximum fraction of our interval."""
 _LARGE_MESH = 8
+"""Starting at this many nodes, reads are always delayed, because nodes that start together send several datagrams."""
 _LARGE_MESH_READ_DELAY = 0.02
-"""In meshes of at least this size, reads are always delayed by this many seconds, because nodes that start together
-send several datagrams.
-"""
+"""Seconds of that delay."""
 _MIN_BATCHED_RATE = 10.0
 """Announcements per second below which delaying reads would cause more wake-ups than it saves."""
 _BRIDGE_QUERY_INTERVAL = 0.1

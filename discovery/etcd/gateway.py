@@ -23,7 +23,7 @@ from covey.errors import (
     ResourceError,
 )
 from covey.system.sockets import keep_alive
-from covey.transports.lookup import lookup
+from covey.transports.lookup import lookup, zoned_host
 from covey.values import Value
 
 from .wire import AUTHENTICATE, DEFAULT_TTL, MAX_RESPONSE_SIZE, decode_object
@@ -104,10 +104,9 @@ def _url(text: str, *, tls: bool) -> str:
 
 
 _NAME_MISMATCH = (62, 63, 64)
+"""OpenSSL's codes for certificates issued to another host, e-mail or IP address."""
 _NOT_VALID_NOW = (9, 10)
-"""OpenSSL's codes for certificates issued to another host, e-mail or IP address, and for those that are expired or not
-yet valid.
-"""
+"""Its codes for certificates that are not yet valid, or expired."""
 _RTT_SAMPLES = 4
 """Calls of which the fastest counts as the round trip, because a new connection or a login prolongs a single one."""
 SLOW_ROUND_TRIP = 2.0
@@ -278,8 +277,9 @@ def _resolver() -> AbstractResolver:
             self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
         ) -> list[ResolveResult]:
             results = []
-            for found, (address, _, *scope) in await lookup(host, port, family=family):
-                numeric = f"{address}%{scope[1]}" if scope and scope[1] else str(address)
+            for address in await lookup(host, port, family=family):
+                found = address[0]
+                numeric = zoned_host(address)
                 results.append(
                     ResolveResult(hostname=host, host=numeric, port=port, family=found, proto=0, flags=0)
                 )

@@ -23,7 +23,7 @@ from covey.errors import ProtocolError
 from . import wire
 from .clients import ClientTable
 from .remote import Remote
-from .store import HOLD_DOWN, TupleChange, TupleStore
+from .store import HOLD_DOWN, TupleChange, TupleStore, is_expiring
 from .wire import ControlMessage, Interest, Publish, encode
 
 _SWEEP_INTERVAL = 5.0
@@ -71,7 +71,8 @@ class GossipCore:
             delay = min(delay, HOLD_DOWN)  # The other nodes would ignore it too.
         self._own[key] = (message, now + delay)
         self._schedule_sweep(now)
-        self._forward(message, change, origin=None)
+        if change in _NEWS:
+            self._forward(message, change, origin=None)
 
     def withdraw(self, key: str) -> None:
         """Stop refreshing a tuple of ours, so that it expires everywhere."""
@@ -264,15 +265,14 @@ class GossipCore:
         if message.ttl:
             self._schedule_sweep(now)
         change = self.store.accept(message, now)
-        if change in _NEWS:
-            self._news.append((message.key, message.value if change is TupleChange.NEW else None))
-        # A tuple that is about to expire could return after it has expired here, and look new.
-        if not 0 < message.ttl <= 1000 * HOLD_DOWN:
+        if change not in _NEWS:
+            return
+        self._news.append((message.key, message.value if change is TupleChange.NEW else None))
+        is_permanent = message.ttl == 0
+        if is_permanent or not is_expiring(message.ttl / 1000):
             self._forward(message, change, origin)
 
     def _forward(self, message: Publish, change: TupleChange, origin: bytes | int | None) -> None:
-        if change not in _NEWS:
-            return
         remotes = self._connected_remotes()
         clients: Iterable[bytes] = self.clients
         if change is TupleChange.REFRESHED:

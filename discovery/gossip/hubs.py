@@ -28,7 +28,7 @@ from covey.messaging.events import Disconnected, HandshakeSucceeded, Retried
 from covey.system.descriptors import closing_on_error
 from covey.timers import wait_event
 from covey.transports.connector import Backoff
-from covey.transports.lookup import SocketAddress, lookup
+from covey.transports.lookup import SocketAddress, lookup, zoned_host
 from covey.transports.tcp import WATCHED_PATH, TcpTransport, with_slack
 from covey.transports.transport import StreamOptions, StreamTransport
 from covey.unexpected import contained
@@ -61,8 +61,8 @@ RELAY = "X-covey-relay"
 FORWARDS = "X-covey-forwards"
 """Connection property of hubs that also forward datagrams. Its value is the name of the hub's mesh, if that is open."""
 ECHO = b"CVE\x01"
-MAX_ECHO = 8192
 """A hub echoes one frame with this prefix per connection, so that a client can test full-size packets."""
+MAX_ECHO = 8192
 _PING = encode(ControlMessage.PING)
 _PONG = encode(ControlMessage.PONG)
 _CLIENT_OPTIONS: dict[str, Any] = {
@@ -351,8 +351,8 @@ class HubConnections:
         A visit ends after a short time. It merges groups of nodes that have not found each other, for example behind a
         load balancer.
         """
-        host, port, *scope = client.address[1]
-        zone = f"%{scope[1]}" if scope and scope[1] else ""
+        host = zoned_host(client.address)
+        port = client.address[1][1]
         try:
             with self._contained:
                 async with (
@@ -363,7 +363,7 @@ class HubConnections:
                     self._clients[client.number] = client
                     listener = client.subtasks.create_task(self._listen(client))
                     watcher = client.subtasks.create_task(self._watch(client, choice))
-                    await client.dealer.connect(f"tcp://{TcpAddress(f'{host}{zone}', int(str(port)))}")
+                    await client.dealer.connect(f"tcp://{TcpAddress(host, int(str(port)))}")
                     await watcher
                     listener.cancel()
                     self._forget_relay(client)

@@ -25,6 +25,11 @@ _MIN_GAIN = 1 / 6
 """A repeated tuple is forwarded only if it extends the TTL by at least this fraction."""
 
 
+def is_expiring(time_left: float) -> bool:
+    """Whether a tuple is too close to its end to be passed on. It could return after it has expired, and look new."""
+    return time_left <= max(2 * _FRAME_CACHE_TIME, HOLD_DOWN)
+
+
 class TupleChange(enum.Enum):
     """How a received tuple differs from the stored one."""
 
@@ -68,8 +73,8 @@ class TupleStore:
         if entry is not None and entry.value == received.value:
             if expires - entry.expires <= max(ttl * _MIN_GAIN, HOLD_DOWN) or entry.expires == inf:
                 return TupleChange.KNOWN
-            # Tuples that are about to expire are not passed on, so some clients may never have received this one.
-            was_omitted = entry.is_withheld or entry.expires <= now + max(2 * _FRAME_CACHE_TIME, HOLD_DOWN)
+            # Some clients may never have received it.
+            was_omitted = entry.is_withheld or is_expiring(entry.expires - now)
             entry.expires = expires
             entry.framed_for = -1.0
             entry.is_withheld = False

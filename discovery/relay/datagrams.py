@@ -17,8 +17,9 @@ from covey.rate_limits import TokenBucket
 from .wire import NOBODY, Forward, encode, member_digest
 
 _OPT_IN = Forward(NOBODY, 0, b"")
+"""Tells a hub that the member accepts datagrams."""
 _RELEASE = Forward(NOBODY, 1, b"")
-"""A member's messages to its hub: it accepts datagrams, and none of its peers is reached through a hub any more."""
+"""Tells a hub that none of the member's peers is reached through a hub any more."""
 _FORWARD_LIMIT = (2000.0, 20_000.0)
 """Rate per second and burst of one member's datagrams. A newcomer sends a few to every other member."""
 _MAX_MEMBERS = 20_000

@@ -32,8 +32,9 @@ _MAX_DATAGRAM = 1024
 """Maximum datagram size. Longer ones are truncated and then ignored. Introductions have a few hundred bytes."""
 _MAX_READS_PER_ITERATION = 64
 _TOPOLOGY_TIME = 0.05
+"""Seconds allowed for the kernel's list of services, whose end it does not mark."""
 _MAX_FIRST_ROUND = 3.0
-"""Seconds allowed for the kernel's list of services, whose end it does not mark, and for all introductions."""
+"""Seconds allowed for all introductions."""
 
 _logger = logging.getLogger(__name__)
 

@@ -26,9 +26,10 @@ _TIMEOUT = 1.2
 _ROUND_TRIP = 0.3
 """Seconds for which a query waits for a first probe, although it has another address to offer."""
 _INTERVAL = 5.0
+"""Seconds between probes."""
 _MAX_INTERVAL = 60.0
-"""Seconds between probes. The longer one applies to addresses that have never answered, and to offered ports on systems
-where their programs notice a probe."""
+"""The same for addresses that have never answered, and for offered ports on systems where their programs notice a
+probe."""
 _MAX_RATE = 5.0
 """Repeated probes per second; with more addresses, the interval grows."""
 _MAX_CONCURRENT = 64

@@ -110,7 +110,8 @@ class Dialer:
         others = self._hubs_among_peers() if asks_peers else ()
         try:
             async with timers.timeout(timeout) as limit:
-                sock, _ = await client.call(uuid, Target.MAILBOX, others, notified or partial(_lift, limit))
+                on_notified = partial(_lift, limit, notified)
+                sock, _ = await client.call(uuid, Target.MAILBOX, others, on_notified)
         except OSError as error:
             return isinstance(error, ConnectionAbortedError)
         sock.close()
@@ -205,9 +206,12 @@ class Dialer:
         return Evidence.SILENT
 
 
-def _lift(limit: asyncio.Timeout) -> None:
+def _lift(limit: asyncio.Timeout, notified: _Notified | None) -> None:
+    """Remove the time limit of a call, because the hub has notified the callee."""
     with suppress(RuntimeError):  # It has just ended.
         limit.reschedule(None)
+    if notified is not None:
+        notified()
 
 
 class _PeerTransport(TcpTransport):

@@ -116,9 +116,10 @@ class PeerDriver(MembershipHost, ABC):
         """Perform all queued actions, report all queued events, and set the timer. Call this after every change."""
         table = self.table
         while True:
-            while table.actions and (
-                action := self.core.next_action() if self.is_open else table.actions.popleft()
-            ):
+            while table.actions:
+                action = self.core.next_action() if self.is_open else table.actions.popleft()
+                if not action:
+                    break
                 try:
                     if not self.membership.perform(action):
                         self._perform(action)

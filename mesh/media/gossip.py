@@ -41,8 +41,9 @@ _MAX_PEER_HUBS = 2
 """Number of peers used as hubs at a time; two, because one may leave."""
 _MAX_RELAYS = 16
 _QUERY_INTERVAL = 2.0
+"""Seconds between member queries."""
 _QUERY_ROUNDS = 3
-"""Seconds between member queries, and how many follow once a hub is connected."""
+"""How many of them follow once a hub is connected."""
 
 
 def gossip_media(discover: Discover, context: DiscoveryContext) -> Iterator[Medium]:

@@ -241,7 +241,7 @@ class Finder:
             self.retries.meet.add(uuid, now)
             self._note(uuid, Attempt.ASK_HUB)
             # After a partition, the nodes that UDP does not reach come first.
-            if not (can_wait and self.retries.find.is_retrying_all(now)):
+            if not (can_wait and self.retries.is_healing(now)):
                 self._query_through_hub(uuid, 0, now)
         return True
 
@@ -280,9 +280,13 @@ class Finder:
         self._block(record, now)
         return True
 
-    def _block(self, record: PeerRecord, now: float) -> None:
+    def note_blocked(self, record: PeerRecord, now: float) -> None:
+        """Record that a node's port is unreachable, and plan to check it again."""
         record.path.change(Cause.PORT_BLOCKED)
         self.retries.check_port.add(record.uuid, now)
+
+    def _block(self, record: PeerRecord, now: float) -> None:
+        self.note_blocked(record, now)
         if not record.is_ready and not record.is_connected:
             self._table.enter(record, now)
 
@@ -304,7 +308,7 @@ class Finder:
             self._greet(path)
         elif (
             # While a partition heals, most reported nodes are about to answer a cheaper query.
-            (now < path.reported_at + _URGENT_RETRY and not self.retries.find.is_retrying_all(now))
+            (now < path.reported_at + _URGENT_RETRY and not self.retries.is_healing(now))
             # All members lose the same nodes and ask the same hubs, so a lookup costs a token for each member.
             or self._hub_lookups.take(now, min(len(self._table.paths), int(_HUB_LOOKUPS[1])))
         ):

@@ -25,7 +25,7 @@ from covey.discovery.sighting import Place
 from ..peer import ExitReason
 from .host import MembershipHost
 from .hub_monitor import HubMonitor
-from .path import TOPICS, Cause, Datagrams
+from .path import TOPICS, Datagrams
 from .record import PeerRecord, PeerState
 from .table import PeerTable
 
@@ -47,6 +47,9 @@ class Meetings(Protocol):
 
     def not_met(self, uuid: UUID) -> None:
         """Handle a node that no hub forwards to."""
+
+    def note_blocked(self, record: PeerRecord, now: float) -> None:
+        """Record that a node's port is unreachable."""
 
     def meet_again(self, now: float) -> None:
         """Repeat all unanswered queries."""
@@ -157,8 +160,8 @@ class Forwarding(DatagramListener):
 
     def _connect_by_relay(self, record: PeerRecord) -> None:
         if record.is_suspect and not record.path.is_indirect:
-            record.path.change(Cause.PORT_BLOCKED)
-            self._announcer.retries.check_port.add(record.uuid, now := self._clock())
+            now = self._clock()
+            self._finder.note_blocked(record, now)
             self._detector.handle_indirect_ack(record.uuid, now)
             self._host.reroute(record)
             self._host.reach(record.uuid)

@@ -119,5 +119,6 @@ def _is_routable(endpoint: str) -> bool:
     """Whether an endpoint has a numeric address that means the same on every machine."""
     if (place := udp_place(endpoint)) is None or not is_reachable(endpoint):
         return False
-    address = getattr(ip_address(place.host), "ipv4_mapped", None) or ip_address(place.host)
+    address = ip_address(place.host)
+    address = getattr(address, "ipv4_mapped", None) or address
     return not (address.is_loopback or address.is_link_local)

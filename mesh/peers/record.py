@@ -109,8 +109,9 @@ class Leaving:
     """The verification of a peer's goodbye."""
 
     said_at = -inf
+    """When the goodbye arrived."""
     confirm_at = inf
-    """When the goodbye arrived, and when it counts unless the peer refutes it; infinite if none is being verified."""
+    """When it counts unless the peer refutes it; infinite if none is being verified."""
     refuting_ping = 0
     """The number of the PING whose reply refutes it; 0 without a connection, when any packet does."""
     has_open_port = False

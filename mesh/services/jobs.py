@@ -327,9 +327,8 @@ class Jobs(Generic[J, R]):
         self._is_closed = True
         self._changed.set()
         self._stop_background()
-        for attempt in reversed(
-            list(self._attempts)
-        ):  # Cancelling an older one first could start a newer one.
+        # Cancelling an older one first could start a newer one.
+        for attempt in reversed(list(self._attempts)):
             self._cancel(attempt)
 
     def _stop_background(self) -> None:

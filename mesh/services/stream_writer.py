@@ -16,7 +16,7 @@ from .values import encode_answer
 _BATCH_SIZE = 32 << 10
 """Bytes of data at which a batch is sent."""
 _TIME_SLICE = 0.002
-"""Seconds after which a handler that never waits gives way to other tasks."""
+"""Seconds after which a handler that never waits yields to other tasks."""
 _BLOCKING_TIME = 0.01
 """A handler that takes this many seconds without waiting is known to block the event loop."""
 _UNBATCHED_AT_START = 4

@@ -17,8 +17,9 @@ MAX_TOPIC_BYTES = 0xFFFF
 MAX_PATTERN_BYTES = 4096
 """The limit for a pattern with wildcards."""
 _PATTERN_OVERHEAD = 500
+"""Bytes of memory for a pattern without its text."""
 _STAR_OVERHEAD = 500
-"""Bytes of memory for a pattern without its text, and for each of its wildcards."""
+"""Bytes of memory for each of its wildcards."""
 _MAX_KEYS = 8
 _MAX_TAIL_BYTES = 256
 _MAX_WARNED = 1000

@@ -28,9 +28,9 @@ from .outbound import Outbound
 
 _log = logging.getLogger(__name__)
 _IDLE_CHECK = 15.0
+"""Idle seconds after which a connection is checked."""
 _UNACKED_CHECK = 0.1
-"""Idle seconds after which a connection is checked. The second value applies while application messages are
-unacknowledged; they count as undelivered if the peer is lost."""
+"""The same while application messages are unacknowledged; they count as undelivered if the peer is lost."""
 _REMOTE_CHECK = 2.0
 """Announcement intervals between checks of a connection to a remote peer. Its messages arrive on a separate
 connection, so they do not prove that ours has survived a NAT timeout or address change."""

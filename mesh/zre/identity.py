@@ -25,8 +25,9 @@ IDENTITY_LENGTH = 17
 """Length of a routing ID in bytes."""
 
 SMALL_HELLO = 4096
+"""HELLOs of up to this many bytes are always accepted."""
 HELLO_BUDGET = 64 << 20
-"""HELLOs up to the first size in bytes are always accepted; larger ones share a budget of the second size."""
+"""Bytes that all larger HELLOs share."""
 
 MAX_PEERS = 4096
 

@@ -18,7 +18,7 @@ def main() -> int:
     from covey.tools.main import run
 
     raise_file_limit()
-    if is_short:
+    if is_short:  # This needs an import, so it cannot be done before the threshold is set.
         from covey.mesh.preload import expect_short_life
 
         expect_short_life()

@@ -160,9 +160,8 @@ def command(
     dns = None if servers.dns is None else _dns_server(node.mesh, servers)
     report = choose_report(as_json=as_json)
     tipc = tipc_status()
-    service_manager = os.environ.pop(
-        "NOTIFY_SOCKET", ""
-    )  # Programs that the agent starts must not report to it.
+    # Programs that the agent starts must not report to it.
+    service_manager = os.environ.pop("NOTIFY_SOCKET", "")
     tls = servers.load_tls(options)
     page = None if servers.http is None else _status_page(node, options, servers, tls, dns)
 

@@ -26,10 +26,10 @@ _CONTAINER_LINKS = ("macvlan", "ipvlan")
 """Kinds of interfaces through which a host reaches containers on its LAN."""
 _ARP_IGNORING = (3, 8)
 """Values of arp_ignore that leave some or all requests unanswered (Linux, ip-sysctl)."""
-_BAD_LOSS = 0.1
-_BAD_DELAY = 0.1
-_BAD_RATE = 125_000
-"""Loss (fraction), delay (seconds) and rate (bytes per second) at which nodes start losing each other."""
+# The limits at which nodes start losing each other.
+_BAD_LOSS = 0.1  # fraction
+_BAD_DELAY = 0.1  # seconds
+_BAD_RATE = 125_000  # bytes per second
 _UNSET = ("0.0.0.0", "255.255.255.255")
 """Values, besides the address itself, that mean that no broadcast address was configured."""
 

@@ -168,8 +168,9 @@ _MAX_KNOWN = 8
 _ARP_TIMEOUT = 0.5
 """Seconds to wait for ARP replies; sleeping phones respond late."""
 _GATEWAY = 0x2
+"""The flag of a route through a gateway."""
 _COMPLETE = 0x2
-"""Flags of a route through a gateway, and of a neighbour whose MAC is known."""
+"""The flag of a neighbour whose MAC is known."""
 
 
 def known_hosts(interfaces: Iterable[Interface]) -> dict[str, Interface]:

@@ -15,11 +15,10 @@ from .light_node import LightNode, SharedView
 from .monitor import Monitor
 from .network import Host, Network
 
+# Numbers of hosts on each side of a node.
 _NEIGHBOURS = 2
-_MONITORS = 3
-_SECTION = 13
-"""Number of hosts on each side of a node: its neighbours, those that start monitors when it fails, and those in a
-monitor's peer table."""
+_MONITORS = 3  # They start monitors when it fails.
+_SECTION = 13  # They are in a monitor's peer table.
 _ANNOUNCEMENT = MAGIC + bytes((KIND_ADVERTISEMENT, 0))
 _HEAL_INTERVAL = 0.5
 """Minimum seconds between two passes over all nodes when lost ones return."""

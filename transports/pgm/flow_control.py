@@ -55,8 +55,8 @@ class FlowControl:
         """Dropped receivers that had made progress, and so are not forged."""
         self._silence = silence
         self._silent_from = first
+        """The next sequence number at the moment when reports stopped."""
         self._silent_at = now
-        """The next sequence number at the moment when reports stopped, and the time of that moment."""
         self._reporters: dict[str, _ReceiverProgress] = {}
         self._limit: int | None = None
         self.given_up = 0

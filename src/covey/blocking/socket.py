@@ -42,8 +42,9 @@ _MIN_BURST_LENGTH = 1000
 _LOOP_INTERVAL = 0.001
 """Seconds between runs of the event loop during a burst."""
 _BATCH_DELAY = 0.002
+"""Seconds after which a partial batch is sent."""
 _STREAM_IDLE_TIME = 0.05
-"""Seconds after which a partial batch is sent, and after which an idle stream ends."""
+"""Seconds after which an idle stream ends."""
 
 
 class BlockingSocket(Generic[S]):
@@ -491,9 +492,8 @@ class BlockingSocket(Generic[S]):
             linger: in milliseconds; None for the socket's option.
             ended: called, in any thread, when the socket has closed.
         """
-        if (
-            self.loop.is_inherited or is_finalizing()
-        ):  # the helper may have been stopped while it had the lock
+        # The helper may have been stopped while it had the lock.
+        if self.loop.is_inherited or is_finalizing():
             ended()
             return
 

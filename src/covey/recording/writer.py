@@ -29,9 +29,9 @@ _FLUSH_INTERVAL = 0.3
 _RETRY_DELAY = 1.0
 """Seconds between attempts to write to a full disk."""
 _CONVERSION_SHARE = 0.1
+"""The fraction of the elapsed time for converting values to JSON. Beyond it, large values are stored unchanged."""
 _MAX_CONVERSION = 0.02
-"""Time budget for converting values to JSON: a fraction of the elapsed time, and the longest burst in seconds. When it
-is used up, large values are stored unchanged."""
+"""Seconds of the longest burst of conversions."""
 _CHUNK_SIZE = 16 << 20
 """A chunk is written as soon as it reaches this size in bytes."""
 _MAX_QUEUED_BYTES = 512 << 20

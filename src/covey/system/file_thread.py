@@ -12,15 +12,15 @@ T = TypeVar("T")
 
 
 class FileThread:
-    """Runs calls in order, so that the file closes only after the work of a caller that was cancelled.
-
-    Attributes:
-        cleanup: what `close` runs. The call that opens the file adds to it, because its result may never be read.
-    """
+    """Runs calls in order, so that the file closes only after the work of a caller that was cancelled."""
 
     def __init__(self, name: str) -> None:
-        self.cleanup = ExitStack()
+        self._cleanup = ExitStack()
         self._executor = ThreadPoolExecutor(1, name)
+
+    async def open(self, call: Callable[[ExitStack], T]) -> T:
+        """Open the file. `call` adds what `close` must run to its argument, because its result may never be read."""
+        return await self.run(call, self._cleanup)
 
     async def run(self, call: Callable[..., T], *arguments: object) -> T:
         """Call a function in the thread. Cancel: a call that has started runs to its end."""
@@ -33,9 +33,9 @@ class FileThread:
     async def close(self) -> None:
         """Close the file and end the thread. Cancel: still waits, so that the file can be opened again."""
         try:  # Not a task, which the end of `asyncio.run` could cancel before it starts.
-            closing = asyncio.get_running_loop().run_in_executor(self._executor, self.cleanup.close)
+            closing = asyncio.get_running_loop().run_in_executor(self._executor, self._cleanup.close)
         except RuntimeError:  # as in `run`
-            self.cleanup.close()
+            self._cleanup.close()
             return
         closing.add_done_callback(lambda _: self._executor.shutdown(wait=False))
         try:

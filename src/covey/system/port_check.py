@@ -20,7 +20,8 @@ async def check_port(host: str, port: int, timeout: float, index: int = 0) -> No
     Raises:
         OSError: the reason for a failure; TimeoutError if nothing has answered within `timeout` seconds.
     """
-    is_ipv6, (host, _, zone) = ":" in host, host.partition("%")
+    is_ipv6 = ":" in host
+    host, _, zone = host.partition("%")
     if zone and not index:
         index = zone_number(zone)
     address = (host, port, 0, index) if is_ipv6 else (host, port)

@@ -66,9 +66,8 @@ class Server:
             sock.close()
             return
         try:
-            sock.setsockopt(
-                socket.IPPROTO_TCP, socket.TCP_NODELAY, 1
-            )  # asyncio does so only for some sockets.
+            # Asyncio does so only for some sockets.
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             await asyncio.get_running_loop().connect_accepted_socket(self._new_protocol, sock)
         except OSError:  # The client has already reset the connection.
             sock.close()

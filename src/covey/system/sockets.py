@@ -99,9 +99,8 @@ def bind_listener(sock: socket.socket, address: tuple[Any, ...], *, may_reuse: b
         bind_port(sock, address)
     else:
         bind_port(sock, address)
-        reserve_address(
-            sock
-        )  # Its connections inherit this, without which their TIME_WAIT would block the port.
+        # Its connections inherit this, without which their TIME_WAIT would block the port.
+        reserve_address(sock)
 
 
 def bind_port(sock: socket.socket, address: tuple[Any, ...]) -> None:

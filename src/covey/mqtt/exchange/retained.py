@@ -20,8 +20,9 @@ _MAX_CLEARED_BYTES = 32 << 20
 _MESSAGE_OVERHEAD = 1000
 _CLEARED_OVERHEAD = 200
 _TOPIC_COPIES = 6
+"""How many copies of the topic the broker and its node hold."""
 _CONTENT_COPIES = 2
-"""How many copies of the topic, and of the payload and properties, the broker and its node hold."""
+"""The same for the payload and the properties."""
 HALF_TICK = 5e-7
 """Half the minimum interval between two changes to a topic, in seconds."""
 TOMBSTONE_LIFETIME = 86400.0

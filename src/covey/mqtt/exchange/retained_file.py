@@ -52,7 +52,7 @@ class RetainedFile:
         """
         self._thread = FileThread("covey retained messages")
         try:
-            rows = await self._thread.run(self._open, self._thread.cleanup)
+            rows = await self._thread.open(self._open)
         except BaseException:  # Even after a cancellation, the thread may open the file, which locks it.
             await self._thread.close()
             raise

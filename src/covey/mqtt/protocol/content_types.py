@@ -30,10 +30,8 @@ def decode_content(content_type: str, body: bytes) -> tuple[EncodingName, bytes]
         except (ValueError, LookupError):
             raise InvalidValue("The body is not text in its charset, by default UTF-8.") from None
     if media_type == _FORM or "json" in media_type:
-        return (
-            "any",
-            body,
-        )  # The reader decides, as for `covey pub` and for MQTT messages without a content type.
+        # The reader decides, as for `covey pub` and for MQTT messages without a content type.
+        return ("any", body)
     return "bytes", body
 
 

@@ -51,30 +51,19 @@ async def test_live_messages_wait_behind_kept_values(publisher: TopicPublisher, 
         assert everything.missed == publisher.statistics().dropped == 0
 
 
-async def test_too_many_messages_behind_kept_values_are_counted_as_missed(
-    publisher: TopicPublisher, reader: TopicReader, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("is_drained", [True, False])
+async def test_messages_lost_behind_kept_values_are_reported_by_the_very_next_one(
+    publisher: TopicPublisher, reader: TopicReader, monkeypatch: pytest.MonkeyPatch, is_drained: bool
 ) -> None:
     monkeypatch.setattr(backlog, "_MAX_MESSAGES", 100)
     reader.peer_entered(Peer(UUID(int=1), "a", ""), await publisher.bind("tcp://127.0.0.1:*"))
     async with subscription(reader, "") as everything:
         await publisher.wait_for_subscribers("live", 1)
         assert sum(publisher.publish("live", b"") for _ in range(150)) == 100
-        await publisher.wait_for_room("live")
-        publisher.publish("live", b"end")
-        while (last := await anext(everything)).data != b"end":
-            assert not last.missed
-        assert last.missed == everything.missed == 50
-
-
-async def test_a_loss_behind_kept_values_is_reported_by_the_very_next_message(
-    publisher: TopicPublisher, reader: TopicReader, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(backlog, "_MAX_MESSAGES", 100)
-    reader.peer_entered(Peer(UUID(int=1), "a", ""), await publisher.bind("tcp://127.0.0.1:*"))
-    async with subscription(reader, "") as everything:
-        await publisher.wait_for_subscribers("live", 1)
-        assert sum(publisher.publish("live", b"") for _ in range(150)) == 100
-        monkeypatch.setattr(backlog, "_MAX_MESSAGES", 101)  # The backlog has room again, but is not empty.
+        if is_drained:
+            await publisher.wait_for_room("live")
+        else:
+            monkeypatch.setattr(backlog, "_MAX_MESSAGES", 101)  # It has room again, but is not empty.
         assert publisher.publish("live", b"end") == 1
         while (last := await anext(everything)).data != b"end":
             assert not last.missed
