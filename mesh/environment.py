@@ -261,7 +261,9 @@ def _playback_secret() -> str | None:
 
 def _setting(given: Mapping[str, Any], key: str) -> Any:
     value = given.get(key)
-    return (os.environ.get(VARIABLES[key]) or None) if value is None else value
+    if value is not None:
+        return value
+    return os.environ.get(VARIABLES[key]) or None
 
 
 def _path_setting(given: Mapping[str, Any], key: str) -> Any:
@@ -376,7 +378,8 @@ def warn_if_ignored(config: NodeConfig, *, has_mesh: bool, has_interface: bool) 
     ignored = []
     if not has_mesh and _setting({}, "mesh") not in (None, config.mesh):
         ignored.append(VARIABLES["mesh"])
-    if not has_interface and (pins := _list_setting({}, "interfaces")) and not _are_default_interfaces(pins):
+    pins = () if has_interface else _list_setting({}, "interfaces")
+    if pins and not _are_default_interfaces(pins):
         ignored.append(VARIABLES["interfaces"])
     for name in ignored:
         _node_log.warning(
@@ -427,4 +430,6 @@ def in_test_network() -> bool:
 
 def isolation_port() -> int:
     """Return the beacon port of the current test network; 0 outside `covey.testing`."""
-    return active_test_ports[-1] if active_test_ports else int(os.environ.get(TEST_PORT) or 0)
+    if active_test_ports:
+        return active_test_ports[-1]
+    return int(os.environ.get(TEST_PORT) or 0)

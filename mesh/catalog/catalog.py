@@ -316,9 +316,7 @@ class Catalog:
             groups = frozenset(connections.groups)
             services = self._services.provider.names
             peer = Peer(uuid, config.name, "", config.headers, groups, services=services)
-        if peer is None or not (
-            HEADER_HOST in peer.headers or any(service.startswith(wire.PREFIX) for service in peer.services)
-        ):
+        if peer is None or not _is_listed(peer):
             self._entries.pop(uuid, None)
             self._paths.retain(uuid)
             self._share_tags(uuid, None, ())
@@ -412,3 +410,8 @@ class InstanceWatch:
                     return found
                 await catalog.wait_change(self._name)
         raise StopAsyncIteration
+
+
+def _is_listed(peer: Peer) -> bool:
+    """Whether a peer stands for a machine, or offers a port."""
+    return HEADER_HOST in peer.headers or any(service.startswith(wire.PREFIX) for service in peer.services)

@@ -127,10 +127,10 @@ class Checker:
         if sys.platform != "linux":
             return {}
         loop = asyncio.get_running_loop()
-        if self._snapshot is None or (
-            self._snapshot.done() and loop.time() > self._snapshot_at + _SNAPSHOT_AGE
-        ):
-            self._snapshot, self._snapshot_at = loop.run_in_executor(None, listening_addresses), loop.time()
+        is_outdated = loop.time() > self._snapshot_at + _SNAPSHOT_AGE
+        if self._snapshot is None or (is_outdated and self._snapshot.done()):
+            self._snapshot = loop.run_in_executor(None, listening_addresses)
+            self._snapshot_at = loop.time()
         try:
             return await asyncio.shield(self._snapshot)
         except OSError:

@@ -96,7 +96,9 @@ def choose_given(host: str, details: Details, route: Route, answers: Verdict) ->
     if _is_behind_nat(details, route) and any(address in network for network in networks):
         return Choice(reason=BEHIND_NAT)
     # A link-local address of a distant node is some other device here, such as a cloud's metadata service.
-    if verdict := (route.is_on_link or not address.is_link_local) and answers(host):
+    may_be_probed = route.is_on_link or not address.is_link_local
+    verdict = answers(host) if may_be_probed else False
+    if verdict:
         return Choice((host,))
     return Choice(reason=CHECKING if verdict is None else f"this machine cannot reach {host}")
 

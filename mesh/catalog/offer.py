@@ -222,7 +222,8 @@ class Offer:
             await self._check()
             if self._offers.is_closed:
                 raise StateError("the node has left the mesh")
-            if settings.address and (twin := active.get((settings.name, "", settings.port))) and twin._task:
+            twin = active.get((settings.name, "", settings.port))
+            if settings.address and twin and twin._task:
                 twin._announced = ()  # Its service may have the name that this one needs.
                 twin._announce()
             self._announce()
@@ -356,9 +357,8 @@ class Offer:
             settings = replace(settings, address=passing[0])
             with suppress(OptionError):  # The address does not fit.
                 named = settings.service(is_up=self.is_healthy)
-                if settings.key not in offers.active and offers.machine.permissions.allow(
-                    Action.OFFER, named
-                ):
+                is_new = settings.key not in offers.active
+                if is_new and offers.machine.permissions.allow(Action.OFFER, named):
                     service = named
         elif len(passing) == len(hosts):
             return service, details

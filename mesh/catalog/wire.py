@@ -149,10 +149,12 @@ def decode_details(text: str) -> Details | None:
     try:
         details = msgspec.json.decode(text, type=Details)
         stated = (*details.addresses, *details.inner)
-        if not 0 < len(stated) <= MAX_ADDRESSES or any(
-            host_address(str(ip_interface(entry).ip)) != entry.partition("/")[0] for entry in stated
-        ):
+        if not 0 < len(stated) <= MAX_ADDRESSES:
             return None
+        for entry in stated:
+            is_canonical = host_address(str(ip_interface(entry).ip)) == entry.partition("/")[0]
+            if not is_canonical:
+                return None
     except (msgspec.DecodeError, ValueError, RecursionError):
         return None
     return details

@@ -141,7 +141,8 @@ class Dialer:
             if await self.is_at_hub(uuid, asks_peers=plan.asks_peers, timeout=self._lookup_timeout(record)):
                 return await self._watch_at_hub(record, at_port, interim)
             return found
-        if plan.is_silent and (client := self.driver.relays) and (hub := client.own_hub_of(uuid)):
+        relays = self.driver.relays
+        if plan.is_silent and relays and (hub := relays.own_hub_of(uuid)):
             # A dial-back would also time out if this process is starved of CPU.
             if not await hub.probe(uuid, timeout):
                 return Evidence.SILENT

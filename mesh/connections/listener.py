@@ -54,7 +54,9 @@ class Mailbox(Router):
         received = super().pipe_received(pipe, messages)
         if not pipe.identity:  # An abandoned connection with a late handshake may have replaced this one.
             self.pipe_refused(pipe, "another connection has its routing id")
-        return [] if self.intercept is not None and self.intercept(received) else received
+        if self.intercept is not None and self.intercept(received):
+            return []
+        return received
 
 
 class PeerListener:

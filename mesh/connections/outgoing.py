@@ -165,7 +165,11 @@ class OutgoingConnection:
 
     def _send(self, frames: list[bytes], size: int, *, at_once: bool = False) -> bool:
         """Pass a message to the DEALER, but only after it has connected; until then the endpoint may change."""
-        if (dealer := self._dealer) is None or not self._was_up or (pipe := dealer.pipe) is None:
+        dealer = self._dealer
+        if dealer is None or not self._was_up:
+            return False
+        pipe = dealer.pipe
+        if pipe is None:
             return False
         pipe.flushes_immediately = at_once
         if not dealer.push(frames if len(frames) > 1 else frames[0]):

@@ -133,7 +133,10 @@ class ZreIo:
         """
         uuid = action.uuid
         record = self._table.records.get(action.uuid)
-        if record is None or not record.is_connected or (connection := self.outgoing.get(uuid)) is None:
+        if record is None or not record.is_connected:
+            return False
+        connection = self.outgoing.get(uuid)
+        if connection is None:
             return False
         may_be_stuck = record.connection.had_outage or Target.MAILBOX in record.path.relays
         if not may_be_stuck or not connection.can_retransmit(record.session.in_flight):

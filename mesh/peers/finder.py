@@ -219,7 +219,8 @@ class Finder:
             self._check_port(record.path, place, then, asks_owner=is_translated)
 
     def _new_node_checked(self, uuid: UUID, failure: OSError | None) -> None:
-        if (record := self._table.records.get(uuid)) is None or record.is_ready or record.is_connected:
+        record = self._table.records.get(uuid)
+        if record is None or record.is_ready or record.is_connected:
             return
         record.path.set_failure(failure)
         if failure is None:
@@ -304,17 +305,17 @@ class Finder:
             return
         if record is not None:
             self._host.reach(uuid)
-        elif not self._announcer.has_met(uuid):
+            return
+        if not self._announcer.has_met(uuid):
             self._greet(path)
-        elif (
-            # While a partition heals, most reported nodes are about to answer a cheaper query.
-            (now < path.reported_at + _URGENT_RETRY and not self.retries.is_healing(now))
-            # All members lose the same nodes and ask the same hubs, so a lookup costs a token for each member.
-            or self._hub_lookups.take(now, min(len(self._table.paths), int(_HUB_LOOKUPS[1])))
-        ):
-            self._host.ask_hubs(
-                uuid, partial(self._found_at_hub, path), asks_peers=self._peer_lookups.take(now)
-            )
+            return
+        # While a partition heals, most reported nodes are about to answer a cheaper query.
+        is_urgent = now < path.reported_at + _URGENT_RETRY and not self.retries.is_healing(now)
+        # All members lose the same nodes and ask the same hubs, so a lookup costs a token for each member.
+        cost = min(len(self._table.paths), int(_HUB_LOOKUPS[1]))
+        if is_urgent or self._hub_lookups.take(now, cost):
+            asks_peers = self._peer_lookups.take(now)
+            self._host.ask_hubs(uuid, partial(self._found_at_hub, path), asks_peers=asks_peers)
 
     def _found_at_hub(self, path: Path) -> None:
         self._reset_limits()
@@ -416,7 +417,10 @@ class Finder:
         """Try a peer's newly reported address. It cannot tell us itself if we have moved too, or without UDP."""
         path = record.path
         endpoint = next((one.endpoint for one in path.sightings if udp_place(one.endpoint)), None)
-        if endpoint is None or endpoint == record.endpoint or (place := udp_place(endpoint)) is None:
+        if endpoint is None or endpoint == record.endpoint:
+            return
+        place = udp_place(endpoint)
+        if place is None:
             return
         if self._announcer.is_present(record.uuid):
             self._announcer.query(record.uuid, place, now)
@@ -560,7 +564,8 @@ class Finder:
                 self._host.greet(sighting)
 
     def _retry_port(self, uuid: UUID, _number: int, now: float) -> None:
-        if (record := self._table.records.get(uuid)) and (record.path.is_indirect or record.path.relays):
+        record = self._table.records.get(uuid)
+        if record and (record.path.is_indirect or record.path.relays):
             self.look_elsewhere(record, now)
             self._recheck(record)
         else:

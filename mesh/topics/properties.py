@@ -113,9 +113,7 @@ def encode_properties(properties: Mapping[str, str] | None) -> bytes:
     """
     if not properties:
         return b""
-    if not isinstance(properties, Mapping) or not all(
-        isinstance(text, str) for pair in properties.items() for text in pair
-    ):
+    if not _is_mapping_of_text(properties):
         raise TypeError("properties: takes a dict with names and values that are str")
     try:
         encoded = msgspec.msgpack.encode(dict(properties))
@@ -154,3 +152,9 @@ def _parse(encoded: bytes) -> Mapping[str, str]:
 
 
 _parse_cached = lru_cache(1000)(_parse)
+
+
+def _is_mapping_of_text(value: object) -> bool:
+    return isinstance(value, Mapping) and all(
+        isinstance(text, str) for pair in value.items() for text in pair
+    )

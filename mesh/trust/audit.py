@@ -61,11 +61,8 @@ class Audit:
         self._count(offence.value, host, reason)
         key = (offence, host, who, reason)
         reported_at, suppressed = self._reported.get(key, (-_REPORT_INTERVAL, 0))
-        if (
-            now - reported_at >= _REPORT_INTERVAL
-            and self._source_limits.take(host, now)
-            and self._global_limit.take(now)
-        ):
+        is_due = now - reported_at >= _REPORT_INTERVAL
+        if is_due and self._source_limits.take(host, now) and self._global_limit.take(now):
             self._report(Refused(offence, source, who, reason, suppressed + 1, self._counts[offence]))
             reported_at = now
             suppressed = 0

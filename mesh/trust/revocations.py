@@ -77,10 +77,11 @@ class RevocationExchange:
 
     def handle_whisper(self, peer: Peer, frames: Sequence[bytes]) -> bool:
         """Handle a whisper that carries a revocation list; return False for any other whisper."""
-        if len(frames) < 2 or (len(frames), frames[0]) not in (
-            (2, REVOCATIONS_PREFIX),
-            (3, ROTATED_REVOCATIONS_PREFIX),
-        ):
+        if len(frames) < 2:
+            return False
+        is_list = len(frames) == 2 and frames[0] == REVOCATIONS_PREFIX
+        is_list_with_rotation = len(frames) == 3 and frames[0] == ROTATED_REVOCATIONS_PREFIX
+        if not is_list and not is_list_with_rotation:
             return False
         try:
             is_new = self._trust.apply_list(*frames[1:])

@@ -287,9 +287,8 @@ class FeedSender:
             # On a full link, data would put off this request for reports indefinitely.
             return self._heartbeat()
         if self.queue and has_room:
-            if self._next >= self._key_end or (
-                self._waiting and self._waiting[0].first_frame == self.queue.taken
-            ):
+            has_newcomer = self._waiting and self._waiting[0].first_frame == self.queue.taken
+            if self._next >= self._key_end or has_newcomer:
                 self._start_epoch()
             if (end := self._record_end) <= self._limit:
                 return self._next_record(end - self._next)
