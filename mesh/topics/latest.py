@@ -69,12 +69,11 @@ class LatestSubscription(Subscription[T]):
     def _replace(self, messages: Messages) -> None:
         self._arrived += len(messages)
         newest = self._newest
-        current = self.ledger.current
         last = {}
         for message in messages:
             last[message.topic] = message
             is_state = message.keep or message.stored
-            if is_state and current is not None and current.is_outdated(message):
+            if is_state and self.ledger.is_outdated(message):
                 self.skipped += 1
                 if message.missed:
                     self._lost_before_new.add(message.missed, message.topic, message.sender.uuid)

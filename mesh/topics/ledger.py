@@ -2,11 +2,17 @@
 
 Live messages need no check, because one connection delivers them in order. Everything else arrives by a second route
 and passes through the subscription's `Ledger`: a publisher's catch-up, a keeper's stored values, and last words.
+
+The ledger also knows the current value of each topic (`current.py`). A catch-up, a keeper or a stalled connection can
+bring one publisher's old value after another's new one. A subscription with `latest` skips the old value. Any other
+delivers it, because a program may want the value of each sender, and then repeats the current one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -14,33 +20,66 @@ import msgspec
 
 from covey.bounded import BoundedTable
 
-from .current import CurrentValues
+from .current import is_outdated
 from .message import TopicMessage
 
+_log = logging.getLogger(__name__)
 SAME_TIME = 0.1
 """Seconds by which two receivers may disagree about the time of one message."""
 _MAX_TOPICS = 100_000
 """Maximum number of topics in a ledger. It stores hashes, so an entry takes about 300 bytes whatever the topic's
 length."""
+_MAX_BYTES = 64 << 20
+"""Maximum total size of the current values and their topics. Beyond either limit, those that were updated longest ago
+are forgotten."""
+_LEFT_AFTER_EVICTION = 0.9
+"""Evicting a tenth at once avoids scanning the table for each new topic."""
 _MAX_PREDECESSORS = 4
+_REPEAT_DELAY = 0.1
+"""Seconds before a value is repeated. One repetition then covers several catch-ups, and a busy topic needs none."""
 
 
 class _State(msgspec.Struct, gc=False):
-    """The value that a subscription currently has for a topic.
+    """What a subscription has received on a topic.
 
     Attributes:
-        sent: its time by our clock, in seconds.
-        is_kept: whether it came from a publisher that keeps it, as opposed to a keeper or last words.
+        publisher: who holds the topic: the live node with the newest kept value, or else the author of the last one.
+        published, shift: the time of that node's value, as in `TopicMessage`.
+        is_kept: whether that came from a publisher that keeps it, as opposed to a keeper or last words.
         predecessors: publishers whose values on this topic it has replaced, such as earlier runs of the same program.
         is_gap_known: for a value from a keeper, whether the publisher has reported how many later messages were lost.
+        current: the current value, whose publisher may have left; None if it was deleted or is not held.
     """
 
     publisher: UUID
-    published: int
-    sent: float
-    is_kept: bool
+    published: int = 0
+    shift: int = 0
+    is_kept: bool = False
     predecessors: tuple[UUID, ...] = ()
     is_gap_known: bool = False
+    current: TopicMessage[Any] | None = None
+
+    @property
+    def sent(self) -> float:
+        """The time of the holder's value by our clock, in seconds."""
+        return (self.published + self.shift) / 1e9
+
+    def hand_over(self, message: TopicMessage[Any], *, is_kept: bool) -> None:
+        """Make a message's publisher the holder."""
+        self.publisher = message.publisher.uuid
+        self.published = message.published
+        self.shift = message.shift
+        self.is_kept = is_kept
+        self.is_gap_known = False
+
+    def add_predecessor(self, publisher: UUID) -> None:
+        """Record that a publisher's value was replaced."""
+        if publisher not in self.predecessors:
+            self.predecessors = (*self.predecessors, publisher)[-_MAX_PREDECESSORS:]
+
+    def has_current_of(self, publisher: UUID) -> bool:
+        """Return whether the current value is a publisher's."""
+        return self.current is not None and self.current.publisher.uuid == publisher
 
 
 class Replay(NamedTuple):
@@ -60,16 +99,23 @@ class Replay(NamedTuple):
 class Ledger:
     """Records what one subscription has received, beyond what its positions in publishers' streams imply.
 
+    Args:
+        repeat: delivers a current value again after an older one; None if older ones are not delivered.
+
     Attributes:
-        current: the newest value of each topic; None if the reader compares the values of publishers itself.
+        holds_values: whether it holds the current values, without which it finds none outdated.
     """
 
-    __slots__ = ("_out_of_order", "_present", "_states", "current")
-
-    def __init__(self, current: CurrentValues | None = None) -> None:
-        self.current = current
-        self._states: BoundedTable[int, _State] = BoundedTable(_MAX_TOPICS)
-        """The current value of each topic that has a kept or stored one."""
+    def __init__(self, repeat: Callable[[TopicMessage[Any]], None] | None = None) -> None:
+        self.holds_values = True
+        self._states: dict[int, _State] = {}
+        """By the hash of each topic that has a kept or stored value, in the order of their updates."""
+        self._bytes = 0
+        self._has_overflowed = False
+        self._repeat = repeat
+        self._overwritten: dict[str, TopicMessage[Any]] = {}
+        """The current values of the topics on which an older value was delivered last."""
+        self._timer: asyncio.TimerHandle | None = None
         self._out_of_order: BoundedTable[int, int] = BoundedTable(_MAX_TOPICS)
         """By topic and publisher, the timestamp of the last message that arrived outside the publisher's order."""
         self._present: set[UUID] = set()
@@ -111,41 +157,42 @@ class Ledger:
         if message.published <= position or message.published == self._out_of_order.get(_key(message)):
             return False
         state = self._states.get(hash(message.topic))
-        if state is not None:
-            if message.published == state.published or message.sent <= state.sent + SAME_TIME * (
-                not state.is_kept
-            ):
-                return False
-            # A keeper dates last words by when it noticed the death, but their timestamp shows when they were set.
-            if (
-                self._is_taken_over(state, message)
-                and not message.keep
-                and message.published < state.published
-            ):
-                return False
-        self._note_substitute(message, state)
-        if self.current is not None:
-            self._note_stored(self.current, message)
+        if state is not None and not self._is_newer_than_held(message, state):
+            return False
+        state = self._note_substitute(message)
+        # Last words follow their author's values, although their timestamp is earlier.
+        if not message.keep and state.has_current_of(message.publisher.uuid):
+            self._drop_current(state)
+        if self.holds_values:
+            self._offer_current(state, message)
+            self._apply_limits()
         return True
 
-    @staticmethod
-    def _note_stored(current: CurrentValues, message: TopicMessage[Any]) -> None:
-        # Last words follow their author's values, although their timestamp is earlier.
-        if not message.keep and current.publisher_of(message.topic) == message.publisher.uuid:
-            current.remove(message.topic)
-        current.add([message])
+    def _is_newer_than_held(self, stored: TopicMessage[Any], state: _State) -> bool:
+        tolerance = 0.0 if state.is_kept else SAME_TIME
+        if stored.published == state.published or stored.sent <= state.sent + tolerance:
+            return False
+        # A keeper dates last words by when it noticed the death, but their timestamp shows when they were set.
+        may_be_older_last_words = not stored.keep and stored.published < state.published
+        return not (may_be_older_last_words and self._is_taken_over(state, stored))
+
+    def is_outdated(self, message: TopicMessage[Any]) -> bool:
+        """Return whether a kept or stored value is older than the current one of its topic."""
+        state = self._states.get(hash(message.topic))
+        return state is not None and state.current is not None and is_outdated(message, state.current)
 
     def admit_history(self, message: TopicMessage[Any]) -> bool:
         """Return whether to deliver a message from a keeper's history, which another keeper may have sent already."""
         key = hash((_key(message), message.published))
-        is_new, self._out_of_order[key] = key not in self._out_of_order, message.published
+        is_new = key not in self._out_of_order
+        self._out_of_order[key] = message.published
         return is_new
 
     def admit_will(self, message: TopicMessage[Any]) -> bool:
         """Return whether to deliver the last words of a peer that died, and record them if so."""
         if self.supersedes_will(message):
             return False
-        self._note_substitute(message, self._states.get(hash(message.topic)))
+        self._note_substitute(message)
         self.note_will(message)
         return True
 
@@ -181,24 +228,32 @@ class Ledger:
         publisher = messages[0].sender.uuid
         states = self._states
         self._present.add(publisher)
-        if self.current is not None:
-            self.current.add(messages)
         for message in messages:
-            state = states.get(key := hash(message.topic))
-            if state is not None and state.publisher is publisher and state.is_kept:
-                state.published, state.sent = message.published, (message.published + message.shift) / 1e9
-            elif state is not None and self._is_taken_over(state, message) and message.sent < state.sent:
-                state.predecessors = _with(state.predecessors, publisher)
+            key = hash(message.topic)
+            state = states.pop(key, None)
+            if state is None:
+                state = _State(publisher, message.published, message.shift, is_kept=True)
+            elif state.publisher is publisher and state.is_kept:
+                state.published = message.published
+                state.shift = message.shift
+            elif self._is_taken_over(state, message) and message.sent < state.sent:
+                state.add_predecessor(publisher)
             else:
-                states[key] = _replacing(state, message, is_kept=True)
+                state.add_predecessor(state.publisher)
+                state.hand_over(message, is_kept=True)
+            states[key] = state
+            if self.holds_values:
+                self._offer_current(state, message)
+        self._apply_limits()
 
     def note_will(self, message: TopicMessage[Any]) -> None:
         """Record last words, so that the value which they replace is not repeated."""
-        if self.current is None:
+        state = self._states.get(hash(message.topic))
+        if state is None or state.current is None:
             return
-        holder = self.current.publisher_of(message.topic)
-        if holder == message.publisher.uuid or holder not in self._present:
-            self.current.remove(message.topic)
+        author = state.current.publisher.uuid
+        if author == message.publisher.uuid or author not in self._present:
+            self._drop_current(state)
 
     def note_gap_known(self, topic: str, publisher: UUID) -> None:
         """Record that a publisher has counted the losses that follow the message delivered by a keeper."""
@@ -210,17 +265,29 @@ class Ledger:
         """Record a message of a `latest` subscription, for which publishers may reorder topics."""
         self._out_of_order[_key(message)] = message.published
 
-    def _note_substitute(self, message: TopicMessage[Any], state: _State | None) -> None:
-        self._states[hash(message.topic)] = _replacing(state, message, is_kept=False)
+    def _note_substitute(self, message: TopicMessage[Any]) -> _State:
+        """Record a value that a keeper has delivered, or last words."""
+        key = hash(message.topic)
+        state = self._states.pop(key, None)
+        if state is None:
+            state = _State(message.publisher.uuid, message.published, message.shift)
+        else:
+            state.add_predecessor(state.publisher)
+            state.hand_over(message, is_kept=False)
+        self._states[key] = state
         self._out_of_order[_key(message)] = message.published
+        self._apply_limits()
+        return state
 
     def forget(self, topic: str, publisher: UUID) -> None:
         """Record that a publisher no longer keeps a value for a topic."""
         state = self._states.get(hash(topic))
-        if state is not None and state.publisher == publisher:
+        if state is None:
+            return
+        if state.publisher == publisher:
             state.is_kept = False
-        if self.current is not None and self.current.publisher_of(topic) == publisher:
-            self.current.remove(topic)
+        if state.has_current_of(publisher):
+            self._drop_current(state)
 
     def publisher_exited(self, publisher: UUID) -> None:
         """Record that a publisher's kept values are gone."""
@@ -228,18 +295,77 @@ class Ledger:
 
     def publisher_expelled(self, publisher: UUID) -> None:
         """Record that a publisher is no longer trusted, so that none of its values is repeated."""
-        if self.current is not None:
-            self.current.remove_sender(publisher)
+        for state in self._states.values():
+            if state.current is not None and state.current.sender.uuid == publisher:
+                self._drop_current(state)
+
+    def close(self) -> None:
+        """Make the repetitions that are due, and release all values, because the subscription is ending."""
+        self._repeat_overwritten()
+        if self._bytes:
+            for state in self._states.values():
+                self._drop_current(state)
+
+    # -- current values
+
+    def _offer_current(self, state: _State, message: TopicMessage[Any]) -> None:
+        """Make a value that is being delivered the current one, or else repeat the current one after it."""
+        current = state.current
+        if current is None:
+            self._bytes += len(message.topic) + len(message.data)
+            state.current = message
+            return
+        # The usual case needs no comparison, because one connection delivers live messages in order.
+        is_live_update = current.sender is message.sender and not (message.kept or current.stored)
+        if not is_live_update and is_outdated(message, current):
+            self._schedule_repeat(current)
+            return
+        self._bytes += len(message.data) - len(current.data)
+        state.current = message
+        if self._overwritten:
+            self._overwritten.pop(message.topic, None)
+
+    def _drop_current(self, state: _State) -> None:
+        if state.current is not None:
+            self._bytes -= len(state.current.topic) + len(state.current.data)
+            self._overwritten.pop(state.current.topic, None)
+            state.current = None
+
+    def _apply_limits(self) -> None:
+        if len(self._states) <= _MAX_TOPICS and self._bytes <= _MAX_BYTES:
+            return
+        for key in [*self._states][:-1]:
+            has_too_many = len(self._states) > _LEFT_AFTER_EVICTION * _MAX_TOPICS
+            if not has_too_many and self._bytes <= _LEFT_AFTER_EVICTION * _MAX_BYTES:
+                break
+            self._drop_current(self._states[key])
+            if has_too_many:
+                del self._states[key]
+        if self.holds_values and not self._has_overflowed:
+            self._has_overflowed = True
+            _log.warning(
+                "a subscription has more than %d kept topics or %d MiB of values, so it may end with an older value"
+                " of a topic that several nodes keep; divide its topics among several subscriptions",
+                _MAX_TOPICS,
+                _MAX_BYTES >> 20,
+            )
+
+    def _schedule_repeat(self, current: TopicMessage[Any]) -> None:
+        if self._repeat is None:
+            return
+        self._overwritten[current.topic] = current
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(_REPEAT_DELAY, self._repeat_overwritten)
+
+    def _repeat_overwritten(self) -> None:
+        """Deliver the current values again where older ones have followed them."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        while self._overwritten and self._repeat is not None:
+            _, current = self._overwritten.popitem()
+            self._repeat(msgspec.structs.replace(current, kept=True, missed=0))
 
 
 def _key(message: TopicMessage[Any]) -> int:
     return hash((message.topic, message.publisher.uuid))
-
-
-def _replacing(previous: _State | None, message: TopicMessage[Any], *, is_kept: bool) -> _State:
-    predecessors = () if previous is None else _with(previous.predecessors, previous.publisher)
-    return _State(message.publisher.uuid, message.published, message.sent, is_kept, predecessors)
-
-
-def _with(predecessors: tuple[UUID, ...], publisher: UUID) -> tuple[UUID, ...]:
-    return predecessors if publisher in predecessors else (*predecessors, publisher)[-_MAX_PREDECESSORS:]

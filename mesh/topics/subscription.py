@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import logging
 import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from contextvars import ContextVar
 from itertools import count
 from math import inf
 from types import TracebackType
@@ -18,14 +16,14 @@ from uuid import UUID
 
 import msgspec
 
-from covey.draining import DEFAULT_DRAIN, drain
+from covey.draining import DEFAULT_DRAIN
 from covey.errors import OptionError, StateError
 from covey.marks import asynchronous
 from covey.messaging.waiting import ResumingQueue
 from covey.system.loops import check_loop, running_loop
 from covey.unexpected import note
 
-from .current import CurrentValues
+from .callback import CallbackRunner, check_callback, dispatch
 from .deferred import DeferredType
 from .ledger import Ledger
 from .losses import Losses
@@ -56,11 +54,7 @@ _TIME_SLICE = 0.01
 """Seconds for which queued messages are returned before other tasks get to run."""
 _WAKE_RETRY_DELAY = 0.1
 """Seconds after which waiting tasks are woken if an error prevented it."""
-_LAST_CALLBACKS_TIME = 0.1
-"""Seconds for which a callback still gets queued messages when its node leaves, such as the node's own last ones."""
 _numbers = count(1)
-_in_callback_of: ContextVar[int] = ContextVar("in_callback_of", default=0)
-"""The number of the subscription whose callback is running this code."""
 
 
 @asynchronous
@@ -159,13 +153,14 @@ class Subscription(Generic[T]):
         """Whether a task is waiting on an empty queue, so that the next messages can bypass it."""
         self._yield_at = 0.0
         """The time at which to yield to the event loop."""
-        self.ledger = Ledger(CurrentValues(None if self.latest else self._repeat))
+        self.ledger = Ledger(None if self.latest else self._repeat)
+        self.wants_current = True
+        """Whether the last kept value of a topic must be its current one. A reader that compares the values of
+        publishers itself clears this before it opens the subscription."""
         self.wants_stored = True
         self.is_barrier = False
         """Whether it is complete only when the node's other subscriptions have all earlier messages."""
-        self._callback_task: asyncio.Future[None] | None = None
-        """Done when the task or thread that runs the callback has ended."""
-        self._drain_time = DEFAULT_DRAIN
+        self._callback: CallbackRunner | None = None
         self._lost_before_new = Losses()
         self._lost_before_queued = Losses()
         """Losses still to be reported: messages lost in transit, and messages dropped from the queue."""
@@ -317,8 +312,7 @@ class Subscription(Generic[T]):
 
     def end(self) -> None:
         """End the iteration after the queued messages."""
-        if (current := self.ledger.current) is not None:
-            current.close()
+        self.ledger.close()
         self._ended = True
         self._readers.fail(StopAsyncIteration())
 
@@ -328,6 +322,7 @@ class Subscription(Generic[T]):
         if not self._is_open and not self._ended:
             self.opened_at, self.began = time.monotonic(), self.began or time.time()
             self._is_open = True
+            self.ledger.holds_values = self.wants_current
             try:
                 self._opened(self)
             except BaseException:
@@ -406,7 +401,7 @@ class Subscription(Generic[T]):
         """
         name = f"callback for {self.pattern!r}"
         self._start_callback(
-            callback, drain, lambda: asyncio.create_task(self._dispatch(callback), name=name)
+            callback, drain, lambda: asyncio.create_task(dispatch(self, callback), name=name)
         )
         return self
 
@@ -414,47 +409,31 @@ class Subscription(Generic[T]):
         self, callback: object, drain: float, start: Callable[[], asyncio.Future[None]]
     ) -> None:
         """Check the arguments of `on_message`, and `start` the task or thread that reads messages for the callback."""
-        if not callable(callback):
-            raise TypeError(
-                f"callback must be a function that takes a message, not {type(callback).__name__}"
-            )
-        if not drain >= 0:
-            raise OptionError("drain", f"must be 0 seconds or more; got {drain}")
-        if self._callback_task is not None:
+        check_callback(callback, drain)
+        if self._callback is not None:
             raise StateError("this subscription already has a callback; subscribe again for another one")
         self._open()
-        self._drain_time = drain
-        previous = _in_callback_of.set(self.number)  # Tasks and threads start with a copy of the context.
-        try:
-            self._callback_task = start()
-        finally:
-            _in_callback_of.reset(previous)
+        self._callback = CallbackRunner(self, start, drain)
 
-    async def _dispatch(self, callback: Callable[[TopicMessage[T]], object]) -> None:
-        task = asyncio.current_task()
-        async for message in self:
-            try:
-                if inspect.isawaitable(result := callback(message)):
-                    await result
-            except (Exception, asyncio.CancelledError) as error:
-                # The callback may have awaited something that was cancelled, without being cancelled itself.
-                if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
-                    raise
-                _log.exception(
-                    "the callback for %r failed on a message of topic %r", self.pattern, message.topic
-                )
-            if time.monotonic() >= self._yield_at:  # Thousands of messages may have arrived together.
-                await asyncio.sleep(0)
-                self._yield_at = time.monotonic() + _TIME_SLICE
+    @property
+    def _callback_task(self) -> asyncio.Future[None] | None:
+        """Done when the task or thread that runs the callback has ended; None without a callback."""
+        return None if self._callback is None else self._callback.task
+
+    def _is_time_slice_over(self) -> bool:
+        return time.monotonic() >= self._yield_at
+
+    def _start_time_slice(self) -> None:
+        self._yield_at = time.monotonic() + _TIME_SLICE
 
     async def _take(self) -> list[TopicMessage[T]]:
         """Return the next messages that arrived together, in reverse order."""
         check_loop(self._loop)
         while not self._taken:  # Another task may have taken messages in the meantime.
             if self._waiting:
-                if time.monotonic() >= self._yield_at:
+                if self._is_time_slice_over():
                     await self._yield_to_loop()  # A busy subscription must not starve other tasks.
-                    self._yield_at = time.monotonic() + _TIME_SLICE
+                    self._start_time_slice()
                     continue
                 self._taken = self._read_batch()[::-1]
             else:
@@ -466,7 +445,7 @@ class Subscription(Generic[T]):
                     await self._readers.wait()
                 finally:
                     self._is_expected = False
-                self._yield_at = time.monotonic() + _TIME_SLICE
+                self._start_time_slice()
         return self._taken
 
     def _read_batch(self) -> list[TopicMessage[T]]:
@@ -611,20 +590,15 @@ class Subscription(Generic[T]):
             self._closed(self)
         self.end()
         self._clear()
-        task = self._callback_task
-        is_closed_by_callback = _in_callback_of.get() == self.number
-        if task is not None and not task.done() and not is_closed_by_callback:
-            await drain(f"the subscription to {self.pattern!r}", [task], self._drain_time)
+        if self._callback is not None:
+            await self._callback.drain()
 
     async def _finish_callback(self) -> None:
         """Close a subscription that has a callback, because its node is about to leave."""
-        assert self._callback_task is not None
+        assert self._callback is not None
         self.end()
         try:
-            await asyncio.wait([self._callback_task], timeout=_LAST_CALLBACKS_TIME)
-        except asyncio.CancelledError:
-            self._drain_time = 0.0
-            raise
+            await self._callback.wait_for_last_calls()
         finally:
             await self.aclose()
 

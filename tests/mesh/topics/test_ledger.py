@@ -55,6 +55,21 @@ def stored(publisher, peer, topic):
     return StoredMessage(topic, peer.uuid, peer.name, published, published, encoding, data)
 
 
+@pytest.mark.parametrize(("limit", "value"), [("_MAX_TOPICS", 10), ("_MAX_BYTES", 1100)])
+def test_a_full_ledger_warns_once_and_forgets_the_values_updated_longest_ago(
+    limit, value, monkeypatch, caplog
+):
+    monkeypatch.setattr(f"covey.mesh.topics.ledger.{limit}", value)
+    ledger = Ledger()
+    for number in range(50):
+        for topic in ("busy", f"t/{number}"):
+            ledger.note_kept(TopicMessage(topic, bytes(100), ROBOT, SECOND + number, keep=True))
+    older = [TopicMessage(topic, b"", THIRD, 1, keep=True) for topic in ("busy", "t/49", "t/0")]
+    assert [*map(ledger.is_outdated, older)] == [True, True, False]
+    assert [record.levelname for record in caplog.records] == ["WARNING"]
+    caplog.clear()
+
+
 def test_last_words_lapse_while_a_successor_keeps_the_topic():
     for successor_stays in (True, False):
         ledger = Ledger()

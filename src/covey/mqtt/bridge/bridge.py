@@ -120,7 +120,7 @@ class Bridge:
             forwarders = []
             for pattern in self._route.outward:
                 subscription = self._node.subscribe(pattern.text, exact=pattern.is_exact)
-                subscription.ledger.current = None  # `KeptValues` compares the values of publishers.
+                subscription.wants_current = False  # `KeptValues` compares the values of publishers.
                 subscription.forgotten = partial(self._handle_forgotten, state)
                 forwarders.append(
                     partial(self._forward, state, await stack.enter_async_context(subscription))

@@ -196,9 +196,10 @@ class BrokerFeed:
         cover = _Cover(levels)
         if pattern is not None:
             with suppress(PermissionDenied):  # The certificate has just expired.
-                cover.subscription = aiter(self._node.subscribe(pattern))
+                subscription = self._node.subscribe(pattern)
+                subscription.wants_current = False  # `Retention` compares the values of publishers.
+                cover.subscription = aiter(subscription)
         if cover.subscription is not None:
-            cover.subscription.ledger.current = None  # `Retention` compares the values of publishers.
             cover.subscription.publisher_lost = self._publisher_lost
             cover.task = asyncio.create_task(self._follow(cover, cover.subscription), name="MQTT feed")
             self._track(cover.task)
