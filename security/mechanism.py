@@ -110,6 +110,8 @@ class Mechanism(ABC):
     sealing: ClassVar[Sealing] = Sealing.NONE
     key_lifetime: ClassVar[float] = 0.0
     """Interval in seconds at which the connection calls `retire_key`; 0 disables rekeying."""
+    starts_with_greeting: ClassVar[bool] = False
+    """Whether the first command is sent without waiting for the peer's greeting, which saves a round trip."""
 
     state: MechanismState
     peer_metadata: dict[str, bytes]

@@ -134,6 +134,8 @@ class ClientPlan(_Plan, frozen=True):
 class NoiseClientMechanism(NoiseMechanism):
     """The client side, which reveals its own key only to a server that it has accepted."""
 
+    starts_with_greeting: ClassVar[bool] = True
+
     def __init__(self, plan: ClientPlan, metadata: Mapping[str, bytes], *, random: RandomBytes) -> None:
         super().__init__(random)
         self._plan = plan

@@ -151,6 +151,8 @@ class Connection:
         )
         self.out: list[bytes] = [self._exchange.begin()]
         """The next result of `data_to_send`."""
+        if mechanism.starts_with_greeting:
+            self._drain_mechanism()
         self._legacy_peer: PeerVersion | None = None
         self._has_plain_frames = False
         self._injected: list[Message] = []

@@ -23,6 +23,7 @@ from covey.security.noise.security import NoiseClient, NoiseServer
 from covey.security.null import Null
 from covey.security.plain import PlainClient, PlainServer
 from covey.transports.zmtp.connection import ConnectionState
+from covey.transports.zmtp.constants import GREETING_SIZE
 from covey.transports.zmtp.frames import Message, encode_command
 from covey.transports.zmtp.greeting import Greeting
 from tests.transports.zmtp.wire_pair import End, WirePair, config
@@ -111,11 +112,16 @@ def test_a_mutated_handshake_raises_only_covey_errors(name: str, data: st.DataOb
 
 @pytest.mark.parametrize("name", ["CURVE", "NOISE"])
 def test_no_bit_of_a_sealed_handshakes_frame_headers_can_be_changed(name: str) -> None:
-    for flight in (2, 3, 4, 5):  # HELLO to READY; the greetings come first
+    first = 0 if name == "NOISE" else 2  # Its HELLO does not wait for the server's greeting.
+    for flight in range(first, first + 4):  # HELLO to READY
         for bit in range(8):
 
             def mangle(number: int, flying: bytes, flight: int = flight, bit: int = bit) -> bytes:
-                return bytes((flying[0] ^ 1 << bit,)) + flying[1:] if number == flight else flying
+                if number != flight:
+                    return flying
+                changed = bytearray(flying)
+                changed[GREETING_SIZE if flight < 2 else 0] ^= 1 << bit
+                return bytes(changed)
 
             wire = pair(name)
             wire.run(mangle)
