@@ -9,7 +9,7 @@ from math import inf
 from typing import TypeAlias
 from uuid import UUID
 
-from covey import timers
+from covey import timeouts, timers
 from covey.bounded import BoundedTable
 from covey.errors import (
     CallFailed,
@@ -53,10 +53,8 @@ _ERRORS: dict[int, type[CallFailed]] = {
     WITHDRAWN: ProviderGone,
     CANCELLED: ProviderGone,
 }
-_OFFERS_TIMEOUT = 3.0
-"""Seconds after which a connected provider that has not sent its offers is called anyway."""
 _OFFERS_STEP = 0.5
-"""That time is counted in steps, because the clock would also count a stall in which the provider may have left."""
+"""The wait for offers is counted in steps, because the clock would count a stall in which the provider has left."""
 _MAX_CLOCKS = 1024
 NOT_ITSELF = "a node does not call itself; call the handler directly, or use a second node"
 _LEFT = "the node left the mesh during the call"
@@ -353,7 +351,7 @@ class Caller:
         if now >= step_ends_at:
             waited += _OFFERS_STEP * self.sender.is_up(uuid)
             self._offers_waits[uuid] = waited, now + _OFFERS_STEP
-        return waited < _OFFERS_TIMEOUT
+        return waited < timeouts.OFFERS.at(self.sender.round_trip(uuid))
 
     async def _wait_for(self, peer: Peer, service: str, deadline: float, *, is_chosen: bool) -> None:
         """Wait until `can_send`. Raises NotStarted if the provider goes first, and TimeoutError at the deadline."""

@@ -105,6 +105,10 @@ class Sender:
         """Connect to a peer if necessary."""
         self._connections.reach(uuid)
 
+    def round_trip(self, uuid: UUID) -> float:
+        """Return the seconds of a round trip to a peer."""
+        return self._connections.table.round_trip(uuid)
+
     def is_up(self, uuid: UUID) -> bool:
         """Whether a peer is alive, and the connection to it is established."""
         table = self._connections.table

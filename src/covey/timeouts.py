@@ -21,6 +21,9 @@ class Timeout(NamedTuple):
         return self.seconds + self.round_trips * round_trip
 
 
+DISTANT_ROUND_TRIP = 0.05
+"""Seconds of a round trip from which the time to connect to a peer is noticeable."""
+
 # -- connecting
 
 CONNECT = Timeout(3.0, 2)
@@ -41,6 +44,8 @@ PING = Timeout(2.0, 2)
 """The reply to a PING after an event that may have broken the connection."""
 IDLE_PING = Timeout(5.0, 3)
 """The reply to a routine PING, which allows for slow TCP on a lossy link."""
+OFFERS = Timeout(3.0, 12)
+"""The offers of a connected provider, which has to connect in return. After that, it is called anyway."""
 
 # -- dial-backs and relays
 

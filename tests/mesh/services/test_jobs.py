@@ -10,10 +10,11 @@ import pytest
 from msgspec.structs import replace
 
 import covey
+from covey import timeouts
 from covey.errors import ProviderGone, ServiceError
 from covey.mesh.peer import Liveness
-from covey.mesh.services import client, runner
 from covey.mesh.services import jobs as jobs_module
+from covey.mesh.services import runner
 from covey.mesh.services.messages import Answer, Offers, encode
 from covey.mesh.services.provider import Provider
 from tests.mesh.conftest import remote
@@ -319,7 +320,7 @@ async def test_only_a_long_run_of_short_calls_lets_jobs_queue_at_a_worker(enter,
 
 async def test_the_first_worker_to_report_does_not_get_all_jobs(enter, monkeypatch):
     monkeypatch.setattr(jobs_module, "_RAMP_UP", 60)
-    monkeypatch.setattr(client, "_OFFERS_TIMEOUT", 60)
+    monkeypatch.setattr(timeouts, "OFFERS", timeouts.Timeout(60, 0))
     boss, early, late = await enter("boss"), await enter("early"), await enter("late")
     capacities = boss._running.start_services().caller.providers.capacities
 
