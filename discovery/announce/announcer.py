@@ -171,6 +171,14 @@ class Announcer:
         queried = {challenge.place.interface for challenge in self._challenges.values()}
         return queried | {known.place.interface for known in self._known.values()}
 
+    def is_first_on(self, interface: str, heard_since: float) -> bool:
+        """Whether this node has a lower uuid than all neighbours on an interface that were heard since a time."""
+        for known in self._known.values():
+            is_neighbour = not known.is_off_link and known.place.interface == interface
+            if is_neighbour and known.seen_at > heard_since and known.uuid < self._uuid:
+                return False
+        return True
+
     def being_verified(self) -> list[UUID]:
         """Return the nodes that have just announced themselves, and are about to prove their presence."""
         return [uuid for uuid, challenge in self._challenges.items() if challenge.is_promising]
@@ -222,8 +230,9 @@ class Announcer:
             self._send_advertisement(uuid, known.place, WANTS_REPLY, NO_TOKEN, now)
 
     def time_round_trip(self, uuid: UUID, now: float) -> None:
-        """Ping a known node with a new token, so that the reply can be timed."""
-        self._tokens.rotate()
+        """Ping a known node with a token that is new to it, so that the reply can be timed."""
+        if self._tokens.current(now) in self._timed.get(uuid.int, {}):
+            self._tokens.rotate()
         self.ping(uuid, now)
 
     def query(self, uuid: UUID, place: Place, now: float, key: bytes | None = None) -> None:
@@ -286,6 +295,10 @@ class Announcer:
     def request_dial_back(self, callee: UUID, ticket: bytes, target: int, now: float) -> bool:
         """Ask a known node to connect to this one; return False if it is unknown."""
         return self.send(callee, wire.KIND_DIAL_BACK, wire.encode_reference(ticket, target), now)
+
+    def send_connecting(self, uuid: UUID, now: float) -> None:
+        """Tell a known node that this one is connecting to it."""
+        self.send(uuid, wire.KIND_CONNECTING, wire.encode_reference(uuid.bytes, 0), now)
 
     def datagrams_to_send(self) -> list[tuple[Place, bytes]]:
         """Return the queued datagrams with their destinations, and clear the queue."""
@@ -568,6 +581,10 @@ class Announcer:
                 self._send_advertisement(uuid, known.place, 0, notice.token, now)
         elif notice.kind == wire.KIND_DIAL_BACK and notice.echo in (NO_TOKEN, self._raw[: wire.TOKEN_SIZE]):
             listener.dial_back_requested(uuid, *wire.decode_reference(notice.content, maximum=1))
+        elif notice.kind == wire.KIND_CONNECTING:
+            recipient, _ = wire.decode_reference(notice.content)
+            if recipient == self._raw:
+                listener.connecting(uuid)
         elif notice.kind == wire.KIND_GOODBYE:
             listener.said_goodbye(uuid)
         elif notice.kind == wire.KIND_REPORT:

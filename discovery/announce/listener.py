@@ -59,3 +59,6 @@ class AnnouncementListener:
 
     def dial_back_requested(self, caller: UUID, ticket: bytes, target: int) -> None:
         """Handle a request for a dial-back from a known node that cannot connect to this one."""
+
+    def connecting(self, uuid: UUID) -> None:
+        """Handle a known node that has begun to connect to this one, and will need a connection in return."""

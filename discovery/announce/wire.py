@@ -36,6 +36,7 @@ KIND_REPORT = 5
 KIND_GOODBYE = 6
 KIND_MEMBER_QUERY = 7
 KIND_MEMBER_HINT = 8
+KIND_CONNECTING = 9
 
 WANTS_REPLY = 1
 """Flag: the sender wants its token echoed."""

@@ -18,6 +18,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from covey import timeouts
 from covey.discovery.announce.wire import Advertisement
 from covey.discovery.sighting import Sighting
 from covey.errors import OptionError
@@ -132,7 +133,6 @@ class Connections(PeerDriver):
             except BaseException:
                 self.is_open = False
                 raise
-            self.ports.stop_accepting()
             self.restart_settling()  # give peers that entered during loading the usual time to subscribe
             self.publishers.start(self.topics)
         return self
@@ -189,9 +189,14 @@ class Connections(PeerDriver):
 
     def reach(self, uuid: UUID) -> None:
         """Connect to a peer if there is no connection yet."""
-        if not self.is_connected(uuid):
-            self.open().core.connector.connect(uuid, self.clock())
-            self.process_actions()
+        if self.is_connected(uuid):
+            return
+        self.open().core.connector.connect(uuid, self.clock())
+        if uuid in self.table and self.table.round_trip(uuid) > timeouts.DISTANT_ROUND_TRIP:
+            # The peer answers over a connection of its own, which it would otherwise begin only after our HELLO.
+            self.announcer.send_connecting(uuid, self.clock())
+            self.announcer.transmit()
+        self.process_actions()
 
     async def wait_for_room(self, uuid: UUID) -> None:
         """Connect to a peer if necessary, and wait until its queue has room, or it is gone."""

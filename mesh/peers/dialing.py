@@ -76,12 +76,14 @@ class Dialing:
         if record is None or not announces(uuid) or record.is_on_tipc:
             return None
         is_heard_there = record.health.interval is not None and record.path.is_direct
-        # A peer that has greeted us waits for this connection, and a check has already found it at that port.
-        is_waiting_there = record.hello_size > 0 and record.path.connections is Route.DIRECT
+        timeout = timeouts.OWNER_QUERY.at(self._table.round_trip(uuid))
+        # A peer that waits for this connection is still running, and a check has already found it at that port.
+        is_waiting = record.hello_size > 0 or self._host.clock() < record.path.dialed_us_at + timeout
+        is_waiting_there = is_waiting and record.path.connections is Route.DIRECT
         is_known_there = is_heard_there or is_waiting_there
         if is_known_there and not record.is_evasive and last_direct_at == -inf:
             return None
-        return record.endpoint, uuid, timeouts.OWNER_QUERY.at(self._table.round_trip(uuid))
+        return record.endpoint, uuid, timeout
 
     def hubs_among_peers(self) -> list[tuple[PeerRecord, int]]:
         """Return a few peers that run a hub which this node can connect to, each with the hub's port."""

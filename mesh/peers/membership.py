@@ -39,8 +39,9 @@ _MAX_NOTIFIED = 256
 """Maximum peers notified of a new address; the rest notice it within a minute."""
 _TIMING_LIMIT = (0.1, 4.0)
 """Rate per second and burst of the pings that repeat a single slow round trip."""
-_MAX_DOUBLINGS = 5
-"""The pause between those pings starts at 2 s, and doubles up to this power of two."""
+_TIMING_PAUSE = 4.0
+"""The pause between those pings doubles from 2 s, up to these seconds for a neighbour, and else for each peer."""
+_MAX_TIMING_PAUSE = 32.0
 
 
 class Membership(AnnouncementListener):
@@ -304,18 +305,19 @@ class Membership(AnnouncementListener):
     def _time_again(self, record: PeerRecord, now: float) -> None:
         """Measure a slow round trip again, with backoff, because it may have been a passing overload."""
         count = len(record.path.round_trips)
-        due = record.path.timed_at + 2 ** min(count, _MAX_DOUBLINGS)
+        is_neighbour = record.health.is_neighbour
+        # A stale round trip delays a verdict, so the pause grows only as far as the number of peers requires.
+        limit = _TIMING_PAUSE if is_neighbour else _TIMING_PAUSE * len(self.table.peers)
+        pause = min(2**count, limit, _MAX_TIMING_PAUSE)
+        due = record.path.timed_at + pause
         if (delay := self.announcer.rtt.delay(now)) > SLOW_RTT:
             # While most handshakes are slow, the overload has not passed, and pings would only prolong it.
             due = max(due, now + delay + 2**count)
         if now <= due:
-            if (
-                1 < count < _MAX_DOUBLINGS
-                and not record.health.is_neighbour
-                and record.health.steadiness <= 1
-            ):
+            is_heard_rarely = not is_neighbour and record.health.steadiness <= 1
+            if is_heard_rarely and count > 1 and pause < _MAX_TIMING_PAUSE:
                 self._detector.ping([record], due)  # In a large mesh, it may not be heard for a minute.
-        elif record.health.is_neighbour or count > 1 or self._may_be_distant(record, now):
+        elif is_neighbour or count > 1 or self._may_be_distant(record, now):
             record.path.timed(None, now)
             self.announcer.time_round_trip(record.uuid, now)
 
@@ -366,6 +368,12 @@ class Membership(AnnouncementListener):
         """Connect to a node that cannot connect to this one."""
         if (record := self.table.records.get(caller)) is not None:
             self._host.dial_back(record, ticket, target)
+
+    def connecting(self, uuid: UUID) -> None:
+        """Connect to a distant peer now, because its HELLO is still several round trips away."""
+        if (record := self.table.peers.get(uuid)) is not None:
+            record.path.dialed_us(self._clock())
+            self._host.reach(uuid)
 
     def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
         """Verify another member's report about a peer."""

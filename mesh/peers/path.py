@@ -108,6 +108,8 @@ class Path:
     """Its address on the link, if it was last heard there."""
     lost_at = reported_at = -inf
     """When it was last a peer, and when a backend or member last suggested that it is alive."""
+    dialed_us_at = -inf
+    """When it last said that it is connecting to this node."""
 
     round_trips: tuple[float, ...] = ()
     connect_time = 0.0
@@ -213,6 +215,10 @@ class Path:
     def reported(self, now: float) -> None:
         """Record a hint that it is alive."""
         self.reported_at = now
+
+    def dialed_us(self, now: float) -> None:
+        """Record that it is connecting to this node."""
+        self.dialed_us_at = now
 
     def lost(self, on_link: Place | None, now: float) -> None:
         """Record that it has exited without a goodbye."""
