@@ -19,6 +19,7 @@ import asyncio
 import logging
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from functools import cached_property
 from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING
@@ -30,6 +31,7 @@ from covey.values import Value
 
 from .connections.addresses import is_local_address
 from .events import Entered, Event, Exited
+from .wifi import is_on_wifi
 
 if TYPE_CHECKING:
     from covey.discovery.sighting import Place
@@ -44,8 +46,8 @@ ESTABLISHED_AFTER = 2.0
 """Seconds after which a node knows its neighbours even without a census. This outlasts a lost announcement."""
 _ESTABLISHED_WITH_SERVER = 1.0
 """Replaces `ESTABLISHED_AFTER` once a server has sent its list."""
-_UNHEARD_AFTER = 2.1
-"""Seconds after which a neighbour has answered the first announcement, even on a slow link."""
+_UNHEARD_ON_WIFI = 2.1
+"""Seconds after which a node on Wi-Fi has heard a neighbour, although broadcasts are delayed and lost there."""
 _MAX_WAIT = timeouts.CENSUS.seconds
 _MAX_ARRIVAL_STEPS = 2
 """Timeouts after the last server's list at which discovery is complete, even if further nodes keep being announced."""
@@ -210,8 +212,16 @@ class Completeness:
         # Without any peer, nothing shows yet how slow the link is.
         if has_unverified or self._sources.is_pending:
             return now < self._started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
-        may_have_slow_link = self._settle > 0 and not self._sources.is_loopback_only
-        return may_have_slow_link and now < self._started_at + _UNHEARD_AFTER
+        return now < self._started_at + self._listening_time
+
+    @cached_property
+    def _listening_time(self) -> float:
+        """Seconds of silence that show that a link is empty. Even on a slow one, announcements keep arriving."""
+        if self._settle == 0 or self._sources.is_loopback_only:
+            return 0.0
+        if is_on_wifi(self._connections.config.interfaces):
+            return _UNHEARD_ON_WIFI
+        return min(self._settle, _MAX_WAIT)
 
     async def _wait(self, *, is_strict: bool) -> None:
         while not self._is_closed:

@@ -5,7 +5,7 @@
     a leaving node waits for         if                                      at most
     seeds and the nodes they list    it has published                        ARRIVAL for each step
     nodes on its link                it has published with `wait=True`       CENSUS after its start
-    any neighbour or seed            the same, and it has no peer            FIRST_PEER after its start
+    a seed, or a neighbour it hears  the same, and it has no peer            FIRST_PEER after its start
     subscribers to connect           the same, or if they are distant        SUBSCRIBE
     distant peers to be connected    whispers or shouts wait for them        LAST_WHISPERS
     all that is still missing        always                                  `Timings.leaving` plus CLOSING
@@ -32,8 +32,6 @@ from .connections.manager import Connections
 _log = logging.getLogger(__name__)
 _QUIET_PERIOD = 0.1
 """Seconds without a new peer after which a leaving node stops waiting for further subscribers."""
-_DISTANT_ROUND_TRIP = 0.05
-"""Seconds of a round trip from which a connection may not fit into `Timings.leaving`."""
 _FLUSH_RESERVE = 0.2
 """Seconds of `Timings.leaving` that are reserved for sending queued messages."""
 _POLL_INTERVAL = 0.01
@@ -53,6 +51,8 @@ class Shutdown:
         self._last_peer_at = 0.0
         self._is_cancelled = False
         self._deadline = inf
+        self._alone_at = inf
+        """When a node that has never had a peer stops waiting for one."""
         self._reserve = _FLUSH_RESERVE
         self._awaited: dict[UUID, tuple[str, float]] = {}
         """The name of each subscriber that has not connected, and since when it is waited for."""
@@ -74,6 +74,7 @@ class Shutdown:
     def begin(self, *, is_cancelled: bool) -> None:
         """Start the timeout. A cancelled or interrupted program gets no extensions."""
         self._deadline = self._loop.time() + self._timeout
+        self._alone_at = self._deadline - _FLUSH_RESERVE
         self._is_cancelled = is_cancelled
 
     async def wait_while(self, condition: Callable[[], bool], limit: float) -> None:
@@ -129,8 +130,9 @@ class Shutdown:
             connections.process_actions()
 
     def _expects_peers(self, discovery: Completeness) -> bool:
-        is_quiet = self._last_peer_at and self._loop.time() >= self._last_peer_at + _QUIET_PERIOD
-        return not is_quiet and not discovery.is_confirmed
+        # The time that a lone node has already listened for neighbours counts.
+        quiet_at = self._last_peer_at + _QUIET_PERIOD if self._last_peer_at else self._alone_at
+        return self._loop.time() < quiet_at and not discovery.is_confirmed
 
     async def wait_for_subscribers(
         self, connections: Connections, discovery: Completeness, *, is_reliable: bool
@@ -205,7 +207,7 @@ def _is_distant(connections: Connections, uuid: UUID) -> bool:
     record = connections.table.peers[uuid]
     if record.is_off_link or record.connection.is_remote or record.path.is_indirect:
         return True
-    return connections.table.round_trip(uuid) > _DISTANT_ROUND_TRIP
+    return connections.table.round_trip(uuid) > timeouts.DISTANT_ROUND_TRIP
 
 
 def _is_lost(connections: Connections, uuid: UUID) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 
-from covey.system.interface import Flag, Hardware
+from covey.system.interface import Flag, Hardware, Interface
 from covey.system.interfaces import interface_addresses, is_wireless
 
 from .headers import HEADER_SILENCE, HEADER_WIFI, silence_text
@@ -28,8 +28,30 @@ def link_headers(timings: Timings, used: Collection[str]) -> dict[str, str]:
     Args:
         used: the names or addresses of the node's interfaces; empty for all.
     """
-    addresses = []
-    is_on_wifi = False
+    # A link of unknown type is spared multicast, but it keeps the times of a cable.
+    addresses = [interface.address for interface, _ in _possibly_wireless()]
+    headers = {}
+    if addresses:
+        headers[HEADER_WIFI] = " ".join(addresses[:_MAX_ADDRESSES])
+    if timings.min_expired:
+        headers[HEADER_SILENCE] = silence_text(timings.min_evasive, timings.min_expired)
+    elif addresses and is_on_wifi(used):
+        headers[HEADER_SILENCE] = silence_text(0.0, ROAMING_TIME)
+    return headers
+
+
+def is_on_wifi(used: Collection[str]) -> bool:
+    """Return whether one of a node's interfaces is known to use Wi-Fi. `used` is as for `link_headers`."""
+    for interface, is_certain in _possibly_wireless():
+        is_used = not used or interface.name in used or interface.address in used
+        if is_certain and is_used:
+            return True
+    return False
+
+
+def _possibly_wireless() -> list[tuple[Interface, bool]]:
+    """Return the running interfaces that may use Wi-Fi, each with whether that is certain."""
+    found = []
     answers: dict[int, bool | None] = {}
     with suppress(OSError):  # The process has no free descriptors.
         # IPv4 comes first, because temporary IPv6 addresses could fill the header.
@@ -38,20 +60,9 @@ def link_headers(timings: Timings, used: Collection[str]) -> dict[str, str]:
                 continue
             if interface.index not in answers:
                 answers[interface.index] = is_wireless(interface)
-            # A link of unknown type is spared multicast, but it keeps the times of a cable.
             if answers[interface.index] is not False:
-                addresses.append(interface.address)
-            if answers[interface.index] and (not used or interface.name in used or interface.address in used):
-                is_on_wifi = True
-
-    headers = {}
-    if addresses:
-        headers[HEADER_WIFI] = " ".join(addresses[:_MAX_ADDRESSES])
-    if timings.min_expired:
-        headers[HEADER_SILENCE] = silence_text(timings.min_evasive, timings.min_expired)
-    elif is_on_wifi:
-        headers[HEADER_SILENCE] = silence_text(0.0, ROAMING_TIME)
-    return headers
+                found.append((interface, bool(answers[interface.index])))
+    return found
 
 
 def wifi_addresses(peers: Iterable[PeerRecord]) -> Iterator[tuple[str, str]]:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from math import inf
 from uuid import UUID
 
 from msgspec.structs import replace
 
 from covey.rate_limits import RateLimits
+from covey.system.interface import Flag
 from covey.values import Value
 
 from ..medium import Announcement
@@ -27,6 +29,11 @@ _GLOBAL_UNKNOWN_NODE_LIMIT = (200.0, 2000.0)
 """Rate per second and burst of unknown nodes that all addresses together may report."""
 _DUE_FRACTION = 0.9
 """Fraction of an interval after which the next beacon counts as due, since timers are inexact."""
+_FILLERS = (1 / 6, 3 / 6, 5 / 6)
+"""Fractions of an interval at which one node on each link repeats its announcement. On a slow link, the answers to a
+new node come too late to tell it from an empty one, but this steady stream reaches it within `settle`."""
+_FILLER_SUCCESSION = 2.5
+"""Intervals of silence after which the next node takes that over."""
 
 
 class BeaconStatistics(Value):
@@ -80,6 +87,8 @@ class BeaconCore:
         self._routes: tuple[Route, ...] = ()
         self._turn = -1
         self._beacon_at = 0.0
+        self._fillers: list[tuple[float, list[Route]]] = []
+        """When and where the announcement is repeated before the next regular one."""
         self._unanswered: set[Mode] = set()
         self._outgoing: list[tuple[Route, bytes]] = []
         self.on_replay: Callable[[str], None] = lambda _source: None
@@ -113,6 +122,7 @@ class BeaconCore:
         self._pace.start(now)
         self._pace.is_due(now)
         self._introduce(self._routes, now)
+        self._fillers = []
         self._beacon_at = now
         if self._announcer is None or self._announcer.is_open:
             self._announce(self._routes)  # a sealed beacon adds nothing to the announcement
@@ -120,6 +130,7 @@ class BeaconCore:
     def leave(self) -> None:
         """Send goodbyes on all routes and stop."""
         self._pace.stop()
+        self._fillers = []
         for _ in range(self._settings.goodbyes):
             self._announce(self._routes, departing=True)
         self._announcer = None
@@ -132,6 +143,9 @@ class BeaconCore:
 
     def handle_timeout(self, now: float) -> None:
         """Queue the datagrams that are due. Answers use the new node's mode; others rotate through the modes."""
+        if self._fillers and now >= self._fillers[0][0]:
+            _, routes = self._fillers.pop(0)
+            self._introduce(routes, now)
         if now < self._pace.next_timeout():
             return
         self._audience.forget_silent(now, self._settings.forget_after * self._pace.interval)
@@ -144,13 +158,14 @@ class BeaconCore:
         else:
             turn = self._next_mode()
             self._introduce([route for route in self._routes if route.mode in turn], now)
+            self._plan_fillers(now)
             if self._is_beacon_due(now):
                 modes = modes | turn
         self._announce(route for route in self._routes if route.mode in modes)
 
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`, in monotonic seconds, or infinity for never."""
-        return self._pace.next_timeout()
+        return min(self._pace.next_timeout(), self._fillers[0][0] if self._fillers else inf)
 
     def broadcast_reports(self, now: float) -> None:
         """Queue the announcer's reports on all routes, because some networks drop broadcasts or multicast."""
@@ -218,6 +233,21 @@ class BeaconCore:
         if self._announcer is not None and self._announcer.advertisement is not None:
             self._advertise_intervals()
             self._outgoing += [(route, self._announcer.announcement(now)) for route in routes]
+
+    def _plan_fillers(self, now: float) -> None:
+        """Plan the fillers for the links on which this node is responsible for them. Large meshes have none."""
+        self._fillers = []
+        if self._announcer is None or self.is_stretched:
+            return
+        heard_since = now - _FILLER_SUCCESSION * self.interval
+        routes: dict[str, Route] = {}
+        for route in self._routes:
+            name = route.interface.name
+            if not route.interface.has(Flag.LOOPBACK) and self._announcer.is_first_on(name, heard_since):
+                # The first route is the broadcast. A switch may forward multicast only once a new node has joined.
+                routes.setdefault(name, route)
+        if routes:
+            self._fillers = [(now + fraction * self.interval, list(routes.values())) for fraction in _FILLERS]
 
     def _advertise_intervals(self) -> None:
         if (announcer := self._announcer) is not None and (current := announcer.advertisement) is not None:

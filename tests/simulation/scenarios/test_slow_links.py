@@ -197,9 +197,57 @@ async def test_a_new_caller_reaches_a_worker_that_is_kept_busy(world, seconds):
     await newcomer.run(newcomer.node.call("job", 1, timeout=90))
 
 
+@pytest.mark.parametrize("wifi", [False, True])
 @simulated
-async def test_a_short_program_that_finds_nobody_warns(world, caplog):
-    sensor = await world.host("sensor", world.link()).start_node(secret=covey.Secret.generate())
+async def test_a_short_program_that_finds_nobody_warns(world, caplog, wifi):
+    sensor = await world.host("sensor", world.link(), wifi=wifi).start_node(secret=covey.Secret.generate())
     await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
     await sensor.exit()
     assert "have reached nobody" in caplog.text
+    assert (world.now > 2) if wifi else (world.now < 0.75)
+
+
+@simulated
+async def test_a_lone_call_fails_after_the_settling_time(world):
+    caller = await world.host("caller", world.link()).start_node(secret=covey.Secret.generate())
+    with pytest.raises(covey.NoService):
+        await caller.run(caller.node.call("echo"))
+    assert world.now < 0.6
+
+
+@pytest.mark.parametrize("members", [1, 3])
+@pytest.mark.parametrize("phase", [0.05, 0.3, 0.55, 0.8])
+@simulated
+async def test_a_new_node_hears_a_slow_link_whenever_it_starts(world, members, phase):
+    link, secret = world.link(latency=1.0, jitter=0.005), covey.Secret.generate()
+    running = [await world.host(f"base{n}", link).start_node(secret=secret) for n in range(members)]
+    await running[0].run(running[0].node.publish("state", "docked", keep=True))
+    await asyncio.sleep(15 + phase)
+    reader = await world.host("reader", link).start_node(secret=secret)
+    assert [message.value for message in await reader.run(reader.node.get("state", timeout=60))] == ["docked"]
+
+
+@pytest.mark.parametrize(
+    ("layout", "round_trips"), [("public", 6.5), ("slow subscriber", 5.5), ("both behind NAT", 9)]
+)
+@simulated
+async def test_a_first_call_opens_both_connections_at_once(world, layout, round_trips):
+    site = await Site.build(world, layout, 0.6)
+    caller = await site.host.start_node(**site.options)
+    await asyncio.sleep(20)
+    started_at = world.now
+    await caller.run(caller.node.call("echo", 1))
+    assert world.now - started_at < 0.6 * round_trips
+
+
+@simulated
+async def test_a_path_that_was_slow_does_not_delay_an_exit(world):
+    site = await Site.build(world, "public", 2.8)
+    await site.host.start_node(**site.options)
+    await asyncio.sleep(70)
+    site.host.interface.link.latency = 0.001
+    await asyncio.sleep(15)
+    assert "sensor" in [peer.name for peer in site.running.node.peers()]
+    site.host.unplug()
+    await asyncio.sleep(5)
+    assert "sensor" not in [peer.name for peer in site.running.node.peers()]

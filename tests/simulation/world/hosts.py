@@ -173,6 +173,7 @@ class Host:
         interface = Interface(self, name, link, address or link.new_address(), wifi=wifi)
         link.interfaces[interface.address] = interface
         self.interfaces.append(interface)
+        self.network.attach(interface)
         self.interfaces_changed()
         return interface
 

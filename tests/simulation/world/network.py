@@ -5,7 +5,7 @@ Unless a packet has to queue, its whole way is computed when it is sent, so that
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from functools import lru_cache
 
 from msgspec import Struct
@@ -14,6 +14,7 @@ TCP, UDP, ICMP = "tcp", "udp", "icmp"
 MTU = 1500
 _HEADER_SIZE = 66
 _LOOPBACK_DELAY = 2e-5
+_MAX_BROADCASTS = 64
 _MAX_HOPS = 8
 _LONG_HOP = 0.02
 """Seconds on its way from which a packet is routed only when it reaches the router; each such step costs an event."""
@@ -97,6 +98,8 @@ class Link:
         """By address."""
         self.routes = {}
         """The interfaces of the routers that lead to other subnets, by subnet."""
+        self.broadcasts = deque(maxlen=_MAX_BROADCASTS)
+        """The latest broadcasts on a slow link, each with its time of arrival."""
         self._last_number = 1
 
     def __repr__(self):
@@ -175,9 +178,17 @@ class Network:
         link = interface.link
         if link.carries_multicast if packet.is_multicast else link.carries_broadcast:
             group = packet.destination[0] if packet.is_multicast else None
+            if group is None and link.latency > _LONG_HOP:
+                link.broadcasts.append((when + link.latency, packet))
             for other in link.interfaces.values():
                 if other is not interface and (group is None or other.is_forwarded(group)):
                     self._deliver(packet, other, self._cross(packet, other, when))
+
+    def attach(self, interface):
+        """Give a new interface the broadcasts that are on their way. A test creates a host only once it needs it."""
+        for when, packet in interface.link.broadcasts:
+            if when > self._loop.now:
+                self._deliver(packet, interface, when)
 
     def _route(self, when, packet, host, hops=0):
         interface, neighbour = host.next_hop(packet.destination[0])
