@@ -5,6 +5,7 @@
 | `layouts.py` | the network, and the limits of buffers |
 | `security.py` | the security mode, and when keys change |
 | `members.py`, `programs.py` | what each process does with its node |
+| `interest.py`, `sensors.py` | topics that appear late, and publishers that live for a moment |
 | `faults.py` | what goes wrong, and at which moment |
 | `trials.py` | a transition that is set up and interrupted on its own, at the end |
 | `drills.py` | single situations with an exact outcome, which every fourth seed plays instead of random faults |

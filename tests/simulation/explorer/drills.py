@@ -16,9 +16,10 @@ from functools import partial
 
 import covey
 
-from . import programs
+from . import interest, programs
 from .faults import PATIENT_TIMEOUTS, Harm
 from .requests import DRAIN_TIME
+from .sensors import Sensor
 from .streams import SHARED_TOPIC, Stream, number_of
 
 _PATIENCE = 120.0
@@ -90,6 +91,8 @@ class Drills:
     @_drill
     async def hearsay(self):
         """Two members that are cut off from each other stay peers while a third one hears both."""
+        # Two wired members keep a LAN's times, which the answer of a distant witness could not meet.
+        self._members.sort(key=lambda member: member.host is not self._scenario.layout.slow_host)
         first, second, _ = await self._start([], [], [])
         sides = [first.host], [second.host]
         with self._faults.disturbing(sides=sides, harm=Harm.MILD), self._world.cut(*sides):
@@ -135,25 +138,45 @@ class Drills:
     @_drill
     async def short_programs(self):
         """A program that publishes with `wait=True` and ends at once reaches every running subscriber."""
-        readers = await self._start([programs.subscribe("s/")], [programs.subscribe("")])
-        sensor = self._members[2]
-        sensor.programs = [programs.watch]
-        topic = f"s/{sensor.name}/reading"
+        await self._start([programs.subscribe("s/")], [programs.subscribe("")])
+        sensor = Sensor(self._scenario, self._members[2])
         for _ in range(3):
-            sensor.start()
-            run, count = sensor.run, self._random.choice((1, 1, 20))
-            await self._scenario.next_signal("started")
-            for _ in range(count):
-                await run.do(run.publish(topic, 100, wait=True))
-            await run.leave()
-            await asyncio.sleep(self._invariants.slack)
-            for reader in readers:
-                self._expect(f"readings at {reader.name}", reader.streams[0].received[run, topic], count)
+            await sensor.report()
             await asyncio.sleep(self._random.choice((0, 5)))
 
     @_drill
+    async def late_topics(self):
+        """The first messages of a topic arrive, however soon their publisher ends."""
+        inbox = [interest.read_inbox(self._members[0])]
+        reader, *publishers = await self._start(inbox, [programs.publish_slowly], [])
+        await asyncio.sleep(self._invariants.connecting_time)
+        kept = interest.new_order(reader.member).replace("for-", "kept-")
+        await publishers[0].do(publishers[0].publish(kept, 8, keep=True))
+        values = await reader.do(reader.node.get(kept, timeout=_PATIENCE))
+        self._expect("the new kept values", len(values), 1)
+        endings = ["flush", "last words", "last words and leave"]
+        endings += ["leave"] * (not self._scenario.layout.is_slow)  # It waits for less than a second.
+        for run, ending in zip(publishers, self._random.sample(endings, 2), strict=True):
+            self._scenario.timeline.note(f"{run.name} ends with {ending}")
+            topic = None
+            if ending.startswith("last words"):
+                await run.do(interest.leave_will(run, reader.member))
+            else:
+                topic = await run.do(interest.give_order(run, reader.member, self._random.choice((1, 30))))
+            if ending == "flush":
+                await run.do(run.node.flush(timeout=_PATIENCE))
+            if ending.endswith("leave"):
+                await run.leave()
+            else:
+                run.kill()
+            await self._await_exits([run])
+            if topic is not None:
+                interest.check_order(run, topic)
+        interest.check_wills(self._scenario)
+
+    @_drill
     async def upheaval(self):
-        """After a few faults, the members meet and call each other again. Others rarely have a slow path."""
+        """After a few faults on a slow path, the members meet and call each other again."""
         if not self._scenario.layout.is_slow:
             return
         runs = await self._start([programs.subscribe("k/**")], [programs.publish_slowly], [])

@@ -22,6 +22,8 @@ _AFTERMATH = 12.0
 _RECOVERY = 5.0
 """Seconds after a mild fault in which another one may add to its harm."""
 _BRIEF = 2.0
+_SAFE_SHARE = 0.7
+"""The part of an announced silence that a gap may take. The rest passes between heartbeats."""
 PATIENT_TIMEOUTS = {"evasive": 8, "expired": 26}
 """Long enough to keep a process that is stopped for 50 s, as the defaults do."""
 _WEIGHTS = {
@@ -122,6 +124,11 @@ class Faults:
                 return True
         return False
 
+    def longest_gap(self, host):
+        """Return the seconds for which a host may lose all packets, because its members have announced more."""
+        runs = [member.run for member in self._scenario.members if member.host is host and member.runs]
+        return _SAFE_SHARE * min((run.announced_silence for run in runs), default=0.0)
+
     def troubled_since(self, first, second):
         """Return when the series of faults began that may have separated two runs just now."""
         return min((fault.began for fault in self._recent(first, second)), default=self._world.now)
@@ -130,6 +137,11 @@ class Faults:
         """Return when the last fault that affects two runs has ended, except one that began at the time `but`."""
         ends = (fault.ended for fault in self._affecting(first, second) if fault.began != but)
         return max(first.started_at, second.started_at, *ends)
+
+    def last_fault(self, first, second, *, before=inf):
+        """Return the end of the last fault that has affected two runs' hosts, of those that began before some time."""
+        ends = (fault.ended for fault in self._affecting(first, second) if fault.began < before)
+        return max(ends, default=-inf)
 
     def _recent(self, first, second):
         """Return the last series of faults that affect two runs, unless its aftermath is over."""
@@ -171,7 +183,8 @@ class Faults:
     async def apply(self, kind, member, seconds):
         is_for_process = kind in ("stop", "suspend", "block", "slow_down", "kill", "crash", "restart")
         claim = (member, "process") if is_for_process else (member.host, kind)
-        if claim in self._taken:
+        is_short_lived = member not in self._scenario.members
+        if claim in self._taken or (is_for_process and is_short_lived):
             return
         self._taken.add(claim)
         self._note(f"FAULT {kind} {member.run.name} for {seconds:.1f} s")
@@ -256,7 +269,10 @@ class Faults:
 
     async def _silence(self, member, seconds):
         host = member.host
-        await self._during(self._world.drop(lambda packet, to: host in (packet.sender, to)), seconds, host)
+        rule = self._world.drop(lambda packet, to: host in (packet.sender, to))
+        await self._during(
+            rule, seconds, host, harm=Harm.severe_if(seconds > self.longest_gap(host), Harm.MILD)
+        )
 
     async def _roam(self, member, seconds):
         """Lose all packets for a few seconds, again and again, as between access points."""
@@ -348,7 +364,7 @@ class Faults:
     async def _flap(self, member, seconds):
         """Break a host's connections again and again, each time after a random number of bytes."""
         host, random = member.host, self._random
-        deadline = self._world.now + min(seconds, 3 if self._scenario.is_large else 15)
+        deadline = self._world.now + min(seconds, 3 if self._scenario.sends_little else 15)
         with self.disturbing(host):
             while self._world.now < deadline:
                 if random.random() < 0.15:

@@ -10,6 +10,8 @@
 | count | the gap before a message is its `missed`, which the counters of its subscription include | topics |
 | delivery | soon after healing, subscriptions and `get` have the newest values, and `wait=True` loses none | topics |
 | ending | the last burst of a publisher that leaves is delivered, or without `wait=True` counted as missed | topics |
+| readings | a short program with `wait=True` reaches every running subscriber, or logs a warning | topics |
+| new topics | `publish` counts every subscriber, and the first message and last words reach it | topics |
 | replay | nothing is missed in an outage that the replay buffer covers | topics |
 | keepers | a keeper serves the kept values of departed publishers | keepers |
 | last words | last words arrive once, and only if a node was lost, has failed, or has left after `always` | topics |
@@ -49,8 +51,6 @@ from .streams import SHARED_TOPIC, number_of
 
 
 class Invariants:
-    HEALING_TIME = 30.0
-    """Seconds after the last fault by which everything must work again."""
     REVOCATION_TIME = KEY_POLL_INTERVAL + 5.0
     """Seconds in which a revocation must take effect."""
     LEAVING_TIME = 120.0
@@ -66,10 +66,14 @@ class Invariants:
         """The factor by which the times of failure detection grow."""
         self.meeting_time = 10.0 + 15 * round_trip * scenario.layout.is_slow
         """Seconds with a working path after which two members must be peers."""
+        self.healing_time = 20.0 + self.meeting_time + 30 * scenario.layout.is_thin
+        """Seconds after the last fault by which everything must work again."""
         self.slack = 0.25 + 2 * round_trip
         """Seconds by which news may be late on a working connection."""
         self.connecting_time = 1.0 + 15 * round_trip
         """Seconds that two peers may need for a connection, perhaps on request through a seed."""
+        self.order_time = self.connecting_time + 10 * scenario.layout.is_thin
+        """Seconds in which the first message of a topic must arrive. On a thin path, it may follow a burst."""
         self.clock_error = round_trip + 2.0 * scenario.layout.has_clock_offsets
         """Seconds by which a node may misjudge a time. If clocks differ, a fault may have slowed their comparison."""
         self._checked_at = inf
@@ -96,6 +100,7 @@ class Invariants:
         if name in run.present:
             self._fail("views", f"{name} entered twice at {run.name}")
         run.present.add(name)
+        run.entries[name] = self._scenario.now
 
     def check_exit(self, run, event):
         scenario, name = self._scenario, event.peer.name
@@ -265,7 +270,9 @@ class Invariants:
         for other in run.random.sample(others, min(2, len(others))):
             # A node with long timeouts may still list an earlier run of the member.
             peer = other.uuid if by_uuid else None
-            if (error := await run.requests.echo(other.member, peer=peer, timeout=10)) is not None:
+            if (
+                error := await run.requests.echo(other.member, peer=peer, timeout=self.meeting_time)
+            ) is not None:
                 self._fail("calls", f"{run.name} cannot call {other.name}: {error!r}")
 
     def check_liveness(self):
@@ -302,7 +309,7 @@ class Invariants:
             (run, topic): len(log) - 1 for run in runs for topic, log in run.published.items() if log
         }
         await asyncio.gather(*(run.process.run(self._check_requests(run, runs)) for run in runs))
-        await asyncio.sleep(3)
+        await asyncio.sleep(3 + self.slack * self._scenario.layout.is_slow)
         for run in runs:
             for stream in run.streams:
                 self._check_delivery(run, stream)
@@ -360,14 +367,14 @@ class Invariants:
                 await self._check_jobs(run)
         if run.published:
             try:
-                await node.wait_for_listeners(timeout=10)
+                await node.wait_for_listeners(timeout=self.meeting_time)
             except TimeoutError as error:
                 self._fail("listeners", f"{run.name} waits without success: {error}")
             await self._check_flush(run, runs)
 
     async def _check_jobs(self, run):
         try:
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(2 * self.meeting_time):
                 await run.requests.map(3, may_fail=False)
         except TimeoutError:
             self._fail("jobs", f"{run.name} gets no results on a healed network")
@@ -375,9 +382,9 @@ class Invariants:
     async def _check_flush(self, run, runs):
         """Publish with `wait=True`, sometimes more than tight queues hold. All must have arrived after `flush`."""
         topic = f"s/{run.member.name}/flushed"
-        count = 300 if not self._scenario.is_large and run.random.random() < 0.15 else 1
+        count = 300 if not self._scenario.sends_little and run.random.random() < 0.15 else 1
         try:
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(2 * self.meeting_time):
                 for _ in range(count):
                     await run.publish(topic, 1000, wait=True)
                 await run.node.flush()
@@ -389,7 +396,7 @@ class Invariants:
                 self._fail("delivery", f"{stream} has {received} of the {count} that {run.name} has flushed")
 
     async def _check_history(self, run, runs):
-        messages = await run.node.get("k/*/three", timeout=10)
+        messages = await run.node.get("k/*/three", timeout=self.meeting_time)
         found = Counter(message.publisher.name for message in messages)
         for other in runs:
             published = self._due.get((other, f"k/{other.member.name}/three"), -1) + 1
@@ -398,7 +405,8 @@ class Invariants:
 
     async def _check_notes(self, run, runs):
         found = {
-            message.publisher.name: message.value for message in await run.node.get("s/*/note", timeout=10)
+            message.publisher.name: message.value
+            for message in await run.node.get("s/*/note", timeout=self.meeting_time)
         }
         expected = {other.name: other.note for other in runs if other.note is not None}
         if found != expected:
@@ -407,7 +415,7 @@ class Invariants:
     async def _check_offers(self, run, runs):
         for other in runs:
             try:  # A port behind NAT is listed as unhealthy.
-                found = await run.node.find(other.member.name, unhealthy=True, timeout=10)
+                found = await run.node.find(other.member.name, unhealthy=True, timeout=self.meeting_time)
             except TimeoutError:
                 found = []
             if len(found) != 1:
@@ -448,8 +456,10 @@ class Invariants:
 
     async def _check_keeper(self, reader):
         publishers = [run for run, topic in self._due if topic == SHARED_TOPIC and run is not reader]
-        self._check_newest(reader.name, await reader.node.get(SHARED_TOPIC, timeout=10), publishers)
-        self._check_stored(reader, await reader.node.get("k/*/state", timeout=10))
+        self._check_newest(
+            reader.name, await reader.node.get(SHARED_TOPIC, timeout=self.meeting_time), publishers
+        )
+        self._check_stored(reader, await reader.node.get("k/*/state", timeout=self.meeting_time))
         received = []
         async with reader.node.subscribe("k/*/state", own=True).on_message(received.append):
             await asyncio.sleep(self.meeting_time)

@@ -9,6 +9,8 @@ from covey.mesh.trust import directory_watch
 from ..world.network import UDP
 from ..world.patching import Patches
 
+NAMES = "abcdefgh"
+"""Those of the members, and of their hosts."""
 KINDS = ("link", "link", "link", "two links", "routed", "no udp", "firewalls", "nat", "nat", "nat")
 BRIEF_KINDS = ("two links", "routed", "routed", "no udp", "no udp", "firewalls", "nat", "nat")
 _CLOCK_OFFSETS = (0, 0.3, -3, 3600, -3600)
@@ -24,15 +26,16 @@ class Layout:
     Attributes:
         seeds: the hosts of the seeds; none if everybody shares a link.
         hosts: the host of each member. Two members may share one.
+        sensor_host: a further host for short-lived publishers, if there is one.
         slow_host: the host on a lasting mobile or satellite link, if there is one.
     """
 
-    def __init__(self, world, random, size, kinds=KINDS, *, for_drills=False):
+    def __init__(self, world, random, size, kinds=KINDS, *, for_drills=False, has_sensor=False):
         self.kind = random.choice(kinds)
         if size == 2 and self.kind != "two links":  # There is no room for a seed.
             self.kind = "link"
         self.is_local = self.kind in ("link", "two links")
-        self.slow_host, self._added_round_trip = None, 0.0
+        self.slow_host, self._added_round_trip, self._is_narrow = None, 0.0, False
         self.seeds, self.hosts, self.links = [], [], []
         self._world, self._random = world, random
         if self.is_local:
@@ -41,18 +44,27 @@ class Layout:
             self._build_sites(size, min_members=3 if for_drills else 2)
         if random.random() < 0.15 and not for_drills:
             self.hosts[-1] = self.hosts[0]
+        self.sensor_host = None
+        if has_sensor:
+            link = self.links[0] if self.is_local else random.choice(self.links)
+            self.sensor_host = world.host("sensor", link)
         for host in self.hosts:
             host.interface.is_wifi = random.random() < 0.1 and not for_drills
-        if random.random() < 0.4 and for_drills:
-            self._slow_down(random.choice(self.hosts[:3]))
+        if random.random() < (0.4 if for_drills else 0.3 if has_sensor else 0.15):
+            self._slow_down(random.choice([*self.hosts[:3], *[self.sensor_host] * 2 * has_sensor]))
         self.has_clock_offsets = random.random() < 0.3
         if self.has_clock_offsets:
-            for host in self.hosts:
+            for host in [*self.hosts, *[self.sensor_host] * has_sensor]:
                 host.clock_offset = random.choice(_CLOCK_OFFSETS)
 
     @property
     def is_slow(self):
         return self.slow_host is not None
+
+    @property
+    def is_thin(self):
+        """Whether a path may carry less than 50 kB/s. After a loss, TCP sends only ten packets per round trip."""
+        return self._is_narrow or self._added_round_trip >= 0.3
 
     @property
     def needs_relays(self):
@@ -79,15 +91,13 @@ class Layout:
     def __str__(self):
         if not self.is_slow:
             return self.kind
-        bandwidth = self.slow_host.interface.bandwidth
-        return (
-            f"{self.kind}, {self._added_round_trip:g} s round trip{', 250 kbit/s' * (bandwidth == _NARROW)}"
-        )
+        return f"{self.kind}, {self._added_round_trip:g} s round trip{', 250 kbit/s' * self._is_narrow}"
 
     def _slow_down(self, host):
         self.slow_host, self._added_round_trip = host, self._random.choice((0.15, 0.3, 0.6, 1.3, 2))
         self._world.delay(self._added_round_trip / 2, lambda packet, to: host in (packet.sender, to))
-        if self._random.random() < 0.4:
+        self._is_narrow = self._random.random() < 0.4
+        if self._is_narrow:
             for interface in host.interfaces:
                 interface.bandwidth, interface.queue_size = _NARROW, 65_536
 
@@ -99,7 +109,7 @@ class Layout:
     def _build_local(self, size):
         main = self._link(bandwidth=self._random.choice((None, 125e6, 12.5e6)))
         second = self._link() if self.kind == "two links" else None
-        for name in "abcdefgh"[:size]:
+        for name in NAMES[:size]:
             links = [main, second] if second and self._random.random() < 0.6 else [main]
             self.hosts.append(self._world.host(name, *self._random.sample(links, len(links))))
 
@@ -110,7 +120,7 @@ class Layout:
         count = min(random.choice((1, 1, 2)), size - min_members)
         self.seeds = [world.host(f"seed{n + 1}", world.backbone) for n in range(count)]
         sites = [self._site() for _ in range(3)]
-        for name in "abcdefgh"[: size - count]:
+        for name in NAMES[: size - count]:
             self.hosts.append(world.host(name, random.choice([*sites, *sites, world.backbone])))
         if self.kind == "no udp":
             world.drop(

@@ -61,13 +61,15 @@ class Run:
         waits_at_end: whether it has published its last burst with `wait=True`.
         published: by topic, the time and size of each message; the index is the message's number.
         present: the names of the peers that have entered and not exited.
+        entries: by name, when each peer last entered.
         exits, exit_counts: by name, when each peer last exited, and how often.
         losses: by name, how often each peer has exited without a goodbye.
         services: the services that it has ever offered.
         shouts: by sender, the numbers of the shouts that have arrived.
         whispers: by sender, the number of the last whisper, and when it arrived.
         whispered_at: by the receiver's name and number, when each whisper was sent.
-        streams: the checks of the subscriptions that stay open.
+        streams, all_streams: the checks of the subscriptions that stay open, and of all that it has opened.
+        will_readers: the streams that must get the last words of `leave_will`.
         note: the value that it keeps on its `note` topic; None if that is forgotten.
         pending: descriptions of the calls and maps that have not ended.
     """
@@ -84,11 +86,11 @@ class Run:
         self.published = defaultdict(list)
         self.connected_at_end = set()
         """The nodes to which it could say goodbye over a connection."""
-        self.present, self.exits, self.exit_counts = set(), {}, Counter()
+        self.present, self.entries, self.exits, self.exit_counts = set(), {}, {}, Counter()
         self.losses, self.services, self.shouts = Counter(), set(), defaultdict(list)
         self.always_has_last_words = self.random.random() < 0.3
         self.whispers, self.whispered_at = {}, {}
-        self.streams, self.pending = [], {}
+        self.streams, self.all_streams, self.will_readers, self.pending = [], [], [], {}
         self.requests = Requests(self)
         self.wants_burst = asyncio.Event()
         self._group, self._tasks = asyncio.TaskGroup(), []
@@ -134,10 +136,11 @@ class Run:
         self.process.call(self.scenario.world.loop.call_later, _READING_TIME, check, *arguments)
 
     async def publish(self, topic, size, **options):
-        """Publish the next numbered message of a topic."""
+        """Publish the next numbered message of a topic, and return the result."""
         log = self.published[topic]
-        await self.node.publish(topic, payload(len(log), size), **options)
+        result = await self.node.publish(topic, payload(len(log), size), **options)
         log.append((self.scenario.now, size))
+        return result
 
     async def leave(self, *, fails=False):
         """End the program in order, or with an exception, and wait for that."""

@@ -11,9 +11,12 @@ from math import inf
 
 import covey
 
+from .layouts import NAMES
 from .streams import PROPERTIES, SHARED_TOPIC, Stream, payload
 
 _PATTERNS = ("s/", "k/**", "s/*/mixed", "s/*/left", "")
+READING_PAUSE = 0.5
+"""Seconds for which a slow reader sleeps between batches."""
 
 
 async def watch(run):
@@ -59,7 +62,8 @@ async def go_online(run):
 
 async def publish(run):
     name, random, node = run.member.name, run.random, run.node
-    interval, size = random.choice(((0.3, 8), (0.5, 8), (0.5, 500), (0.3, 20_000), (1, 100_000)))
+    rates = (0.3, 8), (0.5, 8), (0.5, 500), (0.3, 20_000), (1, 100_000)
+    interval, size = random.choice(rates[:3] if run.scenario.layout.is_thin else rates)
     await go_online(run)
     while True:
         match random.choice(("left", "left", "right", "mixed", "mixed", "state", "three", "many", "private")):
@@ -98,7 +102,7 @@ async def publish_bursts(run):
             ((8, 0), (1000, 0), (3000, 0), (3000, 0.002), (3000, 0.01), (1000, 0.01))
         )
         waits = random.random() < 0.3
-        for number in range(60 if run.scenario.is_large else random.choice((150, 300))):
+        for number in range(60 if run.scenario.sends_little else random.choice((150, 300))):
             topic = f"s/{name}/burst{number % 2}"
             await run.publish(topic, size, wait=waits and number % 7 == 0)
             if interval:
@@ -125,8 +129,8 @@ async def publish_steadily(run, topic, interval, size=8, **options):
 async def publish_last_burst(run):
     """Publish right before leaving, sometimes more than tight queues hold."""
     run.waits_at_end = run.random.random() < 0.5
-    await run.node.wait_for_listeners(timeout=10)
-    for _ in range(run.random.choice((1, 20) if run.scenario.is_large else (1, 20, 200))):
+    await run.node.wait_for_listeners(timeout=run.scenario.invariants.meeting_time)
+    for _ in range(run.random.choice((1, 20) if run.scenario.sends_little else (1, 20, 200))):
         await run.publish(f"s/{run.member.name}/last", 1000, wait=run.waits_at_end)
 
 
@@ -329,8 +333,16 @@ def choose_brief_programs(random, count):
     return [[watch, echo, *(one for one in optional if random.random() < 0.25)] for _ in range(count)]
 
 
-def choose_programs(random, count):
-    """Return the programs of each of `count` members. The first two always publish and subscribe."""
+def _patterns_for(name):
+    """Return patterns that match only the topics of one member."""
+    return f"s/{name}/", f"k/{name}/**", f"s/{name}/mixed", f"s/{name}/l*"
+
+
+def choose_programs(random, count, *, are_disjoint=False):
+    """Return the programs of each of `count` members. The first two always publish and subscribe.
+
+    With `are_disjoint`, most subscribers follow only one member, which may never publish.
+    """
     chosen = [[watch, echo] for _ in range(count)]
     for index, programs in enumerate(chosen):
         if index == 0 or random.random() < 0.2:
@@ -338,8 +350,11 @@ def choose_programs(random, count):
             programs += [keep_and_forget] * (random.random() < 0.4)
         if index == 1 or random.random() < 0.5:
             is_late = random.random() < 0.3
-            for pattern in random.sample(_PATTERNS, random.choice((1, 1, 2, 3))):
-                latest, delay = random.random() < 0.15, random.choice((0, 0, 0.5))
+            patterns = _PATTERNS
+            if are_disjoint and random.random() < 0.8:
+                patterns = _patterns_for("a" if index == 1 else random.choice(NAMES[:count]))
+            for pattern in random.sample(patterns, random.choice((1, 1, 2, 3))):
+                latest, delay = random.random() < 0.15, random.choice((0, 0, READING_PAUSE))
                 programs.append(subscribe(pattern, latest=latest, delay=delay, is_late=is_late))
         optional = subscribe_briefly, call, whisper, shout, change_groups
         programs += [program for program in optional if random.random() < 0.3]

@@ -9,17 +9,18 @@ from collections import defaultdict
 from math import inf
 
 from ..world.network import TCP
-from . import programs
+from . import interest, programs
 from .drills import DRILLS, Drills
 from .faults import PATIENT_TIMEOUTS, Faults
 from .invariants import Invariants
-from .layouts import BRIEF_KINDS, Layout, limits
+from .layouts import BRIEF_KINDS, NAMES, Layout, limits
 from .members import Member
 from .security import MODES
+from .sensors import Sensor
 from .trials import Trial
 
 _MODES = ("open", "secret", "pinned", "authority", "open", "secret", "open")
-_FAULT_TIME, _BRIEF_HEALING_TIME = 30.0, 15.0
+_FAULT_TIME = 30.0
 _LONG_OUTAGE, _LONG_OUTAGE_EVERY = 3600.0, 100
 """Every hundredth seed has an outage of an hour, in a small mesh."""
 _MAX_DRILL_TIME = 900.0
@@ -44,6 +45,8 @@ class Scenario:
         drills: the names of the drills that it consists of, if any.
         is_brief: whether it only tests that a mesh without topics heals after a few faults, and then detects a death.
         has_fixed_ports: whether a member that restarts takes the ports of its previous run, as a service does.
+        has_disjoint_topics: whether most subscriptions concern one member, and topics appear late.
+        sensor: runs short-lived publishers beside the members, if there are any.
         is_healed: whether all faults have ended.
         dozing_until: the end of a long outage, during which programs do little.
         tcp_delay: the seconds by which all TCP segments are delayed while members depart.
@@ -61,15 +64,18 @@ class Scenario:
         elif is_brief:
             self.layout = Layout(world, self.random, size or self.random.choice((3, 4)), BRIEF_KINDS)
         else:
-            self.layout = Layout(world, self.random, size or usual_size)
+            self.layout = Layout(
+                world, self.random, size or usual_size, has_sensor=self.random.random() < 0.25
+            )
         self.size = len(self.layout.seeds) + len(self.layout.hosts)
         self.has_trial = not (faults or self.is_large)
         self.mode = _MODES[self.seed % len(_MODES)]
         self.has_tight_limits = self.random.random() < 0.5
         self.has_fixed_ports = random.Random(f"ports {self.seed}").random() < 0.25
+        self.has_disjoint_topics = self.random.random() < 0.5 and not (drills or is_brief)
         self.faults = Faults(self, random.Random(f"faults {self.seed}"), faults)
         self.invariants = Invariants(self)
-        self.security, self.has_relays = None, False
+        self.security, self.sensor, self.has_relays = None, None, False
         self.members, self.runs = [], {}
         self.is_healed, self.dozing_until, self.tcp_delay = False, 0.0, 0.0
         self.departures_at = self.cpu_time_at_departures = None
@@ -77,7 +83,12 @@ class Scenario:
 
     def __str__(self):
         size = "drills" if self.drills else f"{self.size} nodes"
-        return f"{self.layout}, {self.mode}, {size}{', tight limits' * self.has_tight_limits}"
+        features = {
+            "tight limits": self.has_tight_limits,
+            "disjoint topics": self.has_disjoint_topics,
+            "sensor": self.layout.sensor_host is not None,
+        }
+        return ", ".join([str(self.layout), self.mode, size, *filter(features.get, features)])
 
     @property
     def now(self):
@@ -87,6 +98,11 @@ class Scenario:
     def is_large(self):
         """Whether the mesh mainly tests membership. Its programs send less, because small meshes test delivery."""
         return self.size > 4
+
+    @property
+    def sends_little(self):
+        """Whether bursts are short, because they would cost much CPU time or fill a slow path for minutes."""
+        return self.is_large or self.layout.is_thin
 
     @property
     def publishers(self):
@@ -110,19 +126,30 @@ class Scenario:
                 await asyncio.sleep(self.random.expovariate(50))
             watching = asyncio.create_task(self.invariants.watch_views())
             await asyncio.sleep(self.random.choice((0, 0.01, 3, 3)))
-            await self.faults.run(_FAULT_TIME / (6 if self.is_brief else 3 if self.has_long_outage else 1))
+            seconds = _FAULT_TIME / (6 if self.is_brief else 3 if self.has_long_outage else 1)
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self.faults.run(seconds))
+                if self.sensor is not None:
+                    group.create_task(self.sensor.report_for(seconds))
             if self.has_long_outage:
                 await self.faults.long_outage(_LONG_OUTAGE)
             self.is_healed = True
             self.timeline.note("HEALED")
             if self.is_brief:
-                await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(_BRIEF_HEALING_TIME))
+                await asyncio.gather(
+                    self.invariants.check_calls(), asyncio.sleep(self.invariants.meeting_time + 5)
+                )
                 self.invariants.check_liveness()
                 victim = self.random.choice([member.run for member in self.members if not member.is_seed])
                 self._kill(victim)
                 await self.invariants.check_removal(victim)
                 return
             await self._check_healing(watching)
+            if self.sensor is not None:
+                self.sensor.check_claims()
+                await self.sensor.report()
+            if self.random.random() < 0.4:
+                await self._roam()
             if not self.timeline.violations:
                 await self._depart()
             if self.has_trial and not self.timeline.violations:
@@ -153,10 +180,22 @@ class Scenario:
         await asyncio.sleep(5)
 
     async def _check_healing(self, watching):
-        await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(self.invariants.HEALING_TIME))
+        await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(self.invariants.healing_time))
         watching.cancel()
         self.timeline.note("CHECK")
         await self.invariants.check_recovery()
+
+    async def _roam(self):
+        """Let a member that has announced a long silence lose all packets. No other fault can excuse an exit now."""
+        roamers = [member for member in self.members if self.faults.longest_gap(member.host)]
+        if not roamers:
+            return
+        member = self.random.choice(roamers)
+        self.timeline.note("ROAMING")
+        await self.faults.apply(
+            "silence", member, self.random.uniform(4, self.faults.longest_gap(member.host))
+        )
+        await asyncio.sleep(self.invariants.meeting_time + 0.1)
 
     async def _hold_trial(self, transition=None):
         """End the surviving member, and take new runs of the first two through a trial."""
@@ -184,9 +223,8 @@ class Scenario:
             }
             self.members.append(Member(self, host.name, host, [programs.watch, programs.echo], seed_options))
         options["seeds"] = [host.address for host in layout.seeds]
-        choose = programs.choose_brief_programs if self.is_brief else programs.choose_programs
-        chosen = [[]] * len(layout.hosts) if self.drills else choose(self.random, len(layout.hosts))
-        for name, host, its_programs in zip("abcdefgh", layout.hosts, chosen, strict=False):
+        chosen = self._choose_programs(len(layout.hosts))
+        for name, host, its_programs in zip(NAMES, layout.hosts, chosen, strict=False):
             is_restricted = self.security.can_restrict and self.random.random() < 0.4 and not self.drills
             # Its pairs outlast outages that separate the others.
             is_patient = self.random.random() < 0.25 and not self.drills
@@ -197,6 +235,14 @@ class Scenario:
             self.members.append(
                 Member(self, name, host, its_programs, its_options, is_restricted=is_restricted)
             )
+        if self.has_disjoint_topics:
+            for member in self.members[len(layout.seeds) :]:
+                member.programs.append(interest.read_inbox(member))
+                member.programs += [interest.give_orders] * (self.random.random() < 0.5)
+        if layout.sensor_host is not None:
+            self.sensor = Sensor(self, Member(self, "sensor", layout.sensor_host, [], options))
+            self.security.enroll("sensor", restricted=False)
+            self.random.choice(chosen).append(programs.subscribe("s/*/reading"))
         self.timeline.note(f"seed {self.seed}: {self}")
         for member in self.members:
             self.security.enroll(member.name, restricted=member.is_restricted)
@@ -204,6 +250,13 @@ class Scenario:
             doing = ", ".join(program.__name__ for program in member.programs[2:]) or "only answers calls"
             clock = f"clock {member.host.clock_offset:+g} s{', Wi-Fi' * member.host.interface.is_wifi}"
             self.timeline.note(f"{member.name} at {addresses}, {clock}: {doing}; {member.options}")
+
+    def _choose_programs(self, count):
+        if self.drills:
+            return [[] for _ in range(count)]
+        if self.is_brief:
+            return programs.choose_brief_programs(self.random, count)
+        return programs.choose_programs(self.random, count, are_disjoint=self.has_disjoint_topics)
 
     async def _depart(self):
         """End all but one member and the seeds, in order or not, and check that nothing is left of them."""
@@ -224,8 +277,11 @@ class Scenario:
             if member is not survivor and self.random.random() < 0.5:
                 await self._leave(member.run, fails=member.run.random.random() < 0.4)
             elif member is not survivor:
+                if self.has_disjoint_topics:
+                    await member.run.do(interest.leave_will(member.run, survivor))
                 self._kill(member.run)
         await self.invariants.check_cleanup([member.run for member in self.members if member.run.is_alive])
+        interest.check_wills(self)
         delay.remove()
         self.tcp_delay = 0.0
 

@@ -9,6 +9,8 @@ PROPERTIES = {"unit": "m"}
 """What accompanies the messages on the topics that keep three values."""
 SHARED_TOPIC = "k/all/config"
 """The topic on which several members keep a value."""
+_ANNOUNCING_TIME = 1.0
+"""Seconds in which peers learn of a subscription."""
 
 
 def payload(number, size):
@@ -34,15 +36,18 @@ class Stream:
         """The publisher of each `online` topic whose last words are still to come."""
         self.last_words = Counter()
         """How often each publisher's last words have arrived, other than from a keeper."""
+        self.wills = Counter()
+        """The same for last words on a topic of their own."""
         self.current = self.newest = None
         """The last message on the shared topic, and the newest one by `sent`."""
         self.longest_delay = 0.0
         self._skipped, self._live_count, self._timestamps = 0, 0, {}
-        self._run, self._scenario = run, run.scenario
+        self.run, self._scenario = run, run.scenario
         self._label = f"{run.name} {subscription.pattern!r}{' latest' * subscription.latest}"
         self._reported, self._total_reported = Counter(), 0
         self._counting, self._repeated_at = set(), {}
-        self._met_at, self._opened_at = {}, run.scenario.now
+        self._met_at, self.opened_at = {}, run.scenario.now
+        run.all_streams.append(self)
         self._scenario.timeline.note(f"{self._label} subscribes")
 
     def __str__(self):
@@ -51,13 +56,23 @@ class Stream:
     def matches(self, topic):
         return self.subscription.matcher.matches(topic.encode())
 
+    def has_all(self, publisher, topic):
+        """Return whether it has every message of a topic, or with `latest` the last one."""
+        count = len(publisher.published[topic])
+        if self.subscription.latest:
+            return self.last.get((publisher, topic)) == count - 1
+        return self.received[publisher, topic] == count
+
     def check(self, message):
         scenario, topic = self._scenario, message.topic
         publisher = scenario.runs[message.publisher.name]
         if not message.stored and publisher not in self._met_at:
             self._met_at[publisher] = scenario.now
-            scenario.signal("catch-up", self._run)
+            scenario.signal("catch-up", self.run)
         if topic.endswith("/note"):
+            return
+        if topic.endswith("/will"):
+            self.wills[publisher] += 1
             return
         if topic.endswith("/online"):
             scenario.timeline.note(f"{self._label}: {publisher.name} is {message.value}{_flags(message)}")
@@ -75,9 +90,7 @@ class Stream:
         properties = PROPERTIES if topic.endswith("/three") else {}
         if message.data != payload(number, size) or dict(message.properties) != properties:
             self._fail("values", message, number, last)
-        if not scenario.invariants.may_receive(
-            self._run, publisher, topic, sent_at, is_stored=message.stored
-        ):
+        if not scenario.invariants.may_receive(self.run, publisher, topic, sent_at, is_stored=message.stored):
             self._fail("permissions", message, number, last)
         self._check_age(message, publisher, sent_at)
         self._check_order_across_topics(message, publisher)
@@ -127,7 +140,7 @@ class Stream:
         return is_same and message.kept and previous is not newest
 
     def _check_last_words(self, message, publisher):
-        run, invariants = self._run, self._scenario.invariants
+        run, invariants = self.run, self._scenario.invariants
         if message.stored:
             run.soon(invariants.check_stored_last_words, self, publisher)
         else:
@@ -144,7 +157,7 @@ class Stream:
 
     def check_missed(self):
         """Check that no loss is counted twice, or for a subscription that the message was not meant for."""
-        others = [run for run in self._scenario.runs.values() if run is not self._run]
+        others = [run for run in self._scenario.runs.values() if run is not self.run]
         published = sum(
             len(log) for run in others for topic, log in run.published.items() if self.matches(topic)
         )
@@ -156,15 +169,15 @@ class Stream:
 
     def _may_repeat(self, publisher, topic, number):
         """Allow a kept value again after its publisher's exit, and once more if a fault may have interrupted that."""
-        scenario, exited_at = self._scenario, self._run.exits.get(publisher.name, -inf)
+        scenario, exited_at = self._scenario, self.run.exits.get(publisher.name, -inf)
         previous = self._repeated_at.get((publisher, topic, number), -inf)
         self._repeated_at[publisher, topic, number] = scenario.now
-        settled_at = scenario.faults.calm_since(self._run, publisher) + scenario.invariants.meeting_time
-        return exited_at >= self._opened_at and previous <= max(exited_at, settled_at)
+        settled_at = scenario.faults.calm_since(self.run, publisher) + scenario.invariants.meeting_time
+        return exited_at >= self.opened_at and previous <= max(exited_at, settled_at)
 
     def _check_gap(self, message, key, number, sent_at):
         reported, is_mixed = self._reported.pop(key), key[1].endswith("/mixed")
-        is_continuous = key[0].name not in self._run.exits and key in self._counting and not message.stored
+        is_continuous = key[0].name not in self.run.exits and key in self._counting and not message.stored
         if self.subscription.latest and is_continuous and not message.kept:
             self._skipped += number - self.last[key] - 1
         skips = self.subscription.latest or self._max_age is not None
@@ -174,11 +187,22 @@ class Stream:
                 self._reported[key] = reported - gap
             elif reported != gap:
                 self._fail("count", message, number, self.last[key])
+        elif key not in self.last and not skips and self._was_open_before(*key) and reported < number:
+            self._fail("new topics", message, number, -1)
         # Of the kept messages from before it reached the publisher, a subscription may get only the latest.
         # And nothing shows how many of the losses that its first kept value reports came after that value.
         is_unclear = is_mixed and (sent_at < self._met_at.get(key[0], inf) or (message.keep and reported))
         if not (message.stored or is_unclear):
             self._counting.add(key)
+
+    def _was_open_before(self, publisher, topic):
+        """Return whether a topic began while this subscription was established, whatever has happened since."""
+        scenario, log = self._scenario, publisher.published[topic]
+        began_at = log[0][0] if log else scenario.now
+        since = began_at - scenario.invariants.connecting_time - _ANNOUNCING_TIME
+        met_at = max(self.run.entries.get(publisher.name, inf), publisher.entries.get(self.run.name, inf))
+        was_calm = scenario.faults.last_fault(self.run, publisher, before=began_at) <= since
+        return was_calm and max(self.opened_at, met_at) <= since
 
     def _describe(self, message, number, last):
         what = f"{message.topic} of {message.publisher.name}"

@@ -15,11 +15,13 @@ class Timeline(logging.Handler):
 
     Attributes:
         violations: the first description of each violated invariant.
+        warned: the names of the processes that have logged a warning.
     """
 
     def __init__(self, world, folder, *, prints, prints_packets=False):
         super().__init__()
         self.violations = {}
+        self.warned = set()
         self.digest = 0
         self._world = world
         self._folder = str(folder)
@@ -43,6 +45,8 @@ class Timeline(logging.Handler):
         name = process.name if (process := PROCESS.get()) else "-"
         if self._prints:
             self.show(f"    {name} {record.levelname} {record.name}: {self.format(record)}")
+        if record.levelno >= logging.WARNING:
+            self.warned.add(name)
         if record.levelno >= logging.ERROR and record.exc_info:
             self.error(name, record.exc_info[1])
         elif record.levelno >= logging.ERROR:

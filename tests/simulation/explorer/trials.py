@@ -13,11 +13,11 @@ from contextlib import contextmanager
 
 from ..world.network import TCP, UDP
 from ..world.tcp import SYN
-from . import programs
+from . import interest, programs
 from .faults import Harm
 
 _OUTAGES = ("silence", "unplug", "suspend")
-TRANSITIONS = ("first-catch-up", "resumption", "change-of-interest", "replay")
+TRANSITIONS = ("first-catch-up", "resumption", "change-of-interest", "replay", "new-topic")
 """Those that any layout allows, and that can therefore be chosen by name."""
 
 
@@ -30,7 +30,7 @@ class Trial:
     async def play(self, name=None):
         """Start both members, and return when the fault has ended. Without a name, the seed chooses the transition."""
         transitions = [self._first_catch_up, self._first_catch_up, self._resumption, self._change_of_interest]
-        transitions.append(self._replay)
+        transitions += [self._replay, self._new_topic]
         if not self._scenario.layout.is_local:  # On a link, beacons repair these at once.
             transitions += [self._arrival, self._departure]
         if self._scenario.has_fixed_ports:
@@ -99,6 +99,29 @@ class Trial:
         await self._faults.apply("reset", self._newcomer, 0)
         await asyncio.sleep(self._scenario.invariants.meeting_time)
         self._scenario.invariants.check_replay(self._newcomer.run)
+
+    async def _new_topic(self):
+        """Publish the first messages that a subscriber wants, just before or during an outage that replay covers."""
+        random, invariants = self._random, self._scenario.invariants
+        await self._join()
+        self._newcomer.run.add(interest.read_inbox(self._newcomer))
+        await asyncio.sleep(invariants.meeting_time + invariants.connecting_time)
+        publisher, reader = self._publisher.run, self._newcomer.run
+
+        async def interrupt():
+            await asyncio.sleep(
+                random.uniform(0, 5) * self._scenario.layout.round_trip * random.choice((0, 0.02, 1))
+            )
+            victim = random.choice((self._publisher, self._newcomer))
+            await self._faults.apply(random.choice(("silence", "unplug")), victim, random.uniform(0.3, 10))
+            if random.random() < 0.5:
+                await self._faults.apply("reset", victim, 0)
+
+        giving = publisher.do(interest.give_order(publisher, self._newcomer, random.choice((1, 20))))
+        topic, _ = await asyncio.gather(giving, interrupt())
+        await asyncio.sleep(invariants.meeting_time + invariants.connecting_time)
+        if not reader.streams[0].has_all(publisher, topic):
+            self._scenario.timeline.violation("new topics", f"{reader.name} lacks {topic} after an outage")
 
     async def _change_of_interest(self):
         """Let a connected peer subscribe, which outdates its HELLO, before an outage that one side may not notice."""
