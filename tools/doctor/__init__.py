@@ -11,8 +11,9 @@ finding belongs to one of these checks, whose names are stable:
 - `beacon`, `broadcast`, `multicast`, `igmp`: beacons in each direction and mode; IGMP snooping without a querier.
 - `neighbours`: the nodes that are heard, in this mesh or in others.
 - `tcp`, `udp`, `loss`, `mtu`, `path`: reachability, round-trip time, packet loss and path MTU.
-- `handshake`, `secret`, `certificate`: whether the other doctor answers, and whether both hosts are members.
+- `handshake`, `mesh`, `secret`, `certificate`: whether the other doctor answers, and whether both hosts are members.
 - `seed`, `etcd`: whether each server answers and accepts registrations.
 - `topic multicast`, `flooding`: whether topics' multicast traffic arrives, and whether the switch floods it.
-- `dns`, `open files`: whether programs resolve the agent's names; the file descriptor limit.
+- `dns`: whether programs resolve the agent's names.
+- `open files`, `neighbour table`: the limits of file descriptors and of ARP entries.
 """
