@@ -59,6 +59,8 @@ _MAX_HEADERS_BYTES = MAX_HELLO // 2
 _MAX_MESH_BYTES = 4096
 _MAX_SEALED_GROUP_BYTES = MAX_STRING - len(SEALED_GROUP_PREFIX)
 
+SMALL_MESH = 16
+"""Up to this many nodes, subscribers connect to all publishers, so that no first message waits for a connection."""
 DEFAULT_MESH = "covey"
 TEST_PORT = "COVEY_TEST_PORT"
 """The environment variable with the beacon port that `covey.testing` uses to isolate nodes."""
@@ -157,6 +159,8 @@ class NodeConfig(Value):
     ports: PortRange = DEFAULT_PORTS
     test_port: int = 0
     """The UDP port of beacons in a network of `covey.testing`; 0 elsewhere."""
+    small_mesh: int = SMALL_MESH
+    """In a mesh of up to this many nodes, this one subscribes at every publisher without asking. Only tests set it."""
 
     @property
     def has_long_term_keys(self) -> bool:

@@ -6,7 +6,7 @@
     seeds and the nodes they list    it has published                        ARRIVAL for each step
     nodes on its link                it has published with `wait=True`       CENSUS after its start
     a seed, or a neighbour it hears  the same, and it has no peer            FIRST_PEER after its start
-    subscribers to connect           the same, or if they are distant        SUBSCRIBE
+    subscribers to connect           the same, or if distant or invited      SUBSCRIBE
     distant peers to be connected    whispers or shouts wait for them        LAST_WHISPERS
     all that is still missing        always                                  `Timings.leaving` plus CLOSING
     acknowledgements                 it has published with `wait=True`       while they make progress
@@ -153,6 +153,7 @@ class Shutdown:
             await connections.arrivals.wait()
         # Peers that enter later were not running when the messages were published.
         peers = {uuid for uuid in table.peers if is_reliable or _is_distant(connections, uuid)}
+        peers.update(connections.topics.publisher.invitations.pending)
         while True:
             now = self._loop.time()
             subscribers = table.subscribers(now, includes_evasive=is_reliable)

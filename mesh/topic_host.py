@@ -1,17 +1,21 @@
-"""Gives a node's topics access to its network and identity."""
+"""Gives a node's topics access to its network and identity, and passes their datagrams to them."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from covey.discovery.announce.topics_listener import TopicsListener
 from covey.discovery.relay.wire import Target
+from covey.unexpected import contained
 
+from .config import SMALL_MESH
 from .connections.manager import Connections
+from .headers import TOPICS_PREFIX
 from .peer import Peer
 from .topics.host import NodeCounters, ServiceCounters, TopicHost
 from .wifi import wifi_addresses
@@ -20,6 +24,8 @@ if TYPE_CHECKING:
     from covey.messaging.events import SocketEvent
     from covey.security.mechanism import Security
     from covey.transports.transport import StreamTransport
+
+    from .topics.manager import Topics
 
 
 class NodeTopicHost(TopicHost):
@@ -70,6 +76,48 @@ class NodeTopicHost(TopicHost):
         record = self._connections.table.records.get(uuid)
         return record is not None and record.is_ready and not record.has_no_subscriptions
 
+    def knows(self, uuid: UUID) -> bool:
+        return uuid in self._connections.table.records
+
+    def is_responsive(self, uuid: UUID) -> bool:
+        record = self._connections.table.records.get(uuid)
+        return record is not None and not record.is_evasive
+
+    def public_key_of(self, uuid: UUID) -> bytes | None:
+        record = self._connections.table.records.get(uuid)
+        return None if record is None else record.public_key
+
+    def is_mesh_large(self) -> bool:
+        connections = self._connections
+        size = 1 + max(len(connections.table.peers), connections.announcer.met)
+        # A new node must not connect to the first publishers that it meets, only because it has not met the others.
+        if connections.clock() < connections.announcer.large_mesh_until:
+            size = max(size, SMALL_MESH + 1)
+        return size > connections.config.small_mesh
+
+    def answers_interests(self, uuid: UUID) -> bool:
+        return self._connections.announcer.answers_interests(uuid)
+
+    def max_datagram_frame(self) -> int:
+        return self._connections.announcer.max_content
+
+    def reply_time(self, uuid: UUID) -> float:
+        connections = self._connections
+        return 2 * self.round_trip(uuid) + connections.announcer.rtt.delay(connections.clock())
+
+    def send_datagram(self, uuid: UUID, frame: bytes) -> None:
+        announcer = self._connections.announcer
+        announcer.send_topics_frame(uuid, frame, self._connections.clock())
+        announcer.transmit()
+
+    def whisper(self, uuid: UUID, frame: bytes, *, may_connect: bool) -> None:
+        connections = self._connections
+        if uuid in connections.table and (may_connect or connections.is_connected(uuid)):
+            connections.send(uuid, (TOPICS_PREFIX, frame))
+
+    def mark_publishing(self, uuid: UUID) -> None:
+        self._connections.publishers.mark_publishing(uuid)
+
     def announce_publishing(self) -> None:
         self._connections.announce(is_silent=False)
 
@@ -105,3 +153,22 @@ class NodeTopicHost(TopicHost):
     def node_counters(self) -> NodeCounters:
         sent = self._connections.outgoing.sent()
         return NodeCounters(socket.gethostname(), sent=sent, services=self._service_counters())
+
+
+class TopicDatagrams(TopicsListener):
+    """Passes frames between the announcer and the topics; the base class documents the methods."""
+
+    def __init__(self, topics: Topics) -> None:
+        self._topics = topics
+
+    def offer(self, uuid: UUID, room: int) -> bytes | None:
+        return self._topics.offer_interest(uuid, room)
+
+    def met(self, uuid: UUID, frames: Sequence[bytes], *, is_silent: bool) -> bytes:
+        with contained("an interest or an invitation"):
+            return self._topics.handle_meeting(uuid, frames, is_silent=is_silent)
+        return b""
+
+    def received(self, uuid: UUID, frame: bytes) -> None:
+        with contained("an interest or an invitation"):
+            self._topics.handle_datagram(uuid, frame)

@@ -27,6 +27,7 @@ from .census import CensusExchange
 from .listener import AnnouncementListener
 from .precautions import Challenge, DepartedNodes, ProvenNode, Quorum, Tokens
 from .retry_schedule import RetrySchedule
+from .topics_listener import TopicsListener
 from .wire import NO_TOKEN, WANTS_REPLY, Advertisement, AnnouncementSealing, Notice, Suspicion
 
 _MAX_CHALLENGES = 1024
@@ -45,6 +46,8 @@ _TIMED_TOKENS = 3
 _SLOW_REPLY = 0.5
 _MAX_ROUND_TRIP = 8.0
 """Seconds after which a reply shows that its sender was stopped or cut off, rather than that the path is slow."""
+_LARGE_MESH_TIME = 1.5
+"""Seconds for which a member's word that the mesh is large holds. By then, this node has counted for itself."""
 _REJOIN_LIMIT = (0.1, 1.0)
 """Rate per second and burst of `AnnouncementListener.rejoined`."""
 
@@ -65,6 +68,8 @@ class Announcer:
         on_heal: called with the time when several lost nodes are back, which suggests that a partition has healed.
         on_off_ring: called with the time when a node is met that is not on the ring.
         forward: sends a datagram through hubs, given its recipient and the preferred hub.
+        topics: supplies and receives the frames about topics.
+        large_mesh_until: until when the mesh counts as large, because a member has said so.
         handlers: receive further kinds of notices from known nodes, with the time. They may raise ProtocolError.
     """
 
@@ -87,6 +92,11 @@ class Announcer:
         self.forward: Callable[[UUID, bytes, UUID], None] = lambda _uuid, _datagram, _hub: None
         self.handlers: dict[int, Callable[[Notice, float], None]] = {}
         self._returned, self._dropped_by = Quorum(), Quorum()
+        self.topics = TopicsListener()
+        self._meeting: UUID | None = None
+        self._unsent_answer = b""
+        """The node whose proof of presence is being handled, and the answer to the frames that came with it."""
+        self.large_mesh_until = -inf
         self._rejoin_limit = TokenBucket(*_REJOIN_LIMIT)
         self._off_ring: set[UUID] = set()
         self.reports: list[tuple[UUID, Suspicion]] = []
@@ -160,6 +170,15 @@ class Announcer:
     def is_off_link(self, uuid: UUID) -> bool:
         """Whether a known node does not receive our broadcasts."""
         return uuid in self._known and self._known[uuid].is_off_link
+
+    def answers_interests(self, uuid: UUID) -> bool:
+        """Whether a known node has advertised that it answers the interests of subscribers."""
+        return uuid in self._known and self._known[uuid].answers_interests
+
+    @property
+    def max_content(self) -> int:
+        """The bytes that a datagram holds after its header."""
+        return self._room - wire.CONTENT_AT
 
     def link_of(self, uuid: UUID) -> str:
         """Return the interface on which a node is a neighbour; empty if it is none."""
@@ -300,6 +319,12 @@ class Announcer:
         """Tell a known node that this one is connecting to it."""
         self.send(uuid, wire.KIND_CONNECTING, wire.encode_reference(uuid.bytes, 0), now)
 
+    def send_topics_frame(self, uuid: UUID, frame: bytes, now: float) -> None:
+        """Send a frame about topics to a known node. The datagram names its receiver, as ports change owners."""
+        if (known := self._known.get(uuid)) is not None:
+            receiver = uuid.bytes[: wire.TOKEN_SIZE]
+            self._post(uuid, known.place, self._body(wire.KIND_TOPICS, 0, receiver, frame, now))
+
     def datagrams_to_send(self) -> list[tuple[Place, bytes]]:
         """Return the queued datagrams with their destinations, and clear the queue."""
         outgoing, self._outgoing = self._outgoing, []
@@ -386,6 +411,9 @@ class Announcer:
         if known is not None and notice.kind == wire.KIND_REPORT and notice.flags & wire.BRIEF:
             self._handle_broadcast_report(known, notice)
             return
+        if notice.kind == wire.KIND_TOPICS:
+            self._handle_topics_frame(known, notice)
+            return
         if notice.sequence <= (known.highest if known else self._departed.sequence(uuid)):
             self._handle_stale(known, notice, place, now)
             return
@@ -407,8 +435,21 @@ class Announcer:
         elif notice.kind == wire.KIND_ADVERTISEMENT and not self._departed.is_ignored(uuid, now):
             if is_proven and not self._may_answer_challenge(notice, now) and self._is_taken(place):
                 self._challenge_successor(notice, place, now)
+            elif is_proven:
+                self._meet_and_answer(notice, place, now)
             else:
-                (self._meet if is_proven else self._challenge)(notice, place, now)
+                self._challenge(notice, place, now)
+
+    def _meet_and_answer(self, notice: Notice, place: Place, now: float) -> None:
+        """Meet a node. The answer to its frames about topics needs a datagram only if no reply takes it along."""
+        self._meeting = notice.uuid
+        try:
+            self._meet(notice, place, now)
+            if self._unsent_answer:
+                self.send_topics_frame(notice.uuid, self._unsent_answer, now)
+        finally:
+            self._meeting = None
+            self._unsent_answer = b""
 
     def _may_answer_challenge(self, notice: Notice, now: float) -> bool:
         """Whether we have challenged the sender, and this is not a query that has crossed ours."""
@@ -473,6 +514,13 @@ class Announcer:
             known.last_report = notice.sequence
             self.listener.reported(notice.uuid, *wire.decode_report(notice.content))
 
+    def _handle_topics_frame(self, known: ProvenNode | None, notice: Notice) -> None:
+        """Accept each frame once. They are ordered separately, because they race the broadcast of the same change."""
+        is_for_us = notice.echo == self._raw[: wire.TOKEN_SIZE]
+        if known is not None and is_for_us and notice.sequence > known.last_topics_frame:
+            known.last_topics_frame = notice.sequence
+            self.topics.received(notice.uuid, notice.content)
+
     def _challenged_again(self, known: ProvenNode, place: Place, now: float) -> None:
         """Handle a challenge from a known node. It has dropped us, unless the two are still settling on a path."""
         uuid = known.uuid
@@ -513,6 +561,9 @@ class Announcer:
         known = ProvenNode(uuid, place, notice.sequence, notice.content, now)
         known.is_off_link = uuid in self._off_link or place.relay is not None
         known.acked_version = self._tokens.version_of(notice.echo)
+        known.answers_interests = advertisement.answers_interests
+        if notice.flags & wire.HAS_TOPICS:
+            self.large_mesh_until = now + _LARGE_MESH_TIME
         if challenge is not None:
             self.rtt.answered(challenge.sent_at, now)
             self.retries.challenge.cancel(uuid)
@@ -524,6 +575,7 @@ class Announcer:
         if not self.listener.met(uuid, advertisement, place, partial=bool(notice.flags & wire.PARTIAL)):
             self.forget(uuid, now)
             return
+        self._unsent_answer = self.topics.met(uuid, notice.frames, is_silent=advertisement.is_silent)
         if self.has_met(uuid):
             self.returned(uuid, now)
         if notice.flags & WANTS_REPLY and (challenge is None or challenge.echo == NO_TOKEN):
@@ -577,6 +629,8 @@ class Announcer:
                 advertisement = wire.decode_advertisement(notice.content)
                 known.content = notice.content
             listener.heard(uuid, advertisement, partial=bool(notice.flags & wire.PARTIAL))
+            for frame in notice.frames:
+                self.topics.received(uuid, frame)
             if notice.flags & WANTS_REPLY and self._reply_limit.take(now):
                 self._send_advertisement(uuid, known.place, 0, notice.token, now)
         elif notice.kind == wire.KIND_DIAL_BACK and notice.echo in (NO_TOKEN, self._raw[: wire.TOKEN_SIZE]):
@@ -645,9 +699,23 @@ class Announcer:
         flags, content = flags | self._flags, self._content
         if flags & WANTS_REPLY:
             self._time_query(uuid, now)
+        if echo != NO_TOKEN and (frames := self._handshake_frames(uuid)):
+            flags |= wire.HAS_TOPICS
+            content += frames
         if echo != NO_TOKEN and (census := self.census.census_for(uuid, place, self._census_room, now)):
             flags, content = flags | wire.HAS_CENSUS, content + wire.encode_census(census)
         self._post(uuid, place, self._body(wire.KIND_ADVERTISEMENT, flags, echo, content, now))
+
+    def _handshake_frames(self, uuid: UUID) -> bytes:
+        """Return the encoded frames about topics for an advertisement, if that is part of a proof of presence."""
+        if uuid in self._known and uuid != self._meeting:
+            return b""
+        room = wire.frames_room(self._content, self._room) - len(self._unsent_answer)
+        if room < 0 or (offer := self.topics.offer(uuid, room)) is None:
+            return b""
+        answer = self._unsent_answer
+        self._unsent_answer = b""
+        return wire.encode_frames((answer, offer))
 
     def _post(self, uuid: UUID, place: Place, body: bytes) -> None:
         if (datagram := self._seal_for(uuid, body)) is None:

@@ -107,6 +107,8 @@ class ProvenNode:
         self.moved_at = -inf
         self.is_off_link = False
         self.highest = self.last_report = highest
+        self.last_topics_frame = highest
+        self.answers_interests = False
         self.content = content
         self.acked_version = 0
         self._past = self._recent = -1

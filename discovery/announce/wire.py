@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from binascii import crc32
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from struct import Struct, pack, unpack
 from types import MappingProxyType
@@ -37,6 +37,7 @@ KIND_GOODBYE = 6
 KIND_MEMBER_QUERY = 7
 KIND_MEMBER_HINT = 8
 KIND_CONNECTING = 9
+KIND_TOPICS = 10
 
 WANTS_REPLY = 1
 """Flag: the sender wants its token echoed."""
@@ -54,6 +55,8 @@ HAS_CENSUS = 32
 """Flag: a census follows the advertisement."""
 WANTS_SUBSCRIBERS = 64
 """Flag, with `WANTS_CENSUS`: the census may omit the nodes that subscribe to no topic."""
+HAS_TOPICS = 128
+"""Flag: frames about topics follow the advertisement, before the census. Only members of a large mesh send any."""
 
 BEHIND = 1 << 8
 """Not on the wire: the sender is a member without the newest revocation list, so it cannot read our datagrams."""
@@ -83,7 +86,7 @@ _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 _BEACON, _GOODBYE = 22, bytes(2)
 """Bytes of a plain ZRE beacon, and the port that means goodbye."""
 _MAX_INTERVAL = 3600.0
-_SILENT, _NO_SUBSCRIPTIONS, _ON_RING = 1, 2, 4
+_SILENT, _NO_SUBSCRIPTIONS, _ON_RING, _ANSWERS_INTERESTS = 1, 2, 4, 8
 """The flags of an advertisement; the probe interval follows if `_ON_RING` is set."""
 _CHECKSUM = 4
 
@@ -112,6 +115,8 @@ class Advertisement(Value):
     """Whether it subscribes to no topic, so that no publisher waits for it."""
     probe_interval: float = 0.0
     """Seconds between the pings that it exchanges with its ring neighbours; 0 if it is not on the ring."""
+    answers_interests: bool = False
+    """Whether a subscriber may tell it its patterns, and wait for an invitation."""
 
 
 class Suspicion(enum.Enum):
@@ -138,14 +143,18 @@ class Notice:
         token: what the receiver echoes.
         echo: a token of the receiver, or zeros. A dial-back has the start of its UUID instead.
         census: the census that followed the content, if any.
+        frames: the frames about topics that followed the content, if `HAS_TOPICS` is set.
     """
 
-    __slots__ = ("census", "content", "echo", "flags", "kind", "sequence", "token", "uuid")
+    __slots__ = ("census", "content", "echo", "flags", "frames", "kind", "sequence", "token", "uuid")
 
     def __init__(self, head: tuple[int, int, bytes, int, bytes, bytes], content: bytes) -> None:
         self.kind, self.flags, raw, self.sequence, self.token, self.echo = head
         self.uuid = uuid_of(raw)
         self.content, self.census = _split_census(content) if self.flags & HAS_CENSUS else (content, None)
+        self.frames: Sequence[bytes] = ()
+        if self.flags & HAS_TOPICS:
+            self.content, self.frames = _split_frames(self.content)
 
     @property
     def is_for_all(self) -> bool:
@@ -187,6 +196,29 @@ def _split_census(content: bytes) -> tuple[bytes, Census | None]:
     return content[:start], Census(_CENSUS_END.unpack_from(content, end)[0], fingerprints)
 
 
+def frames_room(content: bytes, room: int) -> int:
+    """Return the bytes that two frames about topics may have together, if they leave room for the longest census."""
+    census = _CENSUS_END.size + MAX_FINGERPRINTS * _SHORT.size
+    return room - _HEAD.size - len(content) - census - 3 * _SHORT.size
+
+
+def encode_frames(frames: Iterable[bytes]) -> bytes:
+    """Return the bytes to append to an advertisement. Their total length comes last. Empty frames are left out."""
+    encoded = b"".join(_SHORT.pack(len(frame)) + frame for frame in frames if frame)
+    return encoded + _SHORT.pack(len(encoded))
+
+
+def _split_frames(content: bytes) -> tuple[bytes, list[bytes]]:
+    end = len(content) - _SHORT.size
+    if end < 0 or (start := end - _SHORT.unpack_from(content, end)[0]) < 0:
+        raise ProtocolError("frames that are longer than their datagram")
+    fields = Fields(content[start:end], "a frame about topics")
+    frames = []
+    while fields.left:
+        frames.append(fields.take(fields.number(2)))
+    return content[:start], frames
+
+
 def encode_advertisement(advertisement: Advertisement, room: int = MAX_BODY) -> bytes | None:
     """Return the encoded advertisement, or None if it does not fit into a body of `room` bytes."""
     parts = [
@@ -215,6 +247,7 @@ def encode_advertisement(advertisement: Advertisement, room: int = MAX_BODY) -> 
 
 def _encode_flags(advertisement: Advertisement) -> bytes:
     flags = _SILENT * advertisement.is_silent | _NO_SUBSCRIPTIONS * advertisement.has_no_subscriptions
+    flags |= _ANSWERS_INTERESTS * advertisement.answers_interests
     if not advertisement.probe_interval:
         return bytes((flags,)) if flags else b""
     milliseconds = max(1, round(1000 * min(advertisement.probe_interval, _MAX_INTERVAL)))
@@ -261,6 +294,7 @@ def decode_advertisement(content: bytes) -> Advertisement:
         bool(flags & _SILENT),
         bool(flags & _NO_SUBSCRIPTIONS),
         min(probe_interval / 1000, _MAX_INTERVAL),
+        bool(flags & _ANSWERS_INTERESTS),
     )
 
 

@@ -1,7 +1,7 @@
 """Publish/subscribe between the nodes of a mesh, without a broker.
 
 `manager.Topics` is the entry point. It owns `publishing/` (one socket that serves all subscribers), `subscribing/` (one
-connection to each publisher) and `storage/` (keepers). `wire.py` lists the frames. Busy topics may take a second path
+session with each publisher) and `storage/` (keepers). `wire.py` lists the frames. Busy topics may take a second path
 to their subscribers, `multicast/`, without affecting the protocol below.
 
 The delivery protocol
@@ -59,6 +59,40 @@ Flow control
                       <---   NUMBERS (start), WILL ..., KEPT ..., RECENT ..., CURRENT      for a new subscription
                       <---   WILL ..., KEPT ..., RECENT ..., NUMBERS (missed), CURRENT     for one that resumes
                       <---   MESSAGE, BLOCK, BUNDLE, MISSED ...
+
+When to connect
+---------------
+In a mesh of up to 16 nodes, a subscriber connects to every publisher. In a larger one it first asks
+(`TopicReader._follow`), so that its connections depend on its work. Nothing else about a connection differs.
+
+Interest
+    The subscriber sends all its patterns (INTEREST) to each unconnected publisher, and again when they change
+    (`subscribing/interests.py`). These are the nodes that would learn them from OPEN. Nothing is broadcast, and no
+    topic name is sent. It connects without an invitation if the patterns do not fit into a datagram, if it watches
+    traffic, or if the publisher is of an earlier release or does not answer.
+
+Answer
+    The publisher invites the subscriber if it has a permitted topic that matches, a keeper, or a tombstone for a
+    keeper. Otherwise it remembers the patterns, and answers with its time. That answer stands for an empty catch-up on
+    a connection that then broke: `get` is complete, and the cursors have a position and count from 0.
+
+Invitation
+    A new topic makes the publisher invite the waiting subscribers that match (`publishing/invitations.py`). Each
+    resumes its session as after an outage, so the replay and the numbers work as above. Until then, `publish` counts
+    it, and its `Invitation` takes the frames that the replay buffer evicts. `flush`, `last_words` and leaving wait
+    for it.
+
+Closing
+    Shortly after the mesh has grown or a subscription has ended, the subscriber sends INTEREST on its connections. A
+    publisher that has nothing for it answers there, so no message can cross the answer, and the subscriber closes.
+
+::
+
+    subscriber               publisher
+    INTEREST          --->
+                      <---   ANSWER (wait)
+                      <---   ANSWER (invitation), repeated        when a topic matches
+    HELLO, OPEN ...   --->
 
 Nodes of earlier releases count from checkpoints instead. The two files `legacy.py` translate for them.
 """

@@ -85,6 +85,43 @@ class TopicHost:
         """Whether a node is a peer, even an evasive one, that has not ended its subscriptions."""
         return False
 
+    def knows(self, uuid: UUID) -> bool:
+        """Return whether a node is a peer, or is about to become one."""
+        return False
+
+    def is_responsive(self, uuid: UUID) -> bool:
+        """Return whether a node is known and not evasive."""
+        return False
+
+    def public_key_of(self, uuid: UUID) -> bytes | None:
+        """Return the key that a known node has proved; None in an open mesh."""
+        return None
+
+    def is_mesh_large(self) -> bool:
+        """Return whether the mesh has too many nodes for connecting to every publisher."""
+        return False
+
+    def answers_interests(self, uuid: UUID) -> bool:
+        """Return whether a peer exchanges datagrams with this node, and invites subscribers."""
+        return False
+
+    def max_datagram_frame(self) -> int:
+        """Return the size of the largest frame for `send_datagram`."""
+        return 0
+
+    def reply_time(self, uuid: UUID) -> float:
+        """Return the seconds that a slow path or an overload may add to a node's reply."""
+        return 0.0
+
+    def send_datagram(self, uuid: UUID, frame: bytes) -> None:
+        """Send a frame of `interest.py` to a node. It may get lost."""
+
+    def whisper(self, uuid: UUID, frame: bytes, *, may_connect: bool) -> None:
+        """Send such a frame to a peer's mailbox, if that is connected or `may_connect` is set."""
+
+    def mark_publishing(self, uuid: UUID) -> None:
+        """Note that a peer publishes, although that announcement may not have arrived."""
+
     def announce_publishing(self) -> None:
         """Announce that this node publishes, so that subscribers connect to it."""
 
@@ -138,6 +175,10 @@ class AccessPolicy:
 
     def topics_permitted_to(self, subscriber: PeerProperties) -> Patterns | None:
         """Return the topics that a subscriber may receive, or None if it may receive all."""
+        return None
+
+    def topics_permitted_to_key(self, public_key: bytes | None) -> Patterns | None:
+        """Like `topics_permitted_to`, for a member without a connection."""
         return None
 
     def on_subscription_denied(self, subscriber: PeerProperties, prefix: bytes) -> None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -15,11 +16,12 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey import timeouts, timers
-from covey.errors import OptionError
+from covey.errors import OptionError, ProtocolError
 from covey.security.mechanism import Security
 
 from ..peer import Peer
 from .host import AccessPolicy, NodeCounters, TopicHost
+from .interest import read_answer, read_interest
 from .message import TopicMessage
 from .multicast.start import FeedStarter
 from .properties import WAITED
@@ -31,10 +33,14 @@ from .subscribing.reader import TopicReader
 from .subscribing.traffic import TrafficWatch, wants
 from .subscription import Subscription
 from .tombstones import Signatures, TombstoneLog
+from .wire import Kind
 
 if TYPE_CHECKING:
     from .storage.keeper import Keeper
 
+_log = logging.getLogger(__name__)
+_INTEREST = bytes((Kind.INTEREST,))
+_ANSWER = bytes((Kind.ANSWER,))
 _LOOKBACK = 2.0
 """A subscription made within this many seconds of entering also gets messages published up to this long before the node
 entered. Programs that start together thus get each other's first messages, even on a busy machine."""
@@ -90,12 +96,15 @@ class Topics:
         self._is_publishing = False
         self._first_subscribers: asyncio.Task[None] | None = None
         """Shared by all callers, so that cancelling one of them does not restart the timeout."""
+        self._unreachable: set[UUID] = set()
+        """The subscribers that last words have waited for in vain, and that have not connected since."""
         # Keepers must connect to a node that holds another node's tombstone, even if it publishes nothing.
         tombstones = TombstoneLog(host.uuid, signatures, on_foreign=self.start_publishing)
         self.publisher = TopicPublisher(
             access,
             tombstones,
             self._node_counters,
+            host=host,
             start_multicast=FeedStarter(host).start,
             security=security,
             sndhwm=_SUBSCRIBER_QUEUE_LENGTH,
@@ -155,7 +164,7 @@ class Topics:
 
     async def _wait_for_first_subscribers(self) -> None:
         await self._host.wait_for_discovery()
-        round_trip = max(map(self._host.round_trip, self._host.subscribing_peers()), default=0.0)
+        round_trip = max(map(self._host.round_trip, self._subscribing_peers()), default=0.0)
         with suppress(TimeoutError):
             async with timers.timeout(timeouts.FIRST_SUBSCRIBERS.at(round_trip)):
                 await self.publisher.wait_while(self.lacks_subscribers)
@@ -192,6 +201,9 @@ class Topics:
                 for subscriber in self.publisher.table.subscribers.values()
                 if subscriber.patterns
             }
+            away |= {
+                uuid.bytes for uuid, one in self.publisher.invitations.pending.items() if one.has_reliable
+            }
             return sum(self._host.may_subscribe(UUID(bytes=node)) for node in away if len(node) == 16)
 
         await self.publisher.drain(count_reconnecting)
@@ -208,13 +220,31 @@ class Topics:
         self.start_publishing()
         self.publisher.forget(topic)
 
-    def set_will(self, topic: str, message: tuple[int, bytes] | None, *, always: bool = False) -> None:
+    async def set_will(self, topic: str, message: tuple[int, bytes] | None, *, always: bool = False) -> None:
         """Set the last words of a topic, given as encoding and content, or withdraw them."""
         self.start_publishing()
         if message is None:
             self.publisher.notices.withdraw_will(topic)
-        else:
-            self.publisher.notices.set_will(topic, *message, always=always)
+            return
+        self.publisher.notices.set_will(topic, *message, always=always)
+        if not (lacking := self._lacking_will(topic)):
+            return
+        round_trip = max(map(self._host.round_trip, lacking))
+        try:
+            async with timers.timeout(timeouts.SUBSCRIBE.at(round_trip)):
+                await self.publisher.wait_while(lambda: not lacking.isdisjoint(self._lacking_will(topic)))
+                await self.publisher.confirm(lacking)
+        except TimeoutError:
+            self._unreachable |= self._lacking_will(topic)
+
+    def _lacking_will(self, name: str) -> set[UUID]:
+        """Return the reachable peers that are invited for a topic, or whose patterns are still unknown."""
+        pending = self.publisher.invitations.pending
+        topic = self.publisher.table.topic(name)
+        unconnected = self.unconnected(self._subscribing_peers())
+        self._unreachable.intersection_update(unconnected)
+        lacking = {uuid for uuid in unconnected if uuid not in pending or topic in pending[uuid].topics}
+        return set(filter(self._host.is_responsive, lacking - self._unreachable))
 
     def publish_wills(self, *, has_failed: bool) -> None:
         """Publish last words as the node leaves: all of them after a failure, or else those with `always`."""
@@ -245,16 +275,22 @@ class Topics:
     async def wait_for_newcomers(self, may_join: Callable[[], bool]) -> None:
         """Before leaving, wait for subscribers that are still connecting; `may_join` says whether more may enter."""
         await self.publisher.wait_for_newcomers(self.lacks_subscribers, may_join)
+        invited = self.publisher.invitations.pending
+        await self.publisher.wait_while(lambda: any(map(self._host.is_responsive, invited)))
 
     def lacks_subscribers(self) -> bool:
         """Return whether a peer announces subscriptions but has not connected yet."""
-        return bool(self.unconnected(self._host.subscribing_peers()))
+        return bool(self.unconnected(self._subscribing_peers()))
+
+    def _subscribing_peers(self) -> Collection[UUID]:
+        # An invited peer may be evasive, or its announcement may be late.
+        return dict.fromkeys([*self._host.subscribing_peers(), *self.publisher.invitations.pending])
 
     def _count_unconnected(self) -> int:
-        return len(self.unconnected(self._host.subscribing_peers(), includes_away=True))
+        return len(self.unconnected(self._subscribing_peers(), includes_away=True))
 
     def unconnected(self, peers: Iterable[UUID], *, includes_away: bool = False) -> list[UUID]:
-        """Return those of these peers that have no subscription at this node.
+        """Return those of these peers that have no subscription at this node, unless they are known to need none.
 
         Args:
             includes_away: whether to include peers whose connection has broken.
@@ -264,9 +300,12 @@ class Topics:
         known = set(subscribed)
         if not includes_away:
             known.update(absence.node for absence in table.away.values())
+        invitations = self.publisher.invitations
+        known.difference_update(uuid.bytes for uuid in invitations.pending)
         # Older nodes do not say who they are, so each of their connections stands for any one peer.
         anonymous = self.publisher.listeners() - len(subscribed)
-        return [uuid for uuid in peers if uuid.bytes not in known][anonymous:]
+        missing = [uuid for uuid in peers if uuid.bytes not in known and not invitations.is_waiting(uuid)]
+        return missing[anonymous:]
 
     # -- subscribing
 
@@ -389,7 +428,49 @@ class Topics:
             commit_interval=commit_interval,
         )
 
+    # -- interests and invitations
+
+    def offer_interest(self, uuid: UUID, room: int) -> bytes | None:
+        """Implement `TopicsListener.offer`."""
+        return self._reader.interests.offer(uuid, room) if self._host.is_mesh_large() else None
+
+    def handle_meeting(self, uuid: UUID, frames: Sequence[bytes], *, is_silent: bool) -> bytes:
+        """Implement `TopicsListener.met`. A silent node ignores offers, and is asked once it publishes."""
+        if is_silent:
+            self._reader.interests.forget_offer(uuid)
+        answer = b""
+        for frame in frames:
+            if self._is_publishing or not frame.startswith(_INTEREST):
+                answer = self._handle_frame(uuid, frame) or answer
+        return answer
+
+    def handle_datagram(self, sender: UUID, frame: bytes) -> None:
+        """Handle a frame of `interest.py` that came in a datagram, and answer the same way."""
+        if answer := self._handle_frame(sender, frame):
+            self._host.send_datagram(sender, answer)
+
+    def handle_whisper(self, sender: UUID, frame: bytes) -> None:
+        """Handle a frame of `interest.py` that came in a whisper, and answer the same way."""
+        if answer := self._handle_frame(sender, frame):
+            self._host.whisper(sender, answer, may_connect=False)
+
+    def _handle_frame(self, sender: UUID, frame: bytes) -> bytes:
+        answer = None
+        try:
+            if frame.startswith(_ANSWER):
+                self._reader.handle_answer(sender, read_answer(frame))
+            elif frame.startswith(_INTEREST) and not self.publisher.closed:
+                answer = self.publisher.invitations.answer(sender, read_interest(frame[1:]))
+        except ProtocolError as error:
+            _log.debug("ignoring a frame of %s: %s", sender, error)
+        return b"" if answer is None else answer.encode()
+
     # -- changes in the mesh
+
+    def mesh_grew(self, uuid: UUID) -> None:
+        """Handle any peer that has entered, whether it publishes or not."""
+        self.publisher.invitations.handle_entered(uuid)
+        self._reader.schedule_review()
 
     def peer_entered(self, peer: Peer, endpoint: str) -> None:
         """Read the topics of a peer that entered or moved."""
@@ -401,6 +482,7 @@ class Topics:
             self.publisher.peer_lost(peer.uuid.bytes)
         else:
             self.publisher.table.forget_sessions(peer.uuid.bytes)
+        self.publisher.invitations.handle_exited(peer.uuid, has_died=has_died)
         self._reader.peer_exited(peer.uuid, has_died=has_died, last_seen=peer.last_seen or None)
 
     def peer_expelled(self, uuid: UUID) -> None:

@@ -44,6 +44,7 @@ Frames marked + require `NUMBERS_PROPERTY`. Kinds 48 to 63 belong to multicast (
     EXPIRED+  71  subscription(4) count(8) topic                messages left out for `max_age`; 0 as for SKIPPED
     DETACHED+ 72  subscription(4) detached(1)                   whether it ignores frames that do not name it
     BYPASS+   73  frame                                         does not wait for a multicast feed
+    ANSWER    81  version(8) time(8) invites(1)                 answers INTEREST (`interest.py`)
     END*      36                                                everything was sent or reported
 
     from the subscriber
@@ -57,6 +58,7 @@ Frames marked + require `NUMBERS_PROPERTY`. Kinds 48 to 63 belong to multicast (
     LATE+       74  subscription(4) delay(8)                    its messages take this many nanoseconds to arrive
     PAUSE*      30  subscription(4)                             publishers with `wait=True` block on its topics
     RESUME*     31  subscription(4)
+    INTEREST    80  MessagePack                                 asks whether it needs this connection
 
 The other kinds are for nodes of earlier releases (`publishing/legacy.py`, `subscribing/legacy.py`).
 """
@@ -178,6 +180,8 @@ class Kind(enum.IntEnum):
     DETACHED = 72
     BYPASS = 73
     LATE = 74
+    INTEREST = 80
+    ANSWER = 81
 
 
 HEAD = Struct("!BH")

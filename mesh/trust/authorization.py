@@ -330,6 +330,9 @@ class _CertifiedAccess(AccessPolicy):
     def topics_permitted_to(self, subscriber: PeerProperties) -> Patterns:
         return self._trust.permissions_of(_key_of(subscriber)).subscribe
 
+    def topics_permitted_to_key(self, public_key: bytes | None) -> Patterns:
+        return self._trust.permissions_of(public_key or b"").subscribe
+
     def on_subscription_denied(self, subscriber: PeerProperties, prefix: bytes) -> None:
         who = self._trust.name_of(_key_of(subscriber))
         self._permissions.denied(Action.SUBSCRIBE, prefix.decode(errors="replace"), subscriber.address, who)

@@ -95,6 +95,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.SYNC: None,
     Kind.HELD: None,
     Kind.END: None,
+    Kind.ANSWER: None,
     # Turns: the frames that these wrap or stand for are checked like all others.
     **dict.fromkeys(
         (Kind.FOR, Kind.PIECE, Kind.RECALL, Kind.RELEASE, Kind.PROBE, Kind.DETACHED, Kind.BYPASS)
@@ -107,6 +108,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.OPEN: Action.SUBSCRIBE,
     Kind.SUBSCRIBE: Action.SUBSCRIBE,
     Kind.HELLO: None,
+    Kind.INTEREST: None,  # Only permitted topics count for the answer.
     Kind.ENTERING: None,
     Kind.UNSUBSCRIBE: None,
     Kind.ASK_CLOCK: None,

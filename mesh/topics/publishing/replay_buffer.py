@@ -36,6 +36,9 @@ class ReplayBuffer:
 
     Args:
         now: returns the current timestamp.
+
+    Attributes:
+        on_evict: gets each entry that leaves the buffer; None unless an invited subscriber may need them.
     """
 
     def __init__(self, now: Callable[[], int]) -> None:
@@ -44,6 +47,7 @@ class ReplayBuffer:
         self._bundled = 0
         """The number of messages in bundles, minus the number of bundles."""
         self._now = now
+        self.on_evict: Callable[[ReplayEntry], None] | None = None
         self._is_held = False
         self._loop = asyncio.get_running_loop()
         self._release: asyncio.TimerHandle | None = None
@@ -74,6 +78,8 @@ class ReplayBuffer:
         held, size = self._entries, self._bytes + size
         held.extend(frames)
         while size > self._max_bytes or len(held) + self._bundled > _MAX_FRAMES:
+            if self.on_evict is not None:
+                self._pass_on(held[0])
             _, topic, _, freed, count = held.popleft()
             size -= freed
             if type(topic) is list:
@@ -81,6 +87,12 @@ class ReplayBuffer:
         self._bytes = size
         if self._release is None:
             self._release = self._loop.call_later(_MAX_AGE, self._release_old)
+
+    def _pass_on(self, entry: Any) -> None:
+        topics = entry[1] if type(entry[1]) is list else [entry[1]]
+        if self.on_evict is not None and any(topic.invited for topic in topics):
+            for message in _unbundle(entry):
+                self.on_evict(message)
 
     def of_topics(self, topics: Iterable[Topic]) -> list[ReplayEntry]:
         """Return the entries of some topics, oldest first."""
@@ -127,6 +139,7 @@ class ReplayBuffer:
         self._max_bytes = _MAX_BYTES
         held, old = self.frames, self._now() - int(_MAX_AGE * 1e9)
         while held and (held[0][0] < old or self._bytes > self._max_bytes):
+            self._pass_on(held[0])
             self._bytes -= held.popleft()[3]
         self._release = self._loop.call_later(_MAX_AGE, self._release_old) if held else None
 

@@ -1,0 +1,132 @@
+"""The two frames with which a subscriber and a publisher agree on whether they need a connection.
+
+The package's docstring explains them. They travel in datagrams, in whispers if those fail, or on the connection that
+they may end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+from collections.abc import Callable
+from struct import Struct, error
+from typing import NamedTuple
+from uuid import UUID
+
+import msgspec
+
+from covey.errors import ProtocolError
+
+from .host import Count, TopicHost
+from .wire import MAX_TIME, Kind
+
+MAX_INTEREST_BYTES = 1200
+"""The limit for an INTEREST frame on any path. A datagram with a certificate holds less."""
+_ANSWER = Struct("!BQQ?")
+_MAX_RETRY_DELAY = 1.0
+
+
+class Use(enum.IntFlag):
+    """What a node does with a pattern."""
+
+    EXACT = 1
+    """It wants one topic instead of a prefix."""
+    KEEPER = 2
+    """It stores the messages, and so also needs the tombstones that the publisher holds for others."""
+    SNAPSHOT = 4
+    """It wants only the present values, so later topics need no invitation."""
+
+
+class Interest(msgspec.Struct, array_like=True, frozen=True):
+    """The INTEREST frame: all subscriptions of a node.
+
+    Attributes:
+        version: increases with each change, from 1 on.
+        patterns: the distinct patterns, each with its `Use`.
+    """
+
+    version: Count
+    patterns: list[tuple[str, Count]]
+
+    def encode(self) -> bytes:
+        """Return the frame."""
+        return bytes((Kind.INTEREST,)) + msgspec.msgpack.encode(self)
+
+
+class Answer(NamedTuple):
+    """The ANSWER frame.
+
+    Attributes:
+        version: that of the interest which it answers; 0 if the publisher has none, and asks for it.
+        time: the publisher's timestamp.
+        is_invitation: whether the subscriber must connect. Otherwise nothing has matched up to `time`.
+    """
+
+    version: int
+    time: int
+    is_invitation: bool
+
+    def encode(self) -> bytes:
+        """Return the frame."""
+        return _ANSWER.pack(Kind.ANSWER, *self)
+
+
+_decode_interest = msgspec.msgpack.Decoder(Interest).decode
+
+
+def read_interest(content: bytes) -> Interest:
+    """Decode the content of an INTEREST frame. Raises ProtocolError if it is invalid or too long."""
+    if len(content) >= MAX_INTEREST_BYTES:
+        raise ProtocolError(f"an interest has at most {MAX_INTEREST_BYTES} bytes")
+    try:
+        return _decode_interest(content)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as cause:
+        raise ProtocolError(f"an invalid interest: {cause}") from cause
+
+
+def read_answer(frame: bytes) -> Answer:
+    """Decode an ANSWER frame. Raises ProtocolError if it is too short."""
+    try:
+        _, version, time, is_invitation = _ANSWER.unpack_from(frame)
+    except error as cause:
+        raise ProtocolError(f"an invalid answer to an interest: {cause}") from cause
+    return Answer(version, min(time, MAX_TIME), is_invitation)
+
+
+class Retries:
+    """Calls a function for each peer with exponential backoff, until that peer is stopped.
+
+    Args:
+        host: says how slow each peer's path is.
+        first: the seconds before the first retry on a fast path.
+        retry: called with the peer and the number of the retry, from 1 on.
+    """
+
+    def __init__(self, host: TopicHost, first: float, retry: Callable[[UUID, int], None]) -> None:
+        self._host = host
+        self._first = first
+        self._retry = retry
+        self._timers: dict[UUID, asyncio.TimerHandle] = {}
+
+    def start(self, uuid: UUID) -> None:
+        """Begin the retries for a peer, unless they are running."""
+        if uuid not in self._timers:
+            self._schedule(uuid, 1, self._first)
+
+    def stop(self, uuid: UUID) -> None:
+        """End the retries for a peer, if there are any."""
+        if (timer := self._timers.pop(uuid, None)) is not None:
+            timer.cancel()
+
+    def close(self) -> None:
+        """End all retries."""
+        for uuid in list(self._timers):
+            self.stop(uuid)
+
+    def _schedule(self, uuid: UUID, number: int, delay: float) -> None:
+        seconds = delay + self._host.reply_time(uuid)
+        self._timers[uuid] = asyncio.get_running_loop().call_later(seconds, self._expire, uuid, number, delay)
+
+    def _expire(self, uuid: UUID, number: int, delay: float) -> None:
+        self._schedule(uuid, number + 1, min(2 * delay, _MAX_RETRY_DELAY))
+        self._retry(uuid, number)

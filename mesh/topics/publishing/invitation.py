@@ -1,0 +1,91 @@
+"""What a publisher holds for a subscriber between inviting it and serving its subscriptions."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from time import monotonic
+
+from ..wire import published_in
+from .replay_buffer import ReplayEntry
+from .topic import Topic
+
+_MAX_FRAMES, _MAX_BYTES = 10_000, 256 << 20
+"""The limits of a connected subscriber's queue. The replay buffer comes on top."""
+_RELIABLE_BYTES, _FROZEN_AFTER = 16 << 20, 1.0
+"""`wait=True` blocks at this many bytes for this many seconds. A later subscriber may be waiting for this program."""
+_MAX_TOMBSTONES = 10_000
+
+
+class Invitation:
+    """The queue of a subscriber that is still being connected. Its newest part is the replay buffer.
+
+    Args:
+        expires_at: the monotonic time from which the subscriber counts as unreachable.
+        count_dropped: called with the topic and the number of messages for which there is no room.
+
+    Attributes:
+        topics: those that it will get, each with its number when the subscriber began to count for it.
+        frames: the frames of these topics that the replay buffer has evicted, oldest first.
+        tombstones: the TOMBSTONE frames that it is invited to hold.
+        forbidden_until: for topics that have become permitted, the number of the last message before that.
+        has_expired: whether it is no longer counted, and nothing is held for it.
+    """
+
+    def __init__(self, expires_at: float, count_dropped: Callable[[Topic, int], None]) -> None:
+        self.expires_at = expires_at
+        self.has_expired = False
+        self.topics: dict[Topic, int] = {}
+        self.frames: deque[ReplayEntry] = deque()
+        self.tombstones: deque[bytes] = deque(maxlen=_MAX_TOMBSTONES)
+        self.forbidden_until: dict[Topic, int] = {}
+        self._count_dropped = count_dropped
+        self._created_at = monotonic()
+        self._bytes = 0
+
+    def add(self, topic: Topic) -> None:
+        """Count the subscriber for a topic, and hold its messages."""
+        if topic not in self.topics and not self.has_expired:
+            self.topics[topic] = topic.messages
+            topic.invited += 1
+            topic.is_tapped = True
+
+    def keep_only(self, topics: set[Topic]) -> None:
+        """Release all other topics."""
+        for topic in self.topics.keys() - topics:
+            del self.topics[topic]
+            topic.invited -= 1
+        self.frames = deque(entry for entry in self.frames if entry[1] in topics)
+        self._bytes = sum(entry[3] for entry in self.frames)
+
+    def expire(self) -> None:
+        """Release everything. If the subscriber connects after all, the numbers show what it has missed."""
+        self.keep_only(set())
+        self.has_expired = True
+
+    def hold(self, entry: ReplayEntry) -> None:
+        """Append a frame, and drop the oldest ones that no longer fit. A catch-up cannot have a gap in its middle."""
+        self.frames.append(entry)
+        self._bytes += entry[3]
+        # `wait=True` stops at half of the limits, but the replay buffer may evict all that it has after that.
+        factor = 2 if entry[1].was_reliable else 1
+        while len(self.frames) > factor * _MAX_FRAMES or self._bytes > factor * _MAX_BYTES:
+            _, topic, frame, size, _ = self.frames.popleft()
+            self._bytes -= size
+            self._count_dropped(topic, published_in(frame)[1])
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether messages with `wait=True` must wait."""
+        is_frozen = monotonic() > self._created_at + _FROZEN_AFTER
+        max_bytes = _MAX_BYTES // 2 if is_frozen else _RELIABLE_BYTES
+        return len(self.frames) >= _MAX_FRAMES // 2 or self._bytes >= max_bytes
+
+    @property
+    def has_reliable(self) -> bool:
+        """Whether it has been counted for messages with `wait=True`."""
+        return any(topic.was_reliable and topic.messages > first for topic, first in self.topics.items())
+
+    def count_messages(self) -> int:
+        """Return the number of messages for which the subscriber has been counted."""
+        return sum(topic.messages - first for topic, first in self.topics.items())

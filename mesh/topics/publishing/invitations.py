@@ -1,0 +1,342 @@
+"""Answers the interests of unconnected subscribers, and invites each as soon as this node has something for it.
+
+A node that has ever stated an interest is in one of these states until it says goodbye:
+
+| state | this node has | and sends |
+| --- | --- | --- |
+| waiting | its patterns | nothing |
+| invited | its patterns and an `Invitation` | the invitation, until the node has connected |
+| connected | a `TopicSubscriber` | its messages |
+| forgotten, after an exit or a closed connection | only the version | a request for its patterns, while it is a peer |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
+from itertools import islice
+from time import monotonic
+from typing import TYPE_CHECKING, NamedTuple
+from uuid import UUID
+
+from covey import timeouts
+from covey.bounded import BoundedTable
+from covey.errors import OptionError, ProtocolError
+
+from ..host import AccessPolicy, TopicHost
+from ..interest import Answer, Interest, Retries, Use
+from ..pattern import PatternIndex, TopicPattern
+from ..tombstones import TombstoneLog
+from .invitation import Invitation
+from .replay_buffer import ReplayEntry
+from .subscriber import TopicSubscriber
+from .table import TopicTable
+from .topic import Topic
+
+if TYPE_CHECKING:
+    from covey.security.trust.patterns import Patterns
+
+_FIRST_RETRY = 0.1
+_RETRIES_WITHOUT_MAILBOX = 4
+"""After this many retries, datagrams probably do not arrive, and an invitation is worth a connection to the mailbox."""
+_MAX_VERSIONS = 20_000
+_MIN_PRUNED = 1000
+
+
+class _Prospect(NamedTuple):
+    """A subscriber without a connection: its patterns, and the topics that it may receive; None for all."""
+
+    patterns: list[TopicPattern]
+    permitted: Patterns | None
+
+    def may_receive(self, topic: bytes) -> bool:
+        return self.permitted is None or self.permitted.allows(topic)
+
+
+class Invitations:
+    """The unconnected subscribers of one publisher.
+
+    Args:
+        table: holds the topics and the connected subscribers.
+        host: carries the frames.
+        access: an answer must not reveal a topic that the subscriber may not receive.
+        tombstones: those of other nodes, which keepers need.
+        has_keeper: returns whether this node serves stored messages. A file may hold any topic.
+        count_dropped: called with a topic and the number of its messages that an invited subscriber misses.
+
+    Attributes:
+        pending: the invitations, by subscriber.
+    """
+
+    def __init__(
+        self,
+        table: TopicTable,
+        host: TopicHost,
+        access: AccessPolicy,
+        tombstones: TombstoneLog,
+        *,
+        has_keeper: Callable[[], bool],
+        count_dropped: Callable[[Topic, int], None],
+    ) -> None:
+        self.pending: dict[UUID, Invitation] = {}
+        self._table = table
+        self._host = host
+        self._access = access
+        self._tombstones = tombstones
+        self._has_keeper = has_keeper
+        self._count_dropped = count_dropped
+        self._prospects: dict[UUID, _Prospect] = {}
+        self._index: PatternIndex[tuple[UUID, int]] = PatternIndex()
+        self._versions: BoundedTable[UUID, int] = BoundedTable(_MAX_VERSIONS)
+        self._prune_at = _MIN_PRUNED
+        self._retries = Retries(host, _FIRST_RETRY, self._retry)
+        table.on_new_topic = self._handle_new_topic
+
+    def is_waiting(self, uuid: UUID) -> bool:
+        """Return whether a node is known to need nothing from this one."""
+        return uuid in self._prospects and uuid not in self.pending
+
+    def invitation_of(self, subscriber: TopicSubscriber) -> Invitation | None:
+        """Return the invitation that a new connection follows, if any."""
+        return self.pending.get(_uuid_of(subscriber)) if self.pending else None
+
+    # -- interests
+
+    def answer(self, uuid: UUID, interest: Interest) -> Answer | None:
+        """Return the answer to an interest that came without a connection; None if it is outdated.
+
+        Raises:
+            ProtocolError: a pattern is invalid.
+        """
+        if interest.version < self._versions.get(uuid, 0) or not self._host.knows(uuid):
+            return None
+        self._versions[uuid] = interest.version
+        # Its former connection may not have ended yet. The next one replaces that.
+        if interest.patterns and self._is_connected(uuid):
+            return Answer(interest.version, self._table.now(), is_invitation=True)
+        prospect = self._prospect_for(uuid, interest)
+        topics = set(self._matching(prospect.patterns, prospect))
+        is_needed = self._is_needed(interest, prospect)
+        self._wait(uuid, prospect)
+        invitation = self.pending.get(uuid)
+        if invitation is not None and prospect.patterns and (is_needed or invitation.tombstones):
+            invitation.keep_only(topics)
+            is_needed = True
+        else:
+            self._withdraw(uuid)
+        if not is_needed:
+            self._table.forget_sessions(uuid.bytes)
+        elif prospect.patterns:
+            self._invitation_for(uuid, topics)
+        return Answer(interest.version, self._table.now(), is_needed)
+
+    def dismiss(self, subscriber: TopicSubscriber, interest: Interest) -> Answer | None:
+        """Return the answer that ends a connection; None if its subscriber needs it.
+
+        Raises:
+            ProtocolError: a pattern is invalid.
+        """
+        uuid = _uuid_of(subscriber)
+        if interest.version < self._versions.get(uuid, 0) or not self._host.knows(uuid):
+            return None
+        prospect = self._prospect_for(uuid, interest)
+        if self._is_needed(interest, prospect):
+            return None
+        self._versions[uuid] = interest.version
+        self._withdraw(uuid)
+        self._wait(uuid, prospect)
+        self._table.forget_sessions(uuid.bytes)
+        return Answer(interest.version, self._table.now(), is_invitation=False)
+
+    def _prospect_for(self, uuid: UUID, interest: Interest) -> _Prospect:
+        lasting = [_pattern(text, use) for text, use in interest.patterns if not use & Use.SNAPSHOT]
+        return _Prospect(lasting, self._access.topics_permitted_to_key(self._host.public_key_of(uuid)))
+
+    def _is_needed(self, interest: Interest, prospect: _Prospect) -> bool:
+        """Return whether a connection would deliver anything now."""
+        if not interest.patterns:
+            return False
+        # Messages and last words can outlive the entry of an evicted topic.
+        if self._has_keeper() or self._table.has_evicted:
+            return True
+        if any(self._matching([_pattern(*pattern) for pattern in interest.patterns], prospect)):
+            return True
+        stored = [_pattern(text, use) for text, use in interest.patterns if use & Use.KEEPER]
+        return any(
+            pattern.matches(tombstone.topic) and prospect.may_receive(tombstone.topic)
+            for pattern in stored
+            for tombstone in self._tombstones.entries()
+        )
+
+    def _matching(self, patterns: Iterable[TopicPattern], prospect: _Prospect) -> Iterator[Topic]:
+        for pattern in patterns:
+            for topic in self._table.index.matching(pattern):
+                if prospect.may_receive(topic.encoded):
+                    yield topic
+
+    def _is_connected(self, uuid: UUID) -> bool:
+        node = uuid.bytes
+        return any(one.node == node and one.patterns for one in self._table.subscribers.values())
+
+    def _wait(self, uuid: UUID, prospect: _Prospect) -> None:
+        self._remove_patterns(uuid)
+        self._prospects[uuid] = prospect
+        for position, pattern in enumerate(prospect.patterns):
+            self._index.add((uuid, position), pattern)
+        if len(self._prospects) > self._prune_at:
+            # A node that was never reached has no exit.
+            for other in [other for other in self._prospects if not self._host.knows(other)]:
+                self._forget(other)
+            self._prune_at = max(_MIN_PRUNED, 2 * len(self._prospects))
+
+    def _remove_patterns(self, uuid: UUID) -> None:
+        if (prospect := self._prospects.pop(uuid, None)) is not None:
+            for position in range(len(prospect.patterns)):
+                self._index.remove((uuid, position))
+
+    # -- reasons to invite
+
+    def _handle_new_topic(self, topic: Topic) -> None:
+        if not self._prospects:
+            return
+        for uuid in dict.fromkeys(uuid for uuid, _ in self._index.find(topic.encoded)):
+            if self._prospects[uuid].may_receive(topic.encoded):
+                self._invite(uuid, [topic])
+
+    def invite_all(self) -> None:
+        """Invite every subscriber, because a keeper has started."""
+        for uuid, prospect in list(self._prospects.items()):
+            if prospect.patterns:
+                self._invite(uuid, [])
+
+    def replicate(self, tombstone: bytes, topic: bytes, count: int) -> None:
+        """Invite up to `count` subscribers to hold a tombstone, preferring those that are about to connect anyway."""
+        candidates = (
+            uuid
+            for uuid in dict.fromkeys([*self.pending, *self._prospects])
+            if self._prospects[uuid].patterns and self._prospects[uuid].may_receive(topic)
+            if self._host.is_responsive(uuid)
+        )
+        for uuid in list(islice(candidates, count)):
+            self._invite(uuid, []).tombstones.append(tombstone)
+
+    def apply_permissions(self) -> None:
+        """Invite the subscribers of topics that have become permitted, and release those that no longer are."""
+        for uuid, former in list(self._prospects.items()):
+            permitted = self._access.topics_permitted_to_key(self._host.public_key_of(uuid))
+            if permitted == former.permitted:
+                continue
+            self._prospects[uuid] = prospect = former._replace(permitted=permitted)
+            topics = set(self._matching(prospect.patterns, prospect))
+            if uuid in self.pending:
+                self.pending[uuid].keep_only(topics)
+            if added := [topic for topic in topics if not former.may_receive(topic.encoded)]:
+                self._invite(uuid, added).forbidden_until |= {topic: topic.messages for topic in added}
+
+    # -- invitations
+
+    def _invite(self, uuid: UUID, topics: Iterable[Topic]) -> Invitation:
+        is_new = uuid not in self.pending
+        invitation = self._invitation_for(uuid, topics)
+        if is_new:
+            self._host.send_datagram(uuid, self._frame_for(uuid))
+        return invitation
+
+    def _invitation_for(self, uuid: UUID, topics: Iterable[Topic]) -> Invitation:
+        if (invitation := self.pending.get(uuid)) is None:
+            self.pending[uuid] = invitation = Invitation(self._expiry(uuid), self._count_dropped)
+            self._table.recent.on_evict = self._hold
+            self._retries.start(uuid)
+        for topic in topics:
+            invitation.add(topic)
+        return invitation
+
+    def _expiry(self, uuid: UUID) -> float:
+        return monotonic() + timeouts.FIRST_MESSAGE.at(self._host.round_trip(uuid))
+
+    def _frame_for(self, uuid: UUID) -> bytes:
+        version = self._versions.get(uuid, 0) if uuid in self._prospects else 0
+        return Answer(version, self._table.now(), is_invitation=True).encode()
+
+    def _retry(self, uuid: UUID, number: int) -> None:
+        """Repeat an invitation, or the request for the patterns of a node that was forgotten."""
+        invitation = self.pending.get(uuid)
+        if not self._host.knows(uuid) or (invitation is None and self._is_connected(uuid)):
+            self._forget(uuid)
+            return
+        is_responsive = self._host.is_responsive(uuid)
+        if invitation is not None and not is_responsive:
+            # A connected subscriber also keeps its queue while it is suspended.
+            invitation.expires_at = self._expiry(uuid)
+        elif invitation is not None and monotonic() > invitation.expires_at:
+            invitation.expire()
+        frame = self._frame_for(uuid)
+        self._host.send_datagram(uuid, frame)
+        self._host.whisper(uuid, frame, may_connect=is_responsive and number > _RETRIES_WITHOUT_MAILBOX)
+
+    def _hold(self, entry: ReplayEntry) -> None:
+        if entry[1].invited:
+            for invitation in self.pending.values():
+                if entry[1] in invitation.topics:
+                    invitation.hold(entry)
+
+    def is_congested(self, topic: Topic) -> bool:
+        """Return whether a message with `wait=True` must wait for an invited subscriber."""
+        return any(topic in one.topics and one.is_congested for one in self.pending.values())
+
+    def _withdraw(self, uuid: UUID) -> None:
+        self._retries.stop(uuid)
+        if (invitation := self.pending.pop(uuid, None)) is not None:
+            invitation.expire()
+        if not self.pending:
+            self._table.recent.on_evict = None
+
+    def _forget(self, uuid: UUID) -> None:
+        self._withdraw(uuid)
+        self._remove_patterns(uuid)
+
+    # -- connections and peers
+
+    def handle_subscribed(self, subscriber: TopicSubscriber) -> None:
+        """Leave a node to its new connection, on which it has sent all its subscriptions."""
+        if (invitation := self.invitation_of(subscriber)) is not None:
+            for tombstone in invitation.tombstones:
+                subscriber.send_control(tombstone)
+        self._forget(_uuid_of(subscriber))
+
+    def handle_disconnected(self, subscriber: TopicSubscriber) -> None:
+        """Handle the end of a connection, which may have been a late one that its node had long given up."""
+        self.handle_entered(_uuid_of(subscriber))
+
+    def handle_entered(self, uuid: UUID) -> None:
+        """Ask a node for its patterns if they were forgotten, because it may still be waiting for an invitation."""
+        if uuid in self._versions and uuid not in self._prospects:
+            self._retries.start(uuid)
+
+    def handle_exited(self, uuid: UUID, *, has_died: bool) -> None:
+        """Release what is held for a node. One that returns gets what the replay buffer still has."""
+        if uuid in self.pending:
+            self._table.recent.expand()
+        self._forget(uuid)
+        if not has_died:
+            self._versions.pop(uuid, None)
+
+    def close(self) -> None:
+        """Release everything, and stop inviting."""
+        for uuid in list(self._prospects):
+            self._forget(uuid)
+        self._versions.clear()
+        self._retries.close()
+
+
+@lru_cache(1024)  # Most interests repeat the patterns of earlier ones.
+def _pattern(text: str, use: int) -> TopicPattern:
+    try:
+        return TopicPattern(text, exact=bool(use & Use.EXACT))
+    except OptionError as cause:
+        raise ProtocolError(f"an invalid interest: {cause}") from cause
+
+
+def _uuid_of(subscriber: TopicSubscriber) -> UUID:
+    """Return the UUID that a subscriber claims; the nil UUID if it is anonymous."""
+    return UUID(bytes=subscriber.node) if len(subscriber.node) == 16 else UUID(int=0)

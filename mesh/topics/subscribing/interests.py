@@ -1,0 +1,161 @@
+"""Tells publishers which patterns this node subscribes to, so that it connects only to those that invite it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterable
+from math import inf
+from typing import Any
+from uuid import UUID
+
+from covey.bounded import BoundedTable
+from covey.timers import EarliestTimer
+
+from ..host import TopicHost
+from ..interest import MAX_INTEREST_BYTES, Interest, Retries, Use
+from ..subscription import Subscription
+from .traffic import TrafficWatch
+
+_FIRST_RETRY = 0.25
+_MAX_RETRIES = 2
+"""A publisher that answers none of these gets a connection instead."""
+_FRAME_OVERHEAD, _PATTERN_OVERHEAD = 14, 5
+"""The most bytes that an INTEREST frame needs besides its patterns, and for each besides its text."""
+_MAX_OFFERS = 1024
+_REMOVAL_DELAY = 0.02
+"""Seconds before publishers learn that a pattern is gone. Most programs leave right after they unsubscribe."""
+
+
+class Interests:
+    """The patterns of one node, and the publishers that have yet to answer them.
+
+    Args:
+        host: carries the frames.
+        on_silence: called with a publisher that does not answer.
+
+    Attributes:
+        version: increases whenever a subscription is added or removed.
+    """
+
+    def __init__(self, host: TopicHost, on_silence: Callable[[UUID], None]) -> None:
+        self.version = 1
+        self._host = host
+        self._on_silence = on_silence
+        self._entries: dict[Subscription[Any], tuple[tuple[str, int], int]] = {}
+        """For each subscription, its pattern with its `Use`, and the first version that has it."""
+        self._patterns = Counter[tuple[str, int]]()
+        self._size = _FRAME_OVERHEAD
+        self._watches = 0
+        self._frame: bytes | None = None
+        self._unanswered: dict[UUID, int] = {}
+        """For each publisher, the version that its answer must have at least."""
+        self._unsent: dict[UUID, None] = {}
+        self._offered: BoundedTable[UUID, int] = BoundedTable(_MAX_OFFERS)
+        """The version that each node was sent while it was being met."""
+        self._sender = EarliestTimer(self._send_unsent)
+        self._retries = Retries(host, _FIRST_RETRY, self._retry)
+
+    def add(self, subscription: Subscription[Any]) -> None:
+        """Add a subscription. The caller then asks the publishers."""
+        use = Use.EXACT * subscription.matcher.is_exact
+        use |= Use.KEEPER * (subscription.forgotten is not None)
+        use |= Use.SNAPSHOT * (subscription.began == inf or subscription.is_barrier)
+        pattern = subscription.pattern, use
+        self._next_version()
+        self._entries[subscription] = pattern, self.version
+        self._watches += isinstance(subscription, TrafficWatch)
+        if pattern not in self._patterns:
+            self._size += _size_of(pattern)
+        self._patterns[pattern] += 1
+
+    def remove(self, subscription: Subscription[Any], publishers: Iterable[UUID]) -> None:
+        """Remove a subscription, and tell the unconnected `publishers` if they would invite this node for it."""
+        pattern, _ = self._entries.pop(subscription)
+        self._next_version()
+        self._watches -= isinstance(subscription, TrafficWatch)
+        self._patterns[pattern] -= 1
+        if self._patterns[pattern]:
+            return
+        del self._patterns[pattern]
+        self._size -= _size_of(pattern)
+        if not pattern[1] & Use.SNAPSHOT:
+            for uuid in publishers:
+                self.ask(uuid, delay=_REMOVAL_DELAY)
+
+    def _next_version(self) -> None:
+        self.version += 1
+        self._frame = None
+
+    def may_ask(self, uuid: UUID) -> bool:
+        """Return whether this node may wait for a publisher's invitation, instead of connecting at once."""
+        host = self._host
+        return host.is_mesh_large() and self._is_expressible() and host.answers_interests(uuid)
+
+    def _is_expressible(self) -> bool:
+        # A traffic watch gets the counters of all publishers, even of those without a matching topic.
+        return not self._watches and self._size <= min(MAX_INTEREST_BYTES, self._host.max_datagram_frame())
+
+    def covered_by(self, version: int) -> list[Subscription[Any]]:
+        """Return the subscriptions that were already part of a version."""
+        return [subscription for subscription, (_, added_in) in self._entries.items() if added_in <= version]
+
+    def frame(self) -> bytes:
+        """Return the INTEREST frame."""
+        if self._frame is None:
+            self._frame = Interest(self.version, list(self._patterns)).encode()
+        return self._frame
+
+    def ask(self, uuid: UUID, *, delay: float = 0.0) -> None:
+        """Send the patterns to a publisher until it answers. Subscriptions that open together share a frame."""
+        self._unanswered[uuid] = self.version
+        self._unsent[uuid] = None
+        self._sender.set(asyncio.get_running_loop().time() + delay)
+
+    def offer(self, uuid: UUID, room: int) -> bytes:
+        """Return the frame for a node that is being met, which replaces the first question; empty for none."""
+        if not self._patterns or not self._is_expressible() or self._size > room or uuid in self._offered:
+            return b""
+        self._offered[uuid] = self.version
+        return self.frame()
+
+    def forget_offer(self, uuid: UUID) -> None:
+        """Expect no answer to an offer."""
+        self._offered.pop(uuid, None)
+
+    def handle_answer(self, uuid: UUID, version: int) -> None:
+        """Stop asking a publisher, unless its answer is for an outdated version."""
+        if version >= self._unanswered.get(uuid, 0):
+            self.stop_asking(uuid)
+
+    def stop_asking(self, uuid: UUID) -> None:
+        """Stop asking a publisher, because it gets a connection or is gone."""
+        self._unanswered.pop(uuid, None)
+        self._unsent.pop(uuid, None)
+        self._retries.stop(uuid)
+        self.forget_offer(uuid)
+
+    def _send_unsent(self) -> None:
+        unsent, self._unsent = self._unsent, {}
+        for uuid in unsent:
+            self._retries.start(uuid)
+            is_on_its_way = self._offered.pop(uuid, 0) == self.version
+            if self._is_expressible() and not is_on_its_way:
+                self._host.send_datagram(uuid, self.frame())
+
+    def _retry(self, uuid: UUID, number: int) -> None:
+        if number > _MAX_RETRIES or not self._is_expressible():
+            self.stop_asking(uuid)
+            self._on_silence(uuid)
+            return
+        self._host.send_datagram(uuid, self.frame())
+        self._host.whisper(uuid, self.frame(), may_connect=False)
+
+    def close(self) -> None:
+        """Stop asking."""
+        self._sender.cancel()
+        self._retries.close()
+
+
+def _size_of(pattern: tuple[str, int]) -> int:
+    return _PATTERN_OVERHEAD + len(pattern[0].encode())

@@ -1,0 +1,520 @@
+"""In a large mesh, subscribers connect only to the publishers that invite them, and no promise pays for that.
+
+Most tests force that mode on two or three nodes, which are named n0, n1 and so on. Each keeps `status/NAME` and
+subscribes to `to/NAME/`, so no node needs a connection at first.
+"""
+
+import asyncio
+import os
+import time
+
+import pytest
+from msgspec.structs import replace
+
+import covey
+from covey.discovery.announce.announcer import Announcer
+from covey.security.trust.authority import Authority
+from covey.security.trust.patterns import Patterns
+from covey.security.trust.permissions import Permissions
+from tests.mesh.key_helpers import CertificateAuthority
+from tests.mesh.timings import with_small_mesh
+from tests.simulation import TCP, UDP, simulated
+
+pytestmark = pytest.mark.integration
+MIB = bytes(1 << 20)
+
+
+async def start(host, name=None, small_mesh=0, **options):
+    process = host.process(name)
+    node = process.call(covey.Node, process.name, **{"discover": "beacon", **options})
+    process.node = await process.enter(with_small_mesh(node, small_mesh))
+    return process
+
+
+async def listen(process, pattern, **options):
+    """Return a subscription, whose `values` grow in the background."""
+    subscription = await process.enter(process.call(process.node.subscribe, pattern, **options))
+    values = []
+
+    async def read():
+        async for message in subscription:
+            values.append(message.value)  # noqa: PERF401 - the test reads them meanwhile
+
+    process.run(read())
+    return subscription, values
+
+
+async def work(process):
+    await process.run(process.node.publish(f"status/{process.name}", "up", keep=True))
+    process.subscription, process.values = await listen(process, f"to/{process.name}/")
+    return process
+
+
+async def mesh(world, count=2, **options):
+    lan = world.link()
+    members = [await work(await start(world.host(f"n{n}", lan), **options)) for n in range(count)]
+    await asyncio.sleep(3)
+    return members
+
+
+def connections(world):
+    return sum(len(host.connections) for host in world.hosts.values()) // 2
+
+
+def publish(process, topic, value=1, **options):
+    return process.run(process.node.publish(topic, value, **options))
+
+
+def neighbour(world, process, name):
+    return world.host(name, process.host.interface.link)
+
+
+# Which connections exist
+
+
+@simulated
+async def test_the_first_message_counts_its_subscriber_and_connects_only_that_one(world):
+    a, b, c = await mesh(world, 3)
+    assert connections(world) == 0
+    assert await publish(a, "to/n1/x") == 1
+    assert await publish(a, "nobody") == 0
+    await asyncio.sleep(0.01)
+    assert (b.values, c.values) == ([1], [])
+    assert await publish(a, "to/n1/x") == 1
+    await asyncio.sleep(10)
+    assert connections(world) == 1
+
+
+@pytest.mark.parametrize(("pattern", "exact"), [("robot/*/alarm", False), ("robot/1/alarm", True)])
+@simulated
+async def test_a_pattern_counts_as_a_whole_and_not_by_its_prefix(world, pattern, exact):
+    a, b = await mesh(world)
+    _, values = await listen(b, pattern, exact=exact)
+    await asyncio.sleep(1)
+    assert await publish(a, "robot/1/alarm2") == await publish(a, "robot/1/pose") == 0
+    await asyncio.sleep(1)
+    assert connections(world) == 0
+    assert await publish(a, "robot/1/alarm", "fire") == 1
+    await asyncio.sleep(1)
+    assert values == ["fire"]
+
+
+@simulated
+async def test_a_mesh_closes_connections_when_it_grows_and_opens_them_when_it_shrinks(world):
+    a, b, c = await mesh(world, 3, small_mesh=3)
+    assert connections(world) == 6
+    await publish(a, "to/n1/x", 1)
+    fourth = await start(neighbour(world, a, "n3"))
+    await asyncio.sleep(10)
+    assert connections(world) == 1
+    await publish(b, "to/n2/x", 2)
+    await fourth.exit()
+    await asyncio.sleep(10)
+    assert connections(world) == 6
+    assert (b.values, c.values) == ([1], [2])
+
+
+@simulated
+async def test_by_default_sixteen_nodes_connect_to_all_publishers_and_seventeen_do_not(world):
+    lan = world.link()
+    members = [await world.host(f"n{number}", lan).start_node() for number in range(16)]
+    for member in members[:3]:
+        await work(member)
+    await asyncio.sleep(7)
+    assert connections(world) == 6
+    await world.host("n16", lan).start_node()
+    await asyncio.sleep(7)
+    assert connections(world) == 0
+
+    packets = world.capture()
+    visitor = await world.host("visitor", lan).start_node()
+    assert len(await visitor.run(visitor.node.get("status/n1"))) == 1
+    talkers = {packet.sender.name for _, packet in packets if packet.protocol is TCP and packet.data}
+    assert talkers == {"visitor", "n1"}
+
+
+@pytest.mark.parametrize("offset", range(-3, 3))
+@simulated
+async def test_a_message_that_crosses_the_closing_of_a_connection_arrives_once(world, offset):
+    a, b = await mesh(world)
+    other, _ = await listen(b, "status/n0")
+    await asyncio.sleep(10)
+    world.delay(0.1, lambda *_: True)
+    packets = world.capture()
+    await b.run(other.aclose())
+    await asyncio.sleep(1)
+    packets.clear()
+    while not any(packet.protocol is TCP and packet.data for _, packet in packets):  # noqa: ASYNC110
+        await asyncio.sleep(0.001)
+    await asyncio.sleep(0.16 + offset * 0.05)  # The question takes 0.1 s, and so does its answer.
+    assert await publish(a, "to/n1/x") == 1
+    _, late = await listen(b, "status/")
+    await asyncio.sleep(10)
+    assert (b.values, late, b.subscription.missed) == ([1], ["up"], 0)
+
+
+@simulated
+async def test_unsubscribing_ends_connections_and_invitations(world):
+    a, b = await mesh(world)
+    connected, _ = await listen(b, "status/n0")
+    waiting, _ = await listen(b, "later")
+    await asyncio.sleep(1)
+    assert connections(world) == 1
+    await b.run(connected.aclose())
+    await asyncio.sleep(10)
+    assert connections(world) == 0
+    await b.run(waiting.aclose())
+    await asyncio.sleep(0.1)
+    assert await publish(a, "later") == 0
+    await b.run(b.subscription.aclose())
+    await asyncio.sleep(0.1)
+    assert await publish(a, "to/n1/x") == 0
+    await a.run(a.node.flush(timeout=0.1))
+    assert connections(world) == 0
+
+
+@simulated
+async def test_interests_that_do_not_fit_into_a_datagram_connect_to_all_publishers(world):
+    a, b = await mesh(world)
+    _, values = await listen(b, "x" * 2000)
+    await asyncio.sleep(10)
+    assert connections(world) == 1
+    await publish(a, "x" * 2000)
+    await asyncio.sleep(1)
+    assert values == [1]
+
+
+@pytest.mark.parametrize("old", [0, 1])
+@simulated
+async def test_a_node_that_knows_no_invitations_connects_and_is_connected_to(world, monkeypatch, old):
+    update = Announcer.update
+
+    def update_as_before(announcer, advertisement):
+        update(announcer, replace(advertisement, answers_interests=advertisement.name != f"n{old}"))
+
+    monkeypatch.setattr(Announcer, "update", update_as_before)
+    lan = world.link()
+    a, b = [await start(world.host(f"n{n}", lan), small_mesh=1000 * (n == old)) for n in range(2)]
+    await work(a)
+    await work(b)
+    await asyncio.sleep(10)
+    assert connections(world) == 2
+    assert await publish(a, "to/n1/x") == 1
+    await asyncio.sleep(0.001)
+    assert b.values == [1]
+
+
+# Queues
+
+
+@pytest.mark.parametrize(
+    ("value", "count", "wait"),
+    [(MIB, 60, False), (MIB, 60, True), (b"x", 30_000, False)],
+    ids=["large", "wait", "small"],
+)
+@simulated
+async def test_a_first_burst_is_queued_while_its_subscriber_connects(world, value, count, wait):
+    a, b = await mesh(world)
+
+    async def burst():
+        return {await a.node.publish("to/n1/x", value, wait=wait) for _ in range(count)}
+
+    with world.cut(a.host, b.host, protocol=TCP):
+        task = a.run(burst())
+        await asyncio.sleep(0.5)
+        assert task.done() != wait
+    assert await task == {1}
+    await asyncio.sleep(10)
+    assert (len(b.values), b.subscription.missed) == (count, 0)
+
+
+@simulated
+async def test_other_topics_do_not_displace_the_queue_of_a_suspended_subscriber(world):
+    a, b = await mesh(world, expired=100)
+    b.stop()
+    await publish(a, "to/n1/x")
+    for _ in range(40):
+        await publish(a, "camera", MIB)
+    await asyncio.sleep(65)
+    b.resume()
+    await asyncio.sleep(5)
+    assert (b.values, b.subscription.missed) == ([1], 0)
+
+
+@simulated
+async def test_what_exceeds_the_queue_is_counted_at_both_ends(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.topics.publishing.invitation._MAX_BYTES", 4 << 20)
+    a, b = await mesh(world)
+    with world.cut(a.host, b.host, protocol=TCP):
+        for _ in range(40):
+            await publish(a, "to/n1/x", MIB)
+    await asyncio.sleep(10)
+    assert 0 < b.subscription.missed == 40 - len(b.values) == a.node.statistics().publish_dropped
+
+
+@simulated
+async def test_a_subscriber_that_cannot_connect_is_not_counted_for_ever(world):
+    a, b = await mesh(world)
+    with world.cut(a.host, b.host, protocol=TCP):
+        assert await publish(a, "to/n1/x", 1) == 1
+        await asyncio.sleep(15)
+        assert await publish(a, "to/n1/x", 2) == 0
+    await asyncio.sleep(20)
+    assert b.values == [1, 2]
+
+
+# Leaving and last words
+
+
+@pytest.mark.parametrize("way", ["exit", "flush", "always", "last words"])
+@pytest.mark.parametrize("latency", [0, 0.1])
+@simulated
+async def test_a_first_message_survives_the_end_of_its_publisher(world, way, latency):
+    a, b = await mesh(world)
+    world.delay(latency, lambda *_: True)
+    await asyncio.sleep(5)
+    if way in ("exit", "flush"):
+        await publish(a, "to/n1/x")
+    else:
+        await a.run(a.node.last_words("to/n1/x", 1, always=way == "always"))
+    if way == "flush":
+        await a.run(a.node.flush(timeout=5))
+    if way in ("exit", "always"):
+        await a.exit()
+    else:
+        a.host.crash()
+    await asyncio.sleep(10)
+    assert b.values == [1]
+
+
+@simulated
+async def test_last_words_wait_only_once_for_a_subscriber_that_cannot_be_reached(world):
+    a, b = await mesh(world)
+    world.cut(a.host, b.host, protocol=TCP)
+    began = world.now
+    for number in range(5):
+        await a.run(a.node.last_words(f"to/n1/{number}", 1))
+    assert 2 < world.now - began < 4
+
+
+@simulated
+async def test_a_suspended_subscriber_of_other_topics_delays_nothing(world, caplog):
+    a, b, c = await mesh(world, 3)
+    c.stop()
+    began = world.now
+    await a.run(a.node.last_words("to/n1/x", 2))
+    await publish(a, "to/n1/x", 1, wait=True)
+    await a.run(a.node.flush(timeout=1))
+    await a.exit()
+    assert world.now - began < 0.5
+    assert b.values == [1]
+    assert "n2" not in caplog.text
+
+
+@simulated
+async def test_a_leaving_publisher_counts_what_an_invited_subscriber_never_got(world, caplog):
+    a, b = await mesh(world)
+    world.cut(a.host, b.host, protocol=TCP)
+    await publish(a, "to/n1/x")
+    await a.exit()
+    assert a.node.statistics().publish_dropped == 1
+    assert "miss the last messages: 'n1'" in caplog.text
+
+
+# Faults
+
+
+@pytest.mark.parametrize("seconds", [0.6, 2, 15, 100])
+@pytest.mark.parametrize("protocol", [None, UDP], ids=["outage", "no datagrams"])
+@simulated
+async def test_a_first_message_during_an_outage_arrives_or_is_counted(world, seconds, protocol):
+    a, b = await mesh(world)
+    with world.cut(a.host, b.host, protocol=protocol):
+        await publish(a, "to/n1/x")
+        await asyncio.sleep(seconds)
+        if protocol is UDP and seconds > 10:
+            assert b.values == [1]
+    await asyncio.sleep(20)
+    is_lost = seconds == 100 and protocol is None
+    assert (b.values, b.subscription.missed) == (([], 1) if is_lost else ([1], 0))
+
+
+@simulated
+async def test_new_subscriptions_and_topics_meet_after_datagrams_have_stopped_for_good(world):
+    a, b = await mesh(world)
+    world.cut(a.host, b.host, protocol=UDP)
+    await asyncio.sleep(60)
+    _, values = await listen(b, "new")
+    await asyncio.sleep(10)
+    await publish(a, "new")
+    await asyncio.sleep(1)
+    assert values == [1]
+
+
+@pytest.mark.parametrize("seed", range(4))
+@simulated
+async def test_lost_interests_and_invitations_are_repeated(world, seed):
+    a, b = await mesh(world)
+    world.drop(lambda packet, _: packet.protocol is UDP and world.random.random() < 0.4)
+    for number in range(5):
+        subscription, values = await listen(b, f"new/{number}")
+        await asyncio.sleep(world.random.choice([0, 0.1, 3]))
+        await publish(a, f"new/{number}", number)
+        await asyncio.sleep(8)
+        assert values == [number]
+        await b.run(subscription.aclose())
+        await asyncio.sleep(8)
+
+
+@pytest.mark.usefixtures("own_timeouts_only")
+@simulated
+async def test_a_publisher_that_has_dropped_a_waiting_subscriber_asks_for_its_patterns(world):
+    lan = world.link()
+    a = await work(await start(world.host("n0", lan), expired=4))
+    b = await work(await start(world.host("n1", lan), expired=100))
+    await asyncio.sleep(3)
+    b.stop()
+    await asyncio.sleep(20)
+    assert not a.node.peers()
+    await publish(a, "to/n1/x", 1)
+    b.resume()
+    await asyncio.sleep(5)
+    assert b.values == [1]
+
+
+@pytest.mark.parametrize("restarted", [0, 1])
+@simulated
+async def test_a_restarted_node_is_invited_and_invites(world, restarted):
+    members = await mesh(world)
+    members[restarted].kill()
+    members[restarted] = await work(await start(members[restarted].host, f"n{restarted}"))
+    await asyncio.sleep(5)
+    a, b = members
+    assert (await publish(a, "to/n1/x"), await publish(b, "to/n0/x")) == (1, 1)
+    await asyncio.sleep(0.1)
+    assert a.values == b.values == [1]
+
+
+@pytest.mark.parametrize("nat", [None, "cone", "symmetric"])
+@simulated
+async def test_invitations_pass_seeds_and_relays(world, nat):
+    await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+    hosts = [world.host(f"n{number}", world.link(routed=True, nat=nat)) for number in range(2)]
+    a, b = [await work(await start(host, gossip_connect="seed")) for host in hosts]
+    await asyncio.sleep(15)
+    assert not a.node._running.topics.publisher.table.subscribers
+    assert await publish(a, "to/n1/x") == 1
+    await a.exit()
+    await asyncio.sleep(1)
+    assert b.values == [1]
+
+
+# Other ways to read topics
+
+
+@simulated
+async def test_get_and_late_subscriptions_find_kept_values_at_once(world):
+    a, b, _ = await mesh(world, 3)
+    await publish(a, "new", keep=True)
+    began = world.now
+    assert [message.value for message in await b.run(b.node.get("new"))] == [1]
+    assert await b.run(b.node.get("absent")) == []
+    _, values = await listen(b, "status/")
+    await asyncio.sleep(0.01)
+    assert values == ["up", "up"]
+    assert world.now - began < 0.1
+
+
+@simulated
+async def test_wait_subscribed_invites_the_subscribers_of_its_topic(world):
+    a, *_ = await mesh(world, 3)
+    await a.run(a.node.wait_for_listeners(timeout=0.1))
+    assert connections(world) == 0
+    await a.run(a.node.wait_subscribed("to/n1/x", timeout=0.1))
+    assert connections(world) == 1
+
+
+@simulated
+async def test_a_traffic_watch_sees_all_nodes_and_leaves_no_connection_behind(world):
+    a, *_ = await mesh(world, 4)
+
+    async def watch():
+        async with a.node.traffic("", nodes=True) as traffic:
+            await asyncio.sleep(3)
+            return len(traffic.nodes())
+
+    assert await a.run(watch()) == 4
+    await asyncio.sleep(10)
+    assert connections(world) == 0
+
+
+async def start_keeper(host, path, pattern):
+    keeper = await start(host, "keeper")
+    await keeper.enter(keeper.call(keeper.node.keeper, pattern, path))
+    await asyncio.sleep(3)
+    return keeper
+
+
+@simulated
+async def test_a_keeper_that_starts_late_serves_waiting_subscribers(world, tmp_path):
+    a, b, c = await mesh(world, 3)
+    keeper = await start_keeper(c.host, tmp_path / "values", "state")
+    await publish(a, "state", "stored", keep=True)
+    await asyncio.sleep(1)
+    await a.exit()
+    await keeper.exit()
+    _, values = await listen(b, "state")
+    await asyncio.sleep(3)
+    await c.enter(c.call(c.node.keeper, "state", tmp_path / "values"))
+    await asyncio.sleep(1)
+    assert values == ["stored"]
+
+
+@simulated
+async def test_a_deletion_reaches_a_keeper_that_was_away(world, tmp_path):
+    a, b = await mesh(world)
+    host = neighbour(world, a, "store")
+    keeper = await start_keeper(host, tmp_path / "values", "status/n0")
+    await keeper.exit()
+    await a.run(a.node.forget("status/n0"))
+    await a.exit()
+    await start_keeper(host, tmp_path / "values", "status/n0")
+    assert await b.run(b.node.get("status/n0")) == []
+
+
+# Privacy and permissions
+
+
+@simulated
+async def test_an_open_mesh_broadcasts_neither_topics_nor_patterns(world):
+    packets = world.capture()
+    await mesh(world, 3, trust="open")
+    datagrams = [packet for _, packet in packets if packet.protocol is UDP]
+    assert any(b"to/n1/" in packet.data for packet in datagrams)
+    assert not any(b"to/n" in one.data for one in datagrams if one.is_broadcast or one.is_multicast)
+    assert not any(b"status/" in packet.data for _, packet in packets)
+
+
+@simulated
+async def test_an_invitation_reveals_no_forbidden_topic_until_that_is_permitted(world, tmp_path):
+    authority = CertificateAuthority(tmp_path)
+    authority.member("n0")
+    authority.member("n1", Permissions(subscribe=Patterns(("to/n1/open",))))
+    lan = world.link()
+    a, b = [
+        await work(await start(world.host(name, lan), mesh="lab", trust=Authority(tmp_path / name)))
+        for name in ("n0", "n1")
+    ]
+    await asyncio.sleep(3)
+    assert await publish(a, "to/n1/private", "before") == 0
+    await asyncio.sleep(3)
+    assert connections(world) == 0
+
+    authority.certify("n1", Permissions())
+    os.utime(
+        tmp_path / "n1", ns=(time.time_ns(),) * 2
+    )  # The real clock may not have ticked since the last change.
+    await asyncio.sleep(15)
+    assert await publish(a, "to/n1/private", "after") == 1
+    await asyncio.sleep(1)
+    assert (b.values, b.subscription.missed) == (["after"], 0)
