@@ -177,3 +177,14 @@ async def test_own_subscriptions_see_only_their_topics_and_do_not_end_batching(s
         await publish_all(publisher, [("own", b""), ("other", b"")] * 100)
         assert (offered.count("own"), offered.count("other")) == (100, 1)
         assert len(publisher.table.recent._entries) == 2
+
+
+async def test_a_burst_continues_although_its_batch_was_written_before_the_turn_ended(steady_clock):
+    async with TopicPublisher(linger=0) as publisher:
+        while not publisher.table.must_yield:
+            publisher.table.publish("t", b"")
+        publisher.table.flush()
+        await asyncio.sleep(0)
+        frames = len(publisher.table.recent.frames)
+        publisher.table.publish("t", b"")
+        assert len(publisher.table.recent.frames) == frames
