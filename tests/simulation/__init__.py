@@ -23,7 +23,8 @@ fails if a task raises an exception that nobody retrieves. Sleeping costs no rea
 once, so they must not wait for each other. There is no IPv6, mDNS, etcd, TIPC or `covey.blocking`.
 
 All tests are in `scenarios/`. The rest is their machinery: `world/` is the simulator, `explorer/` and `fan_out.py`
-generate scenarios from seeds, `meshes.py` builds common networks, and `mqtt/` has devices and a model of a broker.
+generate scenarios from seeds, `meshes.py` builds common networks, `twins.py` has one in both the world and the
+kernel, and `mqtt/` has devices and a model of a broker.
 """
 
 from .world.hosts import Host, Interface

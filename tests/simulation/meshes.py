@@ -5,11 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections import namedtuple
 
+from covey.mesh.config import MEDIA
 from covey.mesh.events import Evasive, Exited
+from covey.mesh.topics.wire import Kind
 from tests.simulation import TCP, Packet
 from tests.simulation.world.tcp import RESET, SYN, Segment
 
 LAYOUTS = ("link", "routed", "nat", "mixed", "sites")
+SEED = "tcp://*:5670"
+HELLO = bytes((0, 41, Kind.HELLO))
+"""How the first frame of a topic connection begins."""
 Report = namedtuple("Report", "at observer peer reason")
 
 
@@ -38,7 +43,7 @@ class Mesh:
 
     async def start_seed(self, host, **options):
         self.seeds = [seed for seed in self.seeds if seed.host is not host]
-        self.seeds.append(await self._start(host, gossip_bind="tcp://*:5670", **options))
+        self.seeds.append(await self._start(host, gossip_bind=SEED, **options))
 
     async def add(self, host=None, **options):
         self._count += 1
@@ -153,3 +158,41 @@ async def routed_pair(world, **seed_options):
     pair = await mesh.add(), await mesh.add()
     await asyncio.sleep(7)
     return mesh, *pair
+
+
+def behind_nat(world):
+    return [world.host(name, world.link("192.168.1", nat="cone")) for name in ("one", "other")]
+
+
+def two_sites(world):
+    return world.host("server", world.backbone), *behind_nat(world)
+
+
+def new_mesh(world, **options):
+    """Return a mesh without seeds of its own, so that a seed is a member like any other."""
+    return Mesh(world, "link", discover=MEDIA, **options)
+
+
+async def meet(world, server, *hosts, **options):
+    """Return a mesh whose first member is the seed of the others, as soon as all know each other."""
+    mesh = new_mesh(world, **options)
+    await mesh.add(server, gossip_bind=SEED)
+    for host in hosts:
+        await mesh.add(host, seeds=server.address)
+    await mesh.heals()
+    return mesh
+
+
+def names(process):
+    return sorted(peer.name for peer in process.node.peers())
+
+
+def is_hello(packet):
+    return packet.protocol is TCP and HELLO in packet.data
+
+
+def watch_hellos(world):
+    """Return a list that gets the time of each HELLO."""
+    times = []
+    world.drop(lambda packet, _: is_hello(packet) and times.append(world.now))
+    return times

@@ -7,7 +7,7 @@ from itertools import product
 import pytest
 
 from tests.simulation import TCP, simulated
-from tests.simulation.scenarios.test_delivery import watch_hellos
+from tests.simulation.meshes import watch_hellos
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration

@@ -8,8 +8,7 @@ import pytest
 import covey
 from covey.mesh.config import MEDIA
 from tests.simulation import simulated
-from tests.simulation.meshes import Mesh
-from tests.simulation.scenarios.test_examples import names
+from tests.simulation.meshes import Mesh, names
 
 SECRETS = pytest.mark.parametrize("secret", [None, covey.Secret.generate()], ids=["open", "secret"])
 

@@ -13,25 +13,12 @@ from msgspec.structs import replace
 import covey
 from covey.mesh.topics.subscribing.requests import Requests
 from covey.mesh.topics.subscribing.source import _CLOCK_INTERVAL
-from covey.mesh.topics.wire import Kind
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.layouts import limits
+from tests.simulation.meshes import HELLO, is_hello, watch_hellos
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
-
-HELLO = bytes((0, 41, Kind.HELLO))
-
-
-def is_hello(packet):
-    return packet.protocol is TCP and HELLO in packet.data
-
-
-def watch_hellos(world):
-    """Return a list that gets the time of each HELLO."""
-    times = []
-    world.drop(lambda packet, _: is_hello(packet) and times.append(world.now))
-    return times
 
 
 async def start_slow_subscriber(world, lan):

@@ -7,11 +7,8 @@ import pytest
 
 import covey
 from tests.simulation import UDP, World, simulated
+from tests.simulation.meshes import names
 from tests.waiting import until
-
-
-def names(process):
-    return sorted(peer.name for peer in process.node.peers())
 
 
 async def publish_numbers(node, count, interval=0.1, size=0):

@@ -15,8 +15,7 @@ from covey.mesh.config import MEDIA
 from covey.security.secret import Successor
 from tests.simulation import simulated
 from tests.simulation.explorer.security import MESH, MODES
-from tests.simulation.meshes import Mesh
-from tests.simulation.scenarios.test_examples import names
+from tests.simulation.meshes import Mesh, names
 from tests.waiting import until
 
 SECRETS = pytest.mark.parametrize("secret", [None, covey.Secret.generate()], ids=["open", "secret"])

@@ -11,21 +11,11 @@ from covey.mesh.config import MEDIA
 from covey.mesh.events import Whisper
 from covey.security.secret import Secret
 from tests.simulation import TCP, UDP, simulated
-from tests.simulation.meshes import Mesh, peer_of
+from tests.simulation.meshes import SEED, behind_nat, meet, names, new_mesh, peer_of, two_sites
 from tests.waiting import event_of, until
 
 pytestmark = pytest.mark.integration
 open_and_secret = pytest.mark.parametrize("secret", [None, Secret(bytes(32))], ids=["open", "secret"])
-
-SEED = "tcp://*:5670"
-
-
-def behind_nat(world):
-    return [world.host(name, world.link("192.168.1", nat="cone")) for name in ("one", "other")]
-
-
-def two_sites(world):
-    return world.host("server", world.backbone), *behind_nat(world)
 
 
 def one_link(world):
@@ -45,25 +35,6 @@ def only_the_seed_port(world):
     one.enable_firewall()
     other.enable_firewall()
     return server, one, other
-
-
-def new_mesh(world, **options):
-    """Return a mesh without seeds of its own, so that a seed is a member like any other."""
-    return Mesh(world, "link", discover=MEDIA, **options)
-
-
-async def meet(world, server, *hosts, **options):
-    """Return a mesh whose first member is the seed of the others, as soon as all know each other."""
-    mesh = new_mesh(world, **options)
-    await mesh.add(server, gossip_bind=SEED)
-    for host in hosts:
-        await mesh.add(host, seeds=server.address)
-    await mesh.heals()
-    return mesh
-
-
-def names(process):
-    return sorted(peer.name for peer in process.node.peers())
 
 
 async def whisper(sender, receiver):

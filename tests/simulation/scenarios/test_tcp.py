@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from tests.simulation import simulated
-from tests.simulation.scenarios.test_realism import Simulated, connected
+from tests.simulation.twins import Simulated, connected
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -9,8 +9,8 @@ import pytest
 
 from covey.mesh.internal import ping_publishers
 from tests.simulation import simulated
+from tests.simulation.meshes import meet, two_sites
 from tests.simulation.mqtt.site import Device, start_broker
-from tests.simulation.scenarios.test_relays import meet, two_sites
 
 pytestmark = pytest.mark.integration
 
