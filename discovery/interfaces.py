@@ -107,11 +107,9 @@ def current_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) ->
     try:
         return usable_interfaces(pins, ipv6=ipv6)
     except InterfaceUnavailable:
-        return (
-            []
-            if pins
-            else [row for row in list_interfaces() if row.address == _LOOPBACK and row.has(Flag.UP)]
-        )
+        if pins:
+            return []
+        return [row for row in list_interfaces() if row.address == _LOOPBACK and row.has(Flag.UP)]
 
 
 def explain_loopback_only() -> str:

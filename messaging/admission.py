@@ -91,9 +91,8 @@ class Admission:
         if known is None:
             return True
         is_exempt = known.recent_failures < _RECENT_FAILURE_LIMIT or now - known.since >= _RECENT_WINDOW
-        if self._refilled(known, now).tokens >= 1.0 and (
-            is_exempt or self._global_failures(now) <= GLOBAL_BURST
-        ):
+        has_token = self._refilled(known, now).tokens >= 1.0
+        if has_token and (is_exempt or self._global_failures(now) <= GLOBAL_BURST):
             return True
         self.refused += 1
         known.unreported += 1

@@ -130,9 +130,8 @@ class NamedPeers:
         """Return whether to retry the same socket; if not, the pipe is assigned to another one."""
         target = dialer.target
         assert target is not None
-        if target.key in self._bound and not any(
-            pipe.link is not None for pipe in self.dialers if pipe is not dialer.pipe
-        ):
+        other_links = (pipe.link for pipe in self.dialers if pipe is not dialer.pipe)
+        if target.key in self._bound and all(link is None for link in other_links):
             return self.connections.retry(dialer.pipe, error, delay)
         if target.key in self._bound and target.key not in self._backing_off:
             backoff = self._retry_delays.get(target.key, _INITIAL_RETRY_DELAY)

@@ -101,9 +101,10 @@ class Proxy:
 
         Cancel: a message that was already received is forwarded if there is room, otherwise counted as lost.
         """
-        if not _can_forward(self._frontend, self._backend) and not _can_forward(
+        can_forward = _can_forward(self._frontend, self._backend) or _can_forward(
             self._backend, self._frontend
-        ):
+        )
+        if not can_forward:
             raise UsageError(f"{self._frontend!r} and {self._backend!r} cannot exchange messages")
         directions = [self._forward(self._frontend, self._backend, "front", "back")]
         if self._backend is not self._frontend:

@@ -110,6 +110,7 @@ class BalancedSender(Socket):
             SocketClosed: the socket was closed.
         """
         pipe = self._only
+        # A small message joins a flush that is already scheduled. A helper would add a call for each message.
         if (
             pipe is not None
             and len(pipe.outbox) < pipe.open_until
@@ -172,6 +173,7 @@ class BalancedSender(Socket):
         for data in messages:
             count += 1
             pipe = self._only
+            # This is the fast path of `send`.
             if (
                 pipe is not None
                 and len(pipe.outbox) < pipe.open_until

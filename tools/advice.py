@@ -90,11 +90,8 @@ def _key_file_remedy(error: KeyFileError) -> str:
     if isinstance(cause, FileNotFoundError):
         if error.advice:
             return ""
-        return (
-            "check the path"
-            if os.path.isdir(os.path.dirname(error.path) or ".")
-            else "there is no such folder"
-        )
+        has_folder = os.path.isdir(os.path.dirname(error.path) or ".")
+        return "check the path" if has_folder else "there is no such folder"
     if isinstance(cause, PermissionError):
         return "run as its owner, or choose another file"
     return REMEDIES.get(cause.errno or 0, "") if isinstance(cause, OSError) else ""

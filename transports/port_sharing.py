@@ -42,11 +42,10 @@ def dispatch_by_prefix(
         return start is None or (0 < len(start) < len(prefix) and prefix.startswith(start))
 
     async def wait_and_dispatch(sock: socket.socket) -> None:
-        if (
-            len(undecided) >= _MAX_UNDECIDED
-            and not (oldest := undecided.pop(next(iter(undecided)))).expired()
-        ):
-            oldest.reschedule(loop.time())
+        if len(undecided) >= _MAX_UNDECIDED:
+            oldest = undecided.pop(next(iter(undecided)))
+            if not oldest.expired():
+                oldest.reschedule(loop.time())
         try:
             with suppress(TimeoutError):
                 async with timers.timeout(_SILENCE_TIMEOUT) as undecided[sock]:

@@ -216,10 +216,10 @@ class StreamSender:
                     outbox.clear()
                 else:
                     batch = [*map(deque.popleft, repeat(outbox, limit))]
-                if self.memory is not None and not (
-                    batch := self._move_to_shared_memory(self.memory, batch, outbox)
-                ):
-                    return
+                if self.memory is not None:
+                    batch = self._move_to_shared_memory(self.memory, batch, outbox)
+                    if not batch:
+                        return
                 buffers = self._core.encode(batch)
                 self._batch = batch
                 self._written = 0

@@ -138,7 +138,10 @@ class Retries:
 
     def repeated_at(self, uuid: UUID) -> float:
         """Return about when an attempt was last repeated; minus infinity if it was not."""
-        return entry.due - entry.delay if (entry := self._entries.get(uuid)) and entry.count else -inf
+        entry = self._entries.get(uuid)
+        if entry is None or not entry.count:
+            return -inf
+        return entry.due - entry.delay
 
     def back_off(self, uuid: UUID, now: float) -> None:
         """Count an attempt, and postpone the next one."""

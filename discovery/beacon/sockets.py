@@ -187,8 +187,11 @@ class BeaconSockets:
         """
         if ":" in place.host:
             return place.index  # it matters only for link-local addresses
-        if (index := self._send_indexes.get(key := (place.host, place.index))) is None:
-            index = self._send_indexes[key] = place.index if place.index in self._links_of(place.host) else 0
+        key = place.host, place.index
+        index = self._send_indexes.get(key)
+        if index is None:
+            index = place.index if place.index in self._links_of(place.host) else 0
+            self._send_indexes[key] = index
         return index
 
     def _read(self, udp: UdpSocket) -> UdpSocket:

@@ -78,9 +78,8 @@ class EtcdCore:
             return []
         if record.uuid == self._announcement.uuid:
             return []
-        if record.sequence is not None and not self._replay.accept(
-            record.uuid, record.sequence, again=key in self.known
-        ):
+        again = key in self.known
+        if record.sequence is not None and not self._replay.accept(record.uuid, record.sequence, again=again):
             self.counts["replayed"] += 1
             if self.stale is not None and self._replay.age(record.uuid, record.sequence):
                 self.stale()

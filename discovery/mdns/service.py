@@ -47,9 +47,8 @@ class Service(Value):
 
     def __post_init__(self) -> None:
         browsed_type(self.type)
-        if not 0 < len(self.name.encode()) <= MAX_INSTANCE_LENGTH or any(
-            character < " " for character in self.name
-        ):
+        has_control_characters = any(character < " " for character in self.name)
+        if not 0 < len(self.name.encode()) <= MAX_INSTANCE_LENGTH or has_control_characters:
             raise OptionError("name", f"must have 1 to {MAX_INSTANCE_LENGTH} bytes and no control characters")
         if not 0 <= self.port <= 65535:
             raise OptionError("port", "must be from 0 to 65535")

@@ -120,9 +120,9 @@ class RelayClient:
             return
         if isinstance(message, wire.Forward) and hub.uuid is not None:
             self.datagrams.handle_forward(hub.uuid, message)
-        if not isinstance(message, Seen | Notification) or not self._replay.accept(
-            message.uuid, message.sequence
-        ):
+        if not isinstance(message, Seen | Notification):
+            return
+        if not self._replay.accept(message.uuid, message.sequence):
             return
         is_busy = len(self._answering) >= _MAX_ANSWERS
         if isinstance(message, Seen):

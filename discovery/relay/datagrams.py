@@ -131,7 +131,8 @@ class DatagramSwitch:
 
     def send(self, member: UUID, datagram: bytes) -> bool:
         """Send a datagram of the hub's own node, even to a stopped member; return False if it is not a recipient."""
-        if connections := self._recipients.get(digest := member_digest(member)):
+        digest = member_digest(member)
+        if connections := self._recipients.get(digest):
             self._send(connections[-1].routing_id, encode(Forward(digest, 0, datagram)))
         return bool(connections)
 

@@ -462,9 +462,8 @@ def _detached_failure(call: Call, error: Exception) -> Failure | None:
 def _needs_task(answer: object) -> bool:
     try:
         return inspect.isawaitable(answer) or _is_iterator(answer)
-    except (
-        Exception
-    ):  # A proxy may raise anything when it is asked for its class. Encoding it will report that.
+    except Exception:
+        # A proxy may raise anything when it is asked for its class. Encoding it will report that.
         return False
 
 
@@ -478,7 +477,7 @@ def _close_coroutine(awaitable: object) -> None:
 
 
 def _failure(call: Call, error: BaseException) -> Failure:
-    """Return what the caller is told of a handler's exception."""
+    """Return what is reported to the caller about a handler's exception."""
     with suppress(Exception):  # A subclass may lack these attributes, or fail to convert them.
         if isinstance(error, ServiceError):
             return Failure(0, FAILED, str(getattr(error, "reason", error)), str(error.code))

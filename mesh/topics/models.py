@@ -39,7 +39,7 @@ def is_protobuf(kind: Any) -> bool:
 
 @cache
 def _validates_by_name() -> bool:
-    """Return whether pydantic can be told to accept the names of fields that have aliases."""
+    """Return whether pydantic has an option to accept the names of fields that have aliases."""
     major, minor = sys.modules["pydantic"].VERSION.split(".")[:2]
     return (int(major), int(minor)) >= (2, 11)
 

@@ -188,9 +188,8 @@ def _decode_any(data: bytes, kind: Any) -> Any:
 
 
 def _encode_msgpack(value: object) -> bytes:
-    if (
-        "pydantic.dataclasses" in sys.modules
-    ):  # Only a program that may have such classes pays for the search.
+    # Only a program that may have such classes pays for the search.
+    if "pydantic.dataclasses" in sys.modules:
         value = replace_dataclasses(value, _encode_other)
     return _encoder.encode(value)
 

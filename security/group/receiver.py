@@ -258,9 +258,8 @@ class GroupReceiver:
     def _verify_signature(self, header: bytes, content: bytes, verifying_key: bytes) -> bytes:
         body = content[:-SIGNATURE_SIZE]
         signature = content[-SIGNATURE_SIZE:]
-        if len(signature) < SIGNATURE_SIZE or not self._verify(
-            verifying_key, signature, _LABEL + header + body
-        ):
+        signed = _LABEL + header + body
+        if len(signature) < SIGNATURE_SIZE or not self._verify(verifying_key, signature, signed):
             raise ProtocolError("a record that its sender did not sign")
         return body
 
@@ -268,9 +267,8 @@ class GroupReceiver:
 
     def _buffer(self, record: bytes, now: float) -> None:
         self.drop_expired(now)
-        while self._waiting and (
-            len(self._waiting) >= MAX_WAITING or self._waiting_bytes + len(record) > MAX_WAITING_BYTES
-        ):
+        max_bytes = MAX_WAITING_BYTES - len(record)
+        while self._waiting and (len(self._waiting) >= MAX_WAITING or self._waiting_bytes > max_bytes):
             self._unknown += 1
             self._pop()
         if len(record) > MAX_WAITING_BYTES:

@@ -264,10 +264,11 @@ class Rotation(Value):
         if not signatures:
             raise ProtocolError(f"{what} has no rotation steps")
         proofs = zip(keys, signatures, keys[1:], strict=False)
-        if not is_signed(keys[-1], signature, _ROTATION_PURPOSE, body) or not all(
+        checks = (
             is_signed(before, proof, _NEXT_KEY_PURPOSE, text8("mesh", mesh) + after)
             for before, proof, after in proofs
-        ):
+        )
+        if not is_signed(keys[-1], signature, _ROTATION_PURPOSE, body) or not all(checks):
             raise ProtocolError(f"{what} whose signature is wrong")
         return cls(mesh, tuple(keys), tuple(signatures), certificates, data)
 

@@ -259,11 +259,8 @@ class MemberAnnouncements:
         if datagram.startswith(_BROADCAST_MAGIC) and SIGNED_OVERHEAD <= len(datagram) <= _MAX_BRIEF_SIZE:
             opened = self._sealer.open_from(MAGIC + datagram[len(_BROADCAST_MAGIC) :], _LOCATION)
             return None if opened is None else (opened.body, opened.sender, None)
-        if (
-            datagram.startswith(_UNICAST_MAGIC)
-            and len(datagram) > _OVERHEAD
-            and not (len(datagram) - _OVERHEAD) % _PADDING_BLOCK
-        ):
+        padded_size = len(datagram) - _OVERHEAD
+        if datagram.startswith(_UNICAST_MAGIC) and padded_size > 0 and padded_size % _PADDING_BLOCK == 0:
             return self._open_private(datagram)
         return None
 

@@ -51,9 +51,9 @@ def note(where: str, error: BaseException) -> None:
     with suppress(MemoryError):
         kind = (where, type(error).__name__)
         now = time.monotonic()
-        if now - _logged.get(kind, -_LOG_INTERVAL) < _LOG_INTERVAL or (
-            kind not in _logged and len(_logged) >= _MAX_KINDS
-        ):
+        if now - _logged.get(kind, -_LOG_INTERVAL) < _LOG_INTERVAL:
+            return
+        if kind not in _logged and len(_logged) >= _MAX_KINDS:
             return
         _logged[kind] = now
         if limit := _exhausted_limit(error):

@@ -21,8 +21,7 @@ def domain_of(mesh: str, chosen: str | None) -> str:
         plain = re.sub(r"[^a-z0-9]+", "-", mesh.lower())[:MAX_LABEL].strip("-")
         return f"{plain or 'covey'}.internal"
     domain = chosen.lower().removesuffix(".")
-    if len(domain) > _MAX_DOMAIN or not all(
-        label and dns_label(label) == label for label in domain.split(".")
-    ):
+    has_valid_labels = all(label and dns_label(label) == label for label in domain.split("."))
+    if len(domain) > _MAX_DOMAIN or not has_valid_labels:
         raise OptionError("dns-domain", f"must be a domain such as lab.internal; got {chosen!r:.80}")
     return domain

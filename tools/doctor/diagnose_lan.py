@@ -112,12 +112,10 @@ def _missing_mode(facts: LanFacts) -> Iterator[Finding]:
     """Report a mode in which nothing arrives, although all neighbours alternate between both."""
     broadcast = facts.modes.get("broadcast", 0)
     multicast = facts.modes.get("multicast4", 0)
-    if (
-        min(broadcast, multicast) > 0
-        or max(broadcast, multicast) < _MIN_DATAGRAMS
-        or facts.listened < _MODE_CYCLE
-    ):
+    if min(broadcast, multicast) > 0:
         return
+    if max(broadcast, multicast) < _MIN_DATAGRAMS or facts.listened < _MODE_CYCLE:
+        return  # There is too little evidence.
     if broadcast:
         text = "other nodes' beacons arrive only by broadcast: the network filters multicast"
         remedy = "probably a switch with IGMP snooping but no querier, or Wi-Fi: add a querier, or disable snooping"

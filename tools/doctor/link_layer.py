@@ -99,7 +99,9 @@ def read_columns(path: str) -> list[list[str]]:
 def cached_mac(address: str) -> str | None:
     """Return the MAC that the kernel uses for a neighbour; empty if it has none, None for unknown."""
     rows = read_columns("/proc/net/arp")
-    return next((row[3] for row in rows[1:] if row[0] == address and row[2] != "0x0"), "") if rows else None
+    if not rows:
+        return None
+    return next((row[3] for row in rows[1:] if row[0] == address and row[2] != "0x0"), "")
 
 
 def resolve_macs(

@@ -101,9 +101,9 @@ async def examine_path(
         tcp=await try_tcp(target, PORT),
         ports=ports,
     )
-    if node_tcp := next(
-        (node.port for node in nodes if node.port and node.address == target.partition("%")[0]), 0
-    ):
+    host = target.partition("%")[0]
+    node_tcp = next((node.port for node in nodes if node.port and node.address == host), 0)
+    if node_tcp:
         facts = replace(facts, node_port=node_tcp, node_tcp=await try_tcp(target, node_tcp))
     mtu = mtus.get(facts.egress_interface or "", 1500)
     facts = await _probe_udp(facts, mtu)

@@ -300,10 +300,8 @@ def _read(ruleset: str) -> dict[tuple[str, str], _Table]:
 
 def _applies(chain: Mapping[str, Any], family: str, packet: SamplePacket) -> bool:
     """Whether the kernel applies a chain to a packet."""
-    if (
-        chain.get("hook") not in (_INPUT_HOOKS if packet.is_incoming else _OUTPUT_HOOKS)
-        or chain.get("type") == "nat"
-    ):
+    hooks = _INPUT_HOOKS if packet.is_incoming else _OUTPUT_HOOKS
+    if chain.get("hook") not in hooks or chain.get("type") == "nat":
         return False
     devices = chain.get("dev", packet.interface)  # older versions do not report the device
     has_device = packet.interface in (devices if isinstance(devices, list) else [devices])

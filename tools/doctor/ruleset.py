@@ -162,10 +162,10 @@ def read_ruleset() -> tuple[str | None, bool]:
     rows: list[_Row] = json.loads(output)["nftables"] if output else []
     is_partial = False
     for family, (program, names) in _LEGACY_TOOLS.items():
-        if _has_opaque_matches(rows, family) and (
-            saved := run(f"{program}-nft-save") or run(f"{program}-save")
-        ):
-            rows = _replace_tables(rows, as_nft(saved, family))
+        if _has_opaque_matches(rows, family):
+            saved = run(f"{program}-nft-save") or run(f"{program}-save")
+            if saved:
+                rows = _replace_tables(rows, as_nft(saved, family))
         if _has_text(names):
             legacy = run(f"{program}-legacy-save") or run(f"{program}-save")
             is_partial |= legacy is None

@@ -96,7 +96,10 @@ class StripedReceiver(GroupReceiver):
         """Add sockets until they hold this many datagrams, as far as the system allows. Only the first call counts."""
         can_widen = self._can_widen
         self._can_widen = False
-        if not can_widen or self.capacity >= capacity or (stripe := self.capacity - _MAX_RUN + 1) < _MAX_RUN:
+        if not can_widen or self.capacity >= capacity:
+            return
+        stripe = self.capacity - _MAX_RUN + 1
+        if stripe < _MAX_RUN:
             return
         count = min(-(-capacity // stripe), _MAX_SOCKETS)
         with suppress(OSError, ResourceError), ExitStack() as undo:

@@ -121,10 +121,8 @@ class FlowControl:
                 overdue.append(receiver)
                 continue
             again = min(again, deadline)
-            if (
-                not reporter.is_suspect
-                and now - max(reporter.progressed_at, blocked_since) >= _PROBE_INTERVAL
-            ):
+            stalled_for = now - max(reporter.progressed_at, blocked_since)
+            if not reporter.is_suspect and stalled_for >= _PROBE_INTERVAL:
                 reporter.is_suspect = True
                 self._suspects.append(receiver)
         if overdue:

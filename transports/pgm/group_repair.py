@@ -118,11 +118,9 @@ class GroupRepair:
         group = self.group_of(sequence)
         run = ParityGroup.find(data.options)
         index = (run.number if run is not None else 0) * self.group_size + sequence - group
-        if (
-            group < self._floor
-            or index >= max_parity_packets(self.group_size)
-            or self._missing_count(group) <= 0
-        ):
+        if group < self._floor or index >= max_parity_packets(self.group_size):
+            return
+        if self._missing_count(group) <= 0:
             return
         known = self._get_or_create(group)
         varying = bool(header.flags & c.OPTIONS_VAR_PKTLEN)

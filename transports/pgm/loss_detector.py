@@ -112,11 +112,8 @@ class LossDetector:
         room = MAX_ACTIVE - len(self._active)
         if self._ranges or last - first >= room:
             since = now
-            if (
-                self._ranges
-                and self._ranges[-1][1] == first - 1
-                and now - self._ranges[-1][2] < _MERGE_WINDOW
-            ):
+            continues_last = self._ranges and self._ranges[-1][1] == first - 1
+            if continues_last and now - self._ranges[-1][2] < _MERGE_WINDOW:
                 first, _, since = self._ranges.pop()
             self._ranges.append((first, last, since))
             self._admit(now)

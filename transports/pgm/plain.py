@@ -97,10 +97,9 @@ def scan_plain(data: bytes, position: int, step: int) -> tuple[PlainRun, int] | 
     checksum.
     """
     end = len(data)
-    if (
-        end - position < PLAIN_SIZE
-        or data[position + c.TYPE_OFFSET : position + c.CHECKSUM_OFFSET] not in _PLAIN_HEADS
-    ):
+    if end - position < PLAIN_SIZE:
+        return None
+    if data[position + c.TYPE_OFFSET : position + c.CHECKSUM_OFFSET] not in _PLAIN_HEADS:
         return None
     kinds = data[position + c.TYPE_OFFSET : end : step]
     count = min((end - position) // step, len(kinds) - len(kinds.lstrip(kinds[:1])))

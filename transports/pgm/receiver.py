@@ -75,11 +75,8 @@ class SourceTable:
         if source is not None:
             return source
         source = self._unproven.get(key)
-        if (
-            source is not None
-            and source.counts.packets >= _MIN_PROVEN_PACKETS
-            and len(self._proven) < self._limit
-        ):
+        is_proven = source is not None and source.counts.packets >= _MIN_PROVEN_PACKETS
+        if is_proven and len(self._proven) < self._limit:
             self._proven[key] = self._unproven.pop(key)
         return source
 

@@ -67,9 +67,10 @@ class RepairQueue:
         if before is not None and before[0] + _HISTORY_LIFETIME > now:
             linger = min(before[1] * _GROWTH, _LINGER_MAX)
         recent[sequence] = (now, linger)
-        while (oldest := next(iter(recent))) != sequence and (
-            recent[oldest][0] + _HISTORY_LIFETIME <= now or len(recent) > _MAX_PENDING
-        ):
+        while (oldest := next(iter(recent))) != sequence:
+            has_expired = recent[oldest][0] + _HISTORY_LIFETIME <= now
+            if not has_expired and len(recent) <= _MAX_PENDING:
+                break
             del recent[oldest]
 
 

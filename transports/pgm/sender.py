@@ -142,11 +142,10 @@ class Sender:
     def _receive(self, packet: Packet, source: str, now: float) -> None:
         header = packet.header
         session = self.session
-        if (
-            header.gsi != session.gsi
-            or header.source_port != session.destination_port
-            or header.destination_port != session.source_port
-        ):
+        if header.gsi != session.gsi:
+            return
+        # An upstream packet has the ports in reverse order.
+        if header.source_port != session.destination_port or header.destination_port != session.source_port:
             return
         body = packet.body
         if header.type == c.NAK and isinstance(body, Nak):

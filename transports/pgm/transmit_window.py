@@ -58,9 +58,10 @@ class TransmitWindow:
         self.byte_count += len(run.data)
         self.lead = run.first + run.count - 1
         runs = self._runs
-        while len(runs) > 1 and (
-            self.byte_count > self._limit or runs[0].sent_at + self._seconds < run.sent_at
-        ):
+        while len(runs) > 1:
+            has_expired = runs[0].sent_at + self._seconds < run.sent_at
+            if not has_expired and self.byte_count <= self._limit:
+                break
             self._drop()
 
     def expire(self, now: float) -> None:

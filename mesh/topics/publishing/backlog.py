@@ -80,8 +80,13 @@ class Backlog:
 
     def take_all(self) -> list[Message]:
         """Remove and return all frames."""
-        entries = self.take_entries()
-        return [frame for entry in entries for frame in (entry if isinstance(entry, Iterator) else (entry,))]
+        frames: list[Message] = []
+        for entry in self.take_entries():
+            if isinstance(entry, Iterator):
+                frames += entry
+            else:
+                frames.append(entry)
+        return frames
 
     def feed(self) -> None:
         """Pass the next frames to the connection once it has sent nearly all earlier ones."""

@@ -179,6 +179,7 @@ class Conflator(BaseConflator):
     def _sync(self) -> None:
         """Request an acknowledgement if enough was sent, or if a held message would otherwise wait forever."""
         unsynced = self._sent - self._synced
-        if unsynced >= self._window // _ACKS_PER_WINDOW or (unsynced and self._held and not self._syncs):
+        would_wait_forever = unsynced and self._held and not self._syncs
+        if unsynced >= self._window // _ACKS_PER_WINDOW or would_wait_forever:
             self._synced = self._sent
             self._syncs.append((self._connection.request_ack(), self._sent))

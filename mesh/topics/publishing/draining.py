@@ -185,11 +185,10 @@ async def _wait_for_reports(slow: Collection[Pipe], deadline: float) -> None:
 def _waits_for_network(pipe: Pipe) -> bool:
     """Return whether data is on its way to a reachable subscriber. On a slow link, acknowledgements are far apart."""
     link = pipe.link
-    return (
-        isinstance(link, StreamLink)
-        and link.unanswered_for > 0
-        and not (link.is_retransmitting and link.is_unacknowledged)
-    )
+    if not isinstance(link, StreamLink) or link.unanswered_for <= 0:
+        return False
+    is_cut_off = link.is_retransmitting and link.is_unacknowledged
+    return not is_cut_off
 
 
 async def _leave_feeds(table: TopicTable, deadline: float) -> None:

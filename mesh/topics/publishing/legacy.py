@@ -2,7 +2,7 @@
 
 They count from *checkpoints* instead. A MARK frame starts one, for which the publisher remembers the numbers of the
 subscriber's topics. After a reconnect, SINCE states how many messages followed it and cannot be replayed, and the
-subscriber subtracts those that it received. The oldest releases know no checkpoints, and are told what was published
+subscriber subtracts those that it received. The oldest releases know no checkpoints, and are notified of what was published
 since their connection broke.
 """
 

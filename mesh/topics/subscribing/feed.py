@@ -170,12 +170,9 @@ class FeedReader:
         self._reads_due = 1
         self._deliver()
         receiver = self._receiver
-        if (
-            self._is_trickling
-            and receiver
-            and receiver.is_in_record
-            and receiver.window >= tuning.MIN_COALESCING_WINDOW
-        ):
+        if not self._is_trickling or receiver is None:
+            return
+        if receiver.is_in_record and receiver.window >= tuning.MIN_COALESCING_WINDOW:
             self._pause(tuning.COALESCE_DELAY)
 
     def _read_socket(self) -> bool:

@@ -127,9 +127,8 @@ class ApplicationLoop:
 
     def _run_until_stopped(self, loop: asyncio.AbstractEventLoop) -> None:
         while not self._has_stopped:
-            with suppress(
-                SystemExit, KeyboardInterrupt
-            ):  # One task of the application must not end the others.
+            # One task of the application must not end the others.
+            with suppress(SystemExit, KeyboardInterrupt):
                 loop.run_forever()
         for task in asyncio.all_tasks(loop):
             task.cancel()

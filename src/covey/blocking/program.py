@@ -88,9 +88,8 @@ class Program(Loop):
 
     def _send_held(self) -> None:
         """Run the loop for a moment, so that it writes the end of a burst."""
-        is_closing = (
-            self._should_close or self.is_closed()
-        )  # On Windows, the loop's own thread closes it later.
+        # On Windows, the loop's own thread closes it later.
+        is_closing = self._should_close or self.is_closed()
         if self.is_usable and not is_closing:
             log_thread.catch_up()
             self.run(partial(asyncio.sleep, _FLUSH_TIME))

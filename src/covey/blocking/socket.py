@@ -129,11 +129,8 @@ class BlockingSocket(Generic[S]):
             self._burst_length + 1 if began - self._last_sent < _MAX_BURST_GAP else self._burst_length // 2
         )
         self._last_sent = monotonic()
-        if (
-            self._burst_length > _MIN_BURST_LENGTH
-            and not self.is_streaming
-            and not 0 < self.socket.sndhwm < MAX_BATCH
-        ):
+        is_burst = self._burst_length > _MIN_BURST_LENGTH
+        if is_burst and not self.is_streaming and not 0 < self.socket.sndhwm < MAX_BATCH:
             self.begin_stream()
 
     def begin_stream(self) -> None:

@@ -195,9 +195,8 @@ class ChunkBuilder:
             if encoding == _ANY:
                 encoding = Encoding[text_encoding(data).upper()]
             form = RAW
-            if encoding and (
-                encoding != Encoding.MSGPACK or len(data) < _MAX_ALWAYS_CONVERTED or monotonic() < until
-            ):
+            is_slow = len(data) >= _MAX_ALWAYS_CONVERTED and encoding == Encoding.MSGPACK
+            if encoding and (not is_slow or monotonic() < until):
                 form, data = pack(encoding, data)
             key = (
                 message.topic, sender.uuid.int, encoding, form,

@@ -132,11 +132,10 @@ def _writable_parents(name: str) -> list[tuple[str, str]]:
     home = os.path.expanduser("~")
     for path in (os.path.abspath(name), os.path.realpath(name)):
         # Folders above the home folder are trusted: otherwise nothing would be safe, and their owners differ by system.
-        while (
-            path not in (home, os.path.realpath(home))
-            and path != (folder := os.path.dirname(path))
-            and not _is_read_only(folder)
-        ):
+        while path not in (home, os.path.realpath(home)):
+            folder = os.path.dirname(path)
+            if folder == path or _is_read_only(folder):
+                break
             path = folder
             status = os.stat(folder)
             if not is_trusted(status.st_uid):

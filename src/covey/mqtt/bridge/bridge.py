@@ -213,10 +213,8 @@ class Bridge:
 
     async def _writable_session(self) -> Session | None:
         while True:
-            if (
-                self._session is None
-                and (remaining := self._disconnected_at + _HOLD_TIME - time.monotonic()) > 0
-            ):
+            remaining = self._disconnected_at + _HOLD_TIME - time.monotonic()
+            if self._session is None and remaining > 0:
                 await wait_event(self._connected, remaining)
             session = self._session
             if session is None or await session.client.wait_writable():

@@ -204,9 +204,9 @@ class BrokerClient:
 
     async def wait_writable(self) -> bool:
         """Wait until one message may be published; return False if the connection has ended."""
-        while not self._is_closed and (
-            len(self.in_flight) >= self._window or self._bytes_in_flight >= _MAX_BUFFERED
-        ):
+        while not self._is_closed:
+            if len(self.in_flight) < self._window and self._bytes_in_flight < _MAX_BUFFERED:
+                break
             self._acknowledged.clear()
             await self._acknowledged.wait()
         return not self._is_closed
@@ -302,9 +302,9 @@ class BrokerClient:
 
     def _close(self) -> None:
         # paho's thread keeps running as long as it has something to write, even if the broker no longer reads.
-        if not self._has_ended.wait(_CLOSE_TIMEOUT) and isinstance(
-            sock := self._paho.socket(), socket.socket
-        ):
+        has_ended = self._has_ended.wait(_CLOSE_TIMEOUT)
+        sock = self._paho.socket()
+        if not has_ended and isinstance(sock, socket.socket):
             with suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)
         close_paho(self._paho)

@@ -136,11 +136,9 @@ def batch_from_mesh(message: TopicMessage[Any], payloads: list[bytes]) -> Batch:
 def is_well_formed(batch: Batch) -> bool:
     """Whether a message from a file or another broker can be sent to clients without breaking their parser."""
     topic = batch.topic
-    if (
-        not 0 < len(topic.encode()) <= MAX_TOPIC
-        or topic.startswith(RESERVED)
-        or FORBIDDEN_CHARACTERS.search(topic)
-    ):
+    if not 0 < len(topic.encode()) <= MAX_TOPIC:
+        return False
+    if topic.startswith(RESERVED) or FORBIDDEN_CHARACTERS.search(topic):
         return False
     return batch.qos in (0, 1, 2) and (not batch.properties or bool(_valid(lambda: batch.properties)))
 

@@ -60,9 +60,10 @@ class Gate:
             )
         if not topic.startswith(RESERVED):
             is_unrestricted = guest.permissions is self.own is UNRESTRICTED
-            if not is_unrestricted and not (
+            is_permitted = is_unrestricted or (
                 guest.permissions.publish.allows(topic) and self.own.publish.allows(topic)
-            ):
+            )
+            if not is_permitted:
                 self._deny(guest, f"publishing on {topic[:80]!r} is not permitted")
         elif topic.startswith(CALL):
             service = called_service(topic)
