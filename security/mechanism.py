@@ -186,7 +186,8 @@ class Mechanism(ABC):
 
     def open(self, body: bytes) -> tuple[int, bytes]:
         """Return (flags, payload) of one sealed frame body. Raises ProtocolError if it is forged or replayed."""
-        flags, payloads = bytearray(), list[bytes]()
+        flags = bytearray()
+        payloads = list[bytes]()
         self.open_all((body,), flags, payloads)
         return flags[0], payloads[0]
 

@@ -78,7 +78,8 @@ class BeaconCore:
         self._settings = settings
         self._pace = Pace(settings, phase_of(announcement.uuid))
         if self._announcer is not None:
-            self._announcer.on_heal, self._announcer.on_off_ring = self._healed, self._speed_up
+            self._announcer.on_heal = self._healed
+            self._announcer.on_off_ring = self._speed_up
         self._replay = ReplayGuard(settings.known)
         self._audience = Audience(settings.known)
         self._unknown_nodes = RateLimits(
@@ -138,7 +139,8 @@ class BeaconCore:
 
     def goodbyes(self) -> list[bytes]:
         """Return the goodbyes to send to each node that no route reaches."""
-        encode, number = self._codec.encode, self._settings.goodbyes
+        encode = self._codec.encode
+        number = self._settings.goodbyes
         return [encode(self._announcement, departing=True) for _ in range(number)]
 
     def handle_timeout(self, now: float) -> None:
@@ -152,7 +154,8 @@ class BeaconCore:
         self._count_nodes()
         if not self._pace.is_due(now):
             return
-        modes, self._unanswered = self._unanswered, set()
+        modes = self._unanswered
+        self._unanswered = set()
         if self._pace.last_was_answer:
             self._counts["answered"] += 1
         else:
@@ -175,7 +178,8 @@ class BeaconCore:
 
     def datagrams_to_send(self) -> list[tuple[Route, bytes]]:
         """Return the queued datagrams with their routes, and clear the queue."""
-        outgoing, self._outgoing = self._outgoing, []
+        outgoing = self._outgoing
+        self._outgoing = []
         if outgoing:  # This runs after every read, and updating a `Counter` is slow.
             self._counts["sent"] += len(outgoing)
         return outgoing

@@ -254,7 +254,8 @@ class Caller:
                 except _Expired:
                     continue  # The provider has sent a new reading of its clock, and there may still be time.
                 except NotStarted as refused:
-                    tried, refusal = (*tried, provider.uuid), refused.error or refusal
+                    tried = (*tried, provider.uuid)
+                    refusal = refused.error or refusal
                 if peer is not None:
                     break
                 if refusal is None and discover is not None:
@@ -470,7 +471,8 @@ class Caller:
 
         If it came alone and no other call is open, its task continues before this returns.
         """
-        call, at_once = self._waiting.get(answer.number), came_alone and len(self._waiting) == 1
+        call = self._waiting.get(answer.number)
+        at_once = came_alone and len(self._waiting) == 1
         if call is None or call.peer.uuid.int != peer.uuid.int:
             is_in_time = False
         elif at_once and type(call) is _AwaitedCall:
@@ -481,7 +483,8 @@ class Caller:
 
     def handle_failure(self, peer: Peer, failure: Failure) -> None:
         """Handle a failure; ignore it unless it comes from the called peer."""
-        uuid, number = peer.uuid, failure.number
+        uuid = peer.uuid
+        number = failure.number
         if failure.code == CALLER_LOST:
             self._fail(
                 lambda call: call.number <= number and call.peer.uuid == uuid, ProviderGone, failure.reason

@@ -44,7 +44,8 @@ _FAST_HANDLER_TIME = 0.002
 """A plain handler that takes fewer seconds than this runs several times without yielding to the event loop."""
 _SHORT_CALL_TIME = 0.01
 """For calls that take fewer seconds than this, a round trip between two calls would dominate the throughput."""
-_MAX_PREFETCH, _CALLS_PER_PREFETCH = 15, 8
+_MAX_PREFETCH = 15
+_CALLS_PER_PREFETCH = 8
 """Prefetching grows slowly, so that a few short jobs do not attract all the long ones that follow."""
 _MAX_BLOCKING_TIME = 0.5
 """Seconds for which a handler may block the event loop without a warning."""
@@ -267,7 +268,8 @@ class Runner:
                 self._end(execution, self._lack_of_threads(call, refusal))
             return
         execution.resumed_at = began
-        answer, error = None, None
+        answer = None
+        error = None
         try:
             answer = context.run(self._handler, call)
         except BaseException as raised:  # A handler may raise anything.
@@ -341,7 +343,8 @@ class Runner:
         """Await a handler, and time each of its steps."""
         is_coroutine = isinstance(awaitable, (types.CoroutineType, types.GeneratorType))
         steps: Any = awaitable if is_coroutine else awaitable.__await__()
-        resume, argument = steps.send, None
+        resume = steps.send
+        argument = None
         while True:
             execution.resumed_at = began = time.monotonic()
             try:
@@ -352,9 +355,11 @@ class Runner:
                 if (seconds := time.monotonic() - began) > _MAX_BLOCKING_TIME:
                     self._warn_of_blocking(execution.call, seconds)
             try:
-                resume, argument = steps.send, (yield request)
+                resume = steps.send
+                argument = yield request
             except BaseException as error:
-                resume, argument = steps.throw, error
+                resume = steps.throw
+                argument = error
 
     def _warn_of_blocking(self, call: Call, seconds: float) -> None:
         if not self._has_warned:

@@ -303,7 +303,8 @@ class Sender:
 
     def _send_bundle(self, outbox: _Outbox) -> None:
         if bundle := outbox.bundle:
-            outbox.bundle, outbox.size = [], 0
+            outbox.bundle = []
+            outbox.size = 0
             self._post(outbox, encode_bundle(bundle), len(bundle))
 
     def _post(self, outbox: _Outbox, frames: list[bytes], count: int) -> None:
@@ -321,7 +322,8 @@ class Sender:
         self._write(outbox, frames)
 
     def _write(self, outbox: _Outbox, frames: list[bytes]) -> None:
-        connections, uuid = self._connections, outbox.uuid
+        connections = self._connections
+        uuid = outbox.uuid
         if self._is_closed or not connections.send(uuid, frames, at_once=True):
             return
         if (

@@ -291,14 +291,16 @@ class AuthorityTrust(KeyTrust):
     # -- changes
 
     async def watch(self, expel: Expel, timings: Timings) -> None:
-        self._expel, self._timings = expel, timings
+        self._expel = expel
+        self._timings = timings
         try:
             await self._watch()
         finally:
             await self._save_list()  # A short command may leave as soon as a list has arrived.
 
     async def _watch(self) -> None:
-        has_changes, started = self._has_changes, time.monotonic()
+        has_changes = self._has_changes
+        started = time.monotonic()
         async with DirectoryWatch(self._authority.directory, has_changes.set), asyncio.TaskGroup() as tasks:
             tasks.create_task(self._expire(), name="expiring certificates")
             tasks.create_task(self._save(), name="saving revocations")
@@ -361,7 +363,8 @@ class AuthorityTrust(KeyTrust):
                 keys.add(found.curve_key)
             else:
                 self._warn_once(data, "%s contains %s, which is ignored", name, found.refusal.value)
-        removed, self.guests = self.guests - keys, frozenset(keys)
+        removed = self.guests - keys
+        self.guests = frozenset(keys)
         self.generation += 1
         for key in removed:
             self._registry.forget(key)
@@ -435,11 +438,13 @@ class AuthorityTrust(KeyTrust):
             self._epochs.sealing_number = newest
 
     async def _expire(self) -> None:
-        expired, last_missing = frozenset[bytes](), 0
+        expired = frozenset[bytes]()
+        last_missing = 0
         while True:
             if last_missing == (last_missing := self._epochs.missing()):
                 self._warn_if_list_withheld()
-            before, expired = expired, self._registry.expired(self._now())
+            before = expired
+            expired = self._registry.expired(self._now())
             if before != expired:  # the set also shrinks if the clock is corrected
                 self.generation += 1
             for key in expired - before:

@@ -251,7 +251,8 @@ class NoiseServerMechanism(NoiseMechanism):
         pattern, suite = self._parse_header(data)
         known = self._plan.static.public if pattern.knows_responder else b""
         psks = (self._plan.psk,) if self._plan.psks is None else self._plan.psks()
-        hello, tag = data[:-GATE_SIZE], data[-GATE_SIZE:]
+        hello = data[:-GATE_SIZE]
+        tag = data[-GATE_SIZE:]
         tags = ((candidate, gate_tag(gate_key(candidate, known), hello)) for candidate in psks)
         psk = next((candidate for candidate, expected in tags if hmac.compare_digest(expected, tag)), None)
         if psk is None:
@@ -289,7 +290,8 @@ class NoiseServerMechanism(NoiseMechanism):
         return None
 
     def _parse_header(self, data: bytes) -> tuple[Pattern, Suite]:
-        pattern, suite = PATTERNS.get(data[1]), suite_by_codes(data[2:HEADER_SIZE])
+        pattern = PATTERNS.get(data[1])
+        suite = suite_by_codes(data[2:HEADER_SIZE])
         if pattern is None or suite is None:
             raise HandshakeFailed("NOISE: a pattern, cipher or hash that is not supported here")
         if pattern.has_psk != bool(self._plan.psk):

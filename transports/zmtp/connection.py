@@ -99,7 +99,9 @@ class ConnectionState(enum.Enum):
     CLOSED = "closed"
 
 
-_TRAFFIC, _UNSEALED, _SEALED_STREAM = ConnectionState.TRAFFIC, Sealing.NONE, Sealing.STREAM
+_TRAFFIC = ConnectionState.TRAFFIC
+_UNSEALED = Sealing.NONE
+_SEALED_STREAM = Sealing.STREAM
 """Aliases for the hot path: in Python 3.11, looking up an enum member costs as much as a function call."""
 
 
@@ -191,8 +193,10 @@ class Connection:
         """Decode messages that arrived together with the end of the handshake."""
         if self.state is not ConnectionState.TRAFFIC:
             return []
-        early, self._early = self._early, b""
-        injected, self._injected = self._injected, []
+        early = self._early
+        self._early = b""
+        injected = self._injected
+        self._injected = []
         return injected + (self._receive_traffic(early, limit) if early else [])
 
     def _advance_handshake(self, now: float) -> None:
@@ -274,7 +278,8 @@ class Connection:
                 raise HandshakeFailed("the peer does not speak ZMTP: its first bytes are not an identity")
             self._early = self._early[end:]
             decoder = V1Decoder(self._config.max_message_size)
-            self._decoder, self._encode = decoder, encode_v1
+            self._decoder = decoder
+            self._encode = encode_v1
         else:
             parts = split_frame(self._early, _MAX_IDENTITY_FRAME_SIZE)
             if parts is None:

@@ -90,10 +90,12 @@ class Backlog:
 
     def feed(self) -> None:
         """Pass the next frames to the connection once it has sent nearly all earlier ones."""
-        pipe, size = self._pipe, 0
+        pipe = self._pipe
+        size = 0
         if self._is_feeding or len(pipe.outbox) > _LOW_WATER_FRAMES:
             return
-        self._is_feeding, pipe.flushes_immediately = True, False
+        self._is_feeding = True
+        pipe.flushes_immediately = False
         while self._frames and size < _CHUNK_BYTES:
             first, messages = self._frames[0]
             frame = next(first, None) if isinstance(first, Iterator) else first
@@ -103,7 +105,8 @@ class Backlog:
             if frame is not None:
                 size += message_size(frame)
                 self._write(frame)
-        self._is_feeding, self.is_behind = False, bool(self._frames)
+        self._is_feeding = False
+        self.is_behind = bool(self._frames)
         pipe.full = self.is_behind or pipe.room <= 0
         if self.is_behind and not pipe.unsent:  # Otherwise the connection calls back when it has sent them.
             asyncio.get_running_loop().call_soon(pipe.host.pipe_flushed, pipe)

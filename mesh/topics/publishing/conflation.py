@@ -18,10 +18,13 @@ from covey.transports.link import Message, message_size
 
 from ..wire import SKIPPED_HEAD, Kind
 
-_MIN_WINDOW, _INITIAL_WINDOW, _MAX_WINDOW = 4 << 10, 64 << 10, 16 << 20
+_MIN_WINDOW = 4 << 10
+_INITIAL_WINDOW = 64 << 10
+_MAX_WINDOW = 16 << 20
 """Bounds and initial size of the window, in unacknowledged bytes. One message can always be in flight, whatever its
 size."""
-_LOW_DELAY, _HIGH_DELAY = 50_000_000, 100_000_000
+_LOW_DELAY = 50_000_000
+_HIGH_DELAY = 100_000_000
 """Queueing delays in nanoseconds below which the window grows, and above which it shrinks."""
 _ACKS_PER_WINDOW = 4
 
@@ -145,7 +148,8 @@ class Conflator(BaseConflator):
 
     def handle_ack(self, token: int) -> None:
         """Adapt the window to an acknowledgement, and send held messages while there is room."""
-        before, round_trip = self._acknowledged, monotonic_ns() - token
+        before = self._acknowledged
+        round_trip = monotonic_ns() - token
         while self._syncs and self._syncs[0][0] <= token:
             _, self._acknowledged = self._syncs.popleft()
         if self._acknowledged == before:

@@ -25,8 +25,10 @@ STALL_TIMEOUT = 10.0
 """Seconds without progress after which a leaving node gives up on a subscriber that lacks `wait=True` messages."""
 _STABLE_AFTER = 1.0
 """Seconds for which a new connection must last before its traffic counts as progress."""
-_POLL_INTERVAL, _ACK_POLL_INTERVAL = 0.005, 0.001
-_REPORT_STALL_TIMEOUT, _REPORT_TIMEOUT = 0.2, 5.0
+_POLL_INTERVAL = 0.005
+_ACK_POLL_INTERVAL = 0.001
+_REPORT_STALL_TIMEOUT = 0.2
+_REPORT_TIMEOUT = 5.0
 """The stall timeout and total timeout, in seconds, for passing the final loss report to the kernel on close."""
 
 
@@ -106,14 +108,16 @@ async def wait_while_progressing(
     `other_progress` counts, too.
     """
     clock = asyncio.get_running_loop().time
-    last_progress, other = clock(), other_progress()
+    last_progress = clock()
+    other = other_progress()
     delivered = {pipe: delivered_by(pipe) for pipe in pending()}
     stable_at = dict.fromkeys(delivered, last_progress)
     pause = _ACK_POLL_INTERVAL  # On a LAN, this is enough for the acknowledgements.
     while (pipes := pending()) or is_reconnecting():
         now = clock()
         stable_at = {pipe: stable_at.get(pipe, now + _STABLE_AFTER) for pipe in pipes}
-        before, delivered = delivered, {pipe: delivered_by(pipe) for pipe in pipes}
+        before = delivered
+        delivered = {pipe: delivered_by(pipe) for pipe in pipes}
         if any(
             now >= stable_at[pipe] and delivered[pipe] != before[pipe] and _has_unsent(pipe) for pipe in pipes
         ):

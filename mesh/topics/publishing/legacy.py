@@ -2,7 +2,7 @@
 
 They count from *checkpoints* instead. A MARK frame starts one, for which the publisher remembers the numbers of the
 subscriber's topics. After a reconnect, SINCE states how many messages followed it and cannot be replayed, and the
-subscriber subtracts those that it received. The oldest releases know no checkpoints, and are notified of what was published
+subscriber subtracts those that it received. The oldest releases know no checkpoints, and learn what was published
 since their connection broke.
 """
 
@@ -31,7 +31,8 @@ _MAX_CHECKPOINTS = 16
 
 def read_option(subscriber: TopicSubscriber, frame: bytes) -> None:
     """Handle one of the `OPTIONS`."""
-    request, value = subscriber.legacy.next_request, int.from_bytes(frame[1:9])
+    request = subscriber.legacy.next_request
+    value = int.from_bytes(frame[1:9])
     match frame[0]:
         case Kind.ENTERING:
             request.lookback = value * 1000

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-_MAX_MESSAGES, _MAX_BYTES = 1000, 16 << 20
+_MAX_MESSAGES = 1000
+_MAX_BYTES = 16 << 20
 
 
 class Reserve:

@@ -25,7 +25,8 @@ class Timeline:
 
     def __init__(self) -> None:
         self._patterns: BoundedTable[str, TopicPattern] = BoundedTable(_MAX_PATTERNS)
-        self._times, self._topics = array("q"), array("q")
+        self._times = array("q")
+        self._topics = array("q")
         """For each message, its timestamp and the hash of its topic."""
 
     def watch(self, pattern: TopicPattern, topics: Iterable[Topic]) -> None:

@@ -12,7 +12,8 @@ from .topic import Topic
 
 _MAX_LEVELS = 16
 """Topics with more levels are candidates for every pattern, which bounds the memory of the index."""
-_MAX_STALE_BYTES, _TOPIC_OVERHEAD = 2 << 20, 200
+_MAX_STALE_BYTES = 2 << 20
+_TOPIC_OVERHEAD = 200
 """The index is rebuilt when the evicted topics that it still refers to take this much memory."""
 _FEW = 8
 """Comparing this many topics with a pattern is faster than looking for fewer candidates."""
@@ -44,7 +45,9 @@ class _Levels:
 
     def starting_with(self, start: bytes, limit: int) -> list[list[Topic]] | None:
         """Return the topics with a key that has this start; None if there are at least `limit`."""
-        keys, groups, count = self._keys, [self._deep], len(self._deep)
+        keys = self._keys
+        groups = [self._deep]
+        count = len(self._deep)
         if not self._is_sorted:
             keys.sort()
             self._is_sorted = True
@@ -82,7 +85,9 @@ class TopicIndex:
         """Record that a topic was evicted."""
         self._stale_bytes += _TOPIC_OVERHEAD + len(topic.encoded)
         if self._stale_bytes > _MAX_STALE_BYTES:
-            self._sorted, self._levels, self._stale_bytes = None, {}, 0
+            self._sorted = None
+            self._levels = {}
+            self._stale_bytes = 0
 
     def with_prefix(self, prefix: bytes) -> list[Topic]:
         """Return the topics with a prefix, sorted by name."""
@@ -126,7 +131,8 @@ class TopicIndex:
 
     def _sort(self) -> list[Topic]:
         if self._sorted is None:
-            self._sorted, self._is_sorted = [*self._topics.values()], False
+            self._sorted = [*self._topics.values()]
+            self._is_sorted = False
         if not self._is_sorted:  # Python's sort takes linear time if only the end is new.
             self._sorted.sort(key=_by_name)
             self._is_sorted = True

@@ -22,7 +22,8 @@ from ..multicast.wire import DATAGRAM, MAX_WINDOW, MOVE, Status
 from ..wire import WITH_LONG_NUMBER, Kind
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
-_MAX_FOREIGN, _LAST_READS = 512, 5
+_MAX_FOREIGN = 512
+_LAST_READS = 5
 """How many datagrams from other addresses are remembered, and the read steps that empty a full window."""
 _URGENT = frozenset((Kind.KEY, Kind.REPAIR, Kind.POLL, Kind.MUTE))
 
@@ -49,7 +50,10 @@ class FeedReader:
     def __init__(
         self, pipe: Pipe, host: TopicHost, deliver: Callable[[], None], is_blocked: Callable[[], bool]
     ) -> None:
-        self._pipe, self._host, self._deliver, self._is_blocked = pipe, host, deliver, is_blocked
+        self._pipe = pipe
+        self._host = host
+        self._deliver = deliver
+        self._is_blocked = is_blocked
         self._source = network.peer_host(pipe)
         self._foreign: deque[tuple[str, int]] = deque(maxlen=_MAX_FOREIGN)
         """The source and number of each datagram of the feed that came from another address. That may be the

@@ -154,7 +154,8 @@ class Blocking:
         return self
 
     def _enter(self, timeout: float | None) -> Self:
-        inner, running = self._inner, self._program
+        inner = self._inner
+        running = self._program
         if threading.current_thread() is threading.main_thread():
             running.watch_signals()
 
@@ -176,7 +177,8 @@ class Blocking:
         return self._leave((kind, error, trace), None)
 
     def _leave(self, reason: tuple[Any, Any, Any], timeout: float | None) -> bool | None:
-        inner, running = self._inner, self._program
+        inner = self._inner
+        running = self._program
 
         async def leave() -> bool | None:
             try:
@@ -203,7 +205,8 @@ class Blocking:
     # -- attributes and special methods
 
     def __repr__(self) -> str:
-        text, prefix = repr(self.__dict__.get("_inner")), f"<covey.{type(self).__name__} "
+        text = repr(self.__dict__.get("_inner"))
+        prefix = f"<covey.{type(self).__name__} "
         return text.replace("covey", _MODULE, 1) if text.startswith(prefix) else object.__repr__(self)
 
     def __getattr__(self, name: str) -> Any:
@@ -406,7 +409,8 @@ def _constructor(kind: type) -> Callable[..., None]:
 
 def _method(original: Callable[..., Any], role: Role | None) -> Callable[..., Any]:
     """Return a method that calls `original` in the loop, with a `timeout` argument if the call can wait."""
-    name, signature = original.__name__, inspect.signature(original)
+    name = original.__name__
+    signature = inspect.signature(original)
     can_wait = inspect.iscoroutinefunction(original)
     adds_timeout = can_wait and "timeout" not in signature.parameters
     if fast_path := fast_path_of(original):
@@ -639,7 +643,8 @@ def _open(self: Blocking, *, timeout: float | None = None) -> Blocking:
     Raises:
         TimeoutError: it takes longer than `timeout` seconds.
     """
-    running, label = self._program, self._label
+    running = self._program
+    label = self._label
     run = current_run()
     if label is not None:
         running.call(functools.partial(running.reruns.release_earlier_nodes, label, run))

@@ -397,7 +397,8 @@ def _reset_after_fork() -> None:
         _program.is_usable = False
         _program.abandon()
         _inherited_programs.append(_program)
-    _program, _lock = None, threading.Lock()
+    _program = None
+    _lock = threading.Lock()
 
 
 def _end() -> None:

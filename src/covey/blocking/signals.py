@@ -31,14 +31,17 @@ _DEFERRED_SIGNALS: Final = [
 _NOTIFY_SIGNAL: Final[Any] = getattr(signal, "SIGURG", None)
 """The signal that another thread uses to notify the main thread. The system ignores it by default."""
 _DEFAULT: Final = int(signal.SIG_DFL)
-_BURST_CALLS, _BURST_PERIOD = 100, 0.05
+_BURST_CALLS = 100
+_BURST_PERIOD = 0.05
 """A burst is `_BURST_CALLS` calls within `_BURST_PERIOD` seconds."""
 _PAUSE: Final = 0.05
 """Seconds without a call after which a program has paused."""
 _FINALIZER_TIME: Final = 0.05
 """Seconds for the main thread to leave a finalizer."""
-_get_handler, _set_handler = native("_signal", "getsignal"), native("_signal", "signal")
-_get_ident, _start_thread = native("_thread", "get_ident"), native("_thread", "start_new_thread")
+_get_handler = native("_signal", "getsignal")
+_set_handler = native("_signal", "signal")
+_get_ident = native("_thread", "get_ident")
+_start_thread = native("_thread", "start_new_thread")
 _sleep = native("time", "sleep")
 
 
@@ -198,7 +201,8 @@ class Signals:
             if self._error is not None and self.may_interrupt:
                 raise Interrupted
             return
-        error, self._error = self._error, None
+        error = self._error
+        self._error = None
         self._keeps_wrappers = False
         self._stop_listening()
         self.hold()
@@ -229,7 +233,9 @@ class Signals:
     def reset_after_fork(self) -> None:
         """Reset the state in a forked child, where the thread that forked is the main thread."""
         if self.main != _get_ident():
-            self.main, self._depth, self.may_interrupt = _get_ident(), 0, False
+            self.main = _get_ident()
+            self._depth = 0
+            self.may_interrupt = False
         if self._keeps_wrappers or self._error is not None:
             self._error = None
             self._notified(0, None)
