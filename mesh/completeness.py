@@ -31,6 +31,7 @@ from covey.values import Value
 
 from .connections.addresses import is_local_address
 from .events import Entered, Event, Exited
+from .prefixes import MAX_QUERIED, PrefixQueries, may_match
 from .wifi import is_on_wifi
 
 if TYPE_CHECKING:
@@ -102,6 +103,9 @@ class Completeness:
         census.members = self._members_for
         census.may_subscribe = self._may_subscribe
         census.on_census = self._wake
+        self._planned_topics: set[str] = set()
+        self._prefix_queries = PrefixQueries(connections.table, connections.announcer, self._handle_prefixes)
+        self._prefixes_asked_at = -inf
 
     # -- for callers
 
@@ -133,9 +137,10 @@ class Completeness:
             reasons.append(f"{_count(late, 'announced node')} not been reached")
         return reasons
 
-    def expect_only_subscribers(self) -> None:
-        """Stop waiting for silent members, once the others confirm that they subscribe to no topic."""
+    def expect_only_subscribers(self, *topics: str) -> None:
+        """Stop waiting for silent members that subscribe neither to these topics, nor to one that was published."""
         self._census.wants_only_subscribers = True
+        self._planned_topics.update(topics)
 
     def count_silent_members(self) -> int:
         """Return how many members have not answered this new node, although others list them."""
@@ -344,11 +349,41 @@ class Completeness:
         if now < (end := min(self._services_due, limit + timeouts.SERVICES.seconds)):
             yield _Gap("a new peer has not listed its services", end, end)
 
+    def _ask_for_prefixes(self, now: float) -> None:
+        """Ask what the last few missing members subscribe to, if only subscribers are needed."""
+        is_due = now >= max(self._started_at + _POLL_INTERVAL, self._prefixes_asked_at + _REFRESH_INTERVAL)
+        if not (is_due and self._census.wants_only_subscribers):
+            return
+        missing = self._census.missing(self._connections.table.peers)
+        if 0 < len(missing) <= MAX_QUERIED:
+            self._prefixes_asked_at = now
+            for uuid in self._informants():
+                self._prefix_queries.ask(uuid, missing, now)
+
+    def _handle_prefixes(self, uuid: UUID, header: str) -> None:
+        if self._prefixes_asked_at == -inf or uuid in self._connections.table:
+            return
+        topics = set(self._planned_topics)
+        if self._connections.is_open:
+            published = self._connections.topics.publisher.table
+            if published.has_evicted:
+                return  # Not all of their names are known any more.
+            topics.update(published.topics)
+        if not may_match(header, topics):
+            self._census.forget(uuid)
+            self._wake()
+
+    def _informants(self) -> list[UUID]:
+        """Return a few members that have sent a census, and are still present."""
+        present = filter(self._connections.announcer.is_present, self._census.senders)
+        return list(islice(present, _REFRESH_FANOUT))
+
     def _refresh_census(self, now: float) -> None:
+        self._ask_for_prefixes(now)
         if self._refreshed_at + _REFRESH_INTERVAL <= now < self._census.wanted_until:
             self._refreshed_at = now
             announcer = self._connections.announcer
-            for uuid in list(islice(filter(announcer.is_present, self._census.senders), _REFRESH_FANOUT)):
+            for uuid in self._informants():
                 announcer.ping(uuid, now)
             announcer.transmit()
 

@@ -27,6 +27,8 @@ HEADER_VERSION = "X-COVEY-VERSION"
 """Announcement and HELLO header: the sender's version of covey."""
 HEADER_WIFI = "X-COVEY-WIFI"
 """Announcement and HELLO header: the sender's addresses on Wi-Fi, separated by spaces."""
+HEADER_PREFIXES = "X-COVEY-PREFIXES"
+"""Announcement header: digests of the prefixes that the sender subscribes to (`prefixes.py`)."""
 HEADER_SILENCE = "X-COVEY-SILENCE"
 """Announcement and HELLO header: the milliseconds of silence before the sender may be reported as evasive, and dead."""
 

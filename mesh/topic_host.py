@@ -15,8 +15,9 @@ from covey.unexpected import contained
 
 from .config import SMALL_MESH
 from .connections.manager import Connections
-from .headers import TOPICS_PREFIX
+from .headers import HEADER_PREFIXES, TOPICS_PREFIX
 from .peer import Peer
+from .prefixes import with_prefix
 from .topics.host import NodeCounters, ServiceCounters, TopicHost
 from .wifi import wifi_addresses
 
@@ -44,6 +45,7 @@ class NodeTopicHost(TopicHost):
         self._connections = connections
         self._loopback = f"tcp://127.0.0.1:{connections.ports.port}"
         self._entered_at = entered_at
+        self._prefixes = ""
         self._wait_for_discovery = wait_for_discovery
         self._service_counters = service_counters
         self._on_tampering = on_tampering
@@ -122,7 +124,15 @@ class NodeTopicHost(TopicHost):
         self._connections.announce(is_silent=False)
 
     def announce_subscribing(self, *, subscribes: bool) -> None:
+        self._prefixes = ""
         self._connections.announce_subscribing(subscribes=subscribes)
+
+    def announce_prefix(self, prefix: bytes) -> None:
+        trust = self._connections.config.trust
+        # A digest would confirm a guessed name to a member that may not use that topic.
+        if trust is None or not trust.enforces_permissions:
+            self._prefixes = with_prefix(self._prefixes, prefix)
+            self._connections.set_header(HEADER_PREFIXES, self._prefixes)
 
     def watch_silent_peers(self, *, enabled: bool) -> None:
         self._connections.publishers.watch_all(enabled=enabled)

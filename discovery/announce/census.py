@@ -129,11 +129,15 @@ class CensusExchange:
         """The members that have sent a census, the one that did so longest ago first."""
         return self._received.keys()
 
+    def missing(self, peers: Collection[UUID]) -> set[int]:
+        """Return the fingerprints of the listed members that are not among these peers."""
+        return self._listed - self._departed - set(map(fingerprint, peers))
+
     def count_missing(self, peers: Collection[UUID]) -> int:
         """Return how many of the reported members are not among these peers."""
         if not self._received:
             return 0
-        unlisted = self._listed - self._departed - set(map(fingerprint, peers))
+        unlisted = self.missing(peers)
         size = 1 + max(census.count for census in self._received.values())
         return max(len(unlisted), size - len(self._departed) - len(peers))
 

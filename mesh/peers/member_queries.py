@@ -46,7 +46,8 @@ class MemberQueries:
         self._turns = count(table.own.int)  # Members that ask at the same time choose different peers.
         self._send_limit = TokenBucket(*_HINT_LIMIT)
         self._receive_limit = TokenBucket(*_HINT_LIMIT)
-        announcer.handlers = {KIND_MEMBER_QUERY: self._handle_query, KIND_MEMBER_HINT: self._handle_hint}
+        announcer.handlers[KIND_MEMBER_QUERY] = self._handle_query
+        announcer.handlers[KIND_MEMBER_HINT] = self._handle_hint
 
     def ask(self, now: float) -> None:
         """Ask the next peer for the members that this node lacks."""

@@ -159,6 +159,8 @@ class PeerRecord:
     """The sighting with the source of its announcements."""
     announced_wifi: str | None = None
     """The Wi-Fi header of its latest advertisement. It takes precedence, because `headers` are not updated."""
+    announced_prefixes = ""
+    """The digests of the prefixes that it subscribes to; empty if they are unknown."""
     announced_evasive = announced_expired = 0.0
     """The seconds of silence before which it wants to be reported neither as evasive, nor as dead."""
     is_silent = has_no_subscriptions = False

@@ -34,6 +34,7 @@ from ..events import (
 )
 from ..headers import (
     HEADER_DETAILS,
+    HEADER_PREFIXES,
     HEADER_KEY,
     HEADER_MESH,
     HEADER_TOPICS,
@@ -362,6 +363,7 @@ class PeerTable:
         record.services = frozenset(advertisement.services)
         self.set_details(record, advertisement.headers.get(HEADER_DETAILS, ""))
         record.status = advertisement.status
+        record.announced_prefixes = advertisement.headers.get(HEADER_PREFIXES, "")
         _adopt_link(record, advertisement)
         self.detector.advertised(record, advertisement, now)
         # A connected peer does not ping this node when it starts to publish.
@@ -383,6 +385,7 @@ class PeerTable:
         self.detector.heard(record, now)
         if advertisement is not None:
             self.detector.advertised(record, advertisement, now)
+            record.announced_prefixes = advertisement.headers.get(HEADER_PREFIXES, "")
             if not partial:
                 _adopt_link(record, advertisement)
             if not record.sends_subscription_flag:
@@ -412,6 +415,7 @@ class PeerTable:
         """Return the headers of an advertisement as they would be in HELLO."""
         headers = {**advertisement.headers, HEADER_MESH: self._mesh}
         headers.pop(HEADER_DETAILS, None)
+        headers.pop(HEADER_PREFIXES, None)
         if advertisement.topics_port:
             headers[HEADER_TOPICS] = place.endpoint(advertisement.topics_port)
         if advertisement.public_key is not None:

@@ -119,7 +119,7 @@ async def publish(
         running = node._running
         require_publish_permission(node, topic)
         if not keep:
-            running.discovery.expect_only_subscribers()
+            running.discovery.expect_only_subscribers(topic)
             deadline = time.monotonic() + wait
             await wait_for_subscribers(node, wait)
             await wait_for_late_subscriber(node, topic, deadline - time.monotonic())

@@ -111,14 +111,16 @@ async def test_a_subscriber_that_cannot_connect_is_named_and_fails_the_command(w
     assert any("'other'" in warning for warning in warnings_in(caplog))
 
 
-@pytest.mark.parametrize("subscribes", [True, False])
+@pytest.mark.parametrize(("pattern", "matches"), [("read", True), ("*", True), ("ready", False), (None, False)])
 @simulated
-async def test_a_busy_member_fails_the_command_only_if_it_subscribes(world, subscribes):
+async def test_a_busy_member_fails_the_command_only_if_it_subscribes(world, pattern, matches):
     site = await Site.build(world, "same link", 0.021)
     other = await world.host("other", site.host.interface.link).start_node(**site.options)
     await other.enter(other.node.serve("job", lambda _: None))
-    if subscribes:
-        await other.enter(other.call(other.node.subscribe, "reading"))
+    if pattern:
+        await other.enter(other.call(other.node.subscribe, "unrelated"))
+        await asyncio.sleep(1)
+        await other.enter(other.call(other.node.subscribe, pattern))
     await asyncio.sleep(5)
 
     async def compute():
@@ -128,7 +130,21 @@ async def test_a_busy_member_fails_the_command_only_if_it_subscribes(world, subs
     await asyncio.sleep(0.1)
     receipt = await site.run_pub()
     assert receipt.fewest == 1
-    assert receipt.is_success is not subscribes
+    assert receipt.is_success is not matches
+
+
+@simulated
+async def test_a_suspended_subscriber_of_another_topic_does_not_delay_a_short_program(world, caplog):
+    site = await Site.build(world, "same link", 0.021)
+    other = await world.host("other", site.host.interface.link).start_node(**site.options)
+    await other.enter(other.call(other.node.subscribe, "unrelated"))
+    await asyncio.sleep(5)
+    other.stop()
+    started_at = world.now
+    await site.publish_and_exit()
+    assert world.now - started_at < 10.3
+    assert len(site.received) == 1
+    assert not warnings_in(caplog)
 
 
 @pytest.mark.parametrize("layout", ["same link", "both behind NAT"])
