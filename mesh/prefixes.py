@@ -13,13 +13,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.discovery.announce.census import fingerprint
-from covey.discovery.announce.wire import (
-    KIND_PREFIX_ANSWER,
-    KIND_PREFIX_QUERY,
-    Notice,
-    decode_reference,
-    encode_reference,
-)
+from covey.discovery.announce.wire import Notice, decode_reference, encode_reference
 from covey.errors import ProtocolError
 
 if TYPE_CHECKING:
@@ -27,6 +21,8 @@ if TYPE_CHECKING:
 
     from .peers.table import PeerTable
 
+KIND_PREFIX_QUERY = 11
+KIND_PREFIX_ANSWER = 12
 MAX_QUERIED = 8
 """Maximum number of members in one query."""
 _MAX_PREFIXES = 16
@@ -79,7 +75,9 @@ class PrefixQueries:
         on_answer: called with a member and its header.
     """
 
-    def __init__(self, table: PeerTable, announcer: Announcer, on_answer: Callable[[UUID, str], None]) -> None:
+    def __init__(
+        self, table: PeerTable, announcer: Announcer, on_answer: Callable[[UUID, str], None]
+    ) -> None:
         self._table = table
         self._announcer = announcer
         self._on_answer = on_answer

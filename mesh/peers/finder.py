@@ -74,8 +74,6 @@ class Finder:
         self._referrals: Referrals | None = None
         self._referrals_due = inf
         self._reported_at = -inf
-        self._checking: set[UUID] = set()
-        """The nodes whose port is being checked although no datagram has come from there."""
         self._hub_retries = TokenBucket(*_HUB_RETRIES)
         self._reset_limits()
         self._attempts = {
@@ -168,23 +166,29 @@ class Finder:
     def _check_port(
         self, path: Path, place: Place | None, then: PortReport, *, asks_owner: bool = True
     ) -> None:
+        def checked(failure: OSError | None) -> None:
+            path.attempt(Attempt.CHECKED)
+            then(failure)
+
         if place is not None:
             path.attempt(Attempt.CHECK_PORT)
             owner = path.uuid if asks_owner else None
             timeout = timeouts.PORT_CHECK.at(self._table.round_trip(path.uuid))
-            self._host.check_port(place, timeout, owner, then)
+            self._host.check_port(place, timeout, owner, checked)
 
     def _check_unproven(self, sighting: Sighting, place: Place | None, *, asks_owner: bool = True) -> None:
-        if place is not None and sighting.uuid not in self._checking:
-            self._checking.add(sighting.uuid)
+        """Check a port from which no datagram has come, unless a check is under way."""
+        if place is None:
+            return
+        path = self._table.path_to(sighting.uuid)
+        if not path.meeting.is_checking:
             then = partial(self._unproven_checked, sighting, has_asked=asks_owner)
-            self._check_port(self._table.path_to(sighting.uuid), place, then, asks_owner=asks_owner)
+            self._check_port(path, place, then, asks_owner=asks_owner)
 
     def _unproven_checked(self, sighting: Sighting, failure: OSError | None, *, has_asked: bool) -> None:
         """Handle the port check of a silent node. If it failed, the node needs a hub even if datagrams pass."""
         uuid = sighting.uuid
         now = self._clock()
-        self._checking.discard(uuid)
         if (record := self._table.records.get(uuid)) is not None:
             if record.path.hub is not None and (has_asked or failure is not None):
                 self._new_node_checked(uuid, failure)
@@ -294,6 +298,7 @@ class Finder:
     def not_met(self, uuid: UUID) -> None:
         """Handle a node that no hub forwards to, or that does not answer there."""
         if self.retries.meet.cancel(uuid):
+            self._note(uuid, Attempt.NOT_AT_HUB)
             self._fall_back(uuid)
 
     def _fall_back(self, uuid: UUID) -> None:

@@ -1,7 +1,7 @@
 """The stages of a node that is not a peer: from its first report, or its exit, until it enters.
 
 `finder.py` takes the steps. Its attempts overlap, because each cheaper one may still succeed, so a stage names the most
-expensive one that has begun. Every transition is logged at debug level.
+expensive one that is under way. Every transition is logged at debug level.
 """
 
 from __future__ import annotations
@@ -20,10 +20,17 @@ class Meeting(enum.StrEnum):
     """Its port is being checked."""
     AT_HUB = "at hub"
     """Its port is unreachable, so it is queried through a hub."""
+    BOTH = "at hub and checking"
+    """It is queried through a hub while its port is being checked."""
     CONNECTING = "connecting"
     """It is being connected to, directly or by a dial-back, and enters with its HELLO."""
     MET = "met"
     """It is a peer."""
+
+    @property
+    def is_checking(self) -> bool:
+        """Whether a check of its port is under way."""
+        return self is _CHECKING or self is _BOTH
 
 
 class Attempt(enum.StrEnum):
@@ -31,22 +38,26 @@ class Attempt(enum.StrEnum):
 
     QUERY = "it is queried"
     CHECK_PORT = "its port is checked"
+    CHECKED = "the check has ended"
     ASK_HUB = "it is queried through a hub"
+    NOT_AT_HUB = "no hub has reached it"
     CONNECT = "it is connected to"
     ENTER = "it enters"
     END = "it is gone, or was not reached"
 
 
-_IDLE, _QUERIED, _CHECKING, _AT_HUB, _CONNECTING, _MET = Meeting
+_IDLE, _QUERIED, _CHECKING, _AT_HUB, _BOTH, _CONNECTING, _MET = Meeting
 # fmt: off
 _TRANSITIONS = {
-    # from               IDLE         QUERIED      CHECKING     AT_HUB       CONNECTING   MET
-    Attempt.QUERY:      (_QUERIED,    _QUERIED,    _CHECKING,   _AT_HUB,     _CONNECTING, _MET),
-    Attempt.CHECK_PORT: (_CHECKING,   _CHECKING,   _CHECKING,   _AT_HUB,     _CONNECTING, _MET),
-    Attempt.ASK_HUB:    (_AT_HUB,     _AT_HUB,     _AT_HUB,     _AT_HUB,     _CONNECTING, _MET),
-    Attempt.CONNECT:    (_CONNECTING, _CONNECTING, _CONNECTING, _CONNECTING, _CONNECTING, _MET),
-    Attempt.ENTER:      (_MET,        _MET,        _MET,        _MET,        _MET,        _MET),
-    Attempt.END:        (_IDLE,       _IDLE,       _IDLE,       _IDLE,       _IDLE,       _IDLE),
+    # from               IDLE         QUERIED      CHECKING     AT_HUB       BOTH         CONNECTING   MET
+    Attempt.QUERY:      (_QUERIED,    _QUERIED,    _CHECKING,   _AT_HUB,     _BOTH,       _CONNECTING, _MET),
+    Attempt.CHECK_PORT: (_CHECKING,   _CHECKING,   _CHECKING,   _BOTH,       _BOTH,       _CONNECTING, _MET),
+    Attempt.CHECKED:    (_IDLE,       _QUERIED,    _QUERIED,    _AT_HUB,     _AT_HUB,     _CONNECTING, _MET),
+    Attempt.ASK_HUB:    (_AT_HUB,     _AT_HUB,     _BOTH,       _AT_HUB,     _BOTH,       _CONNECTING, _MET),
+    Attempt.NOT_AT_HUB: (_IDLE,       _QUERIED,    _CHECKING,   _QUERIED,    _CHECKING,   _CONNECTING, _MET),
+    Attempt.CONNECT:    (_CONNECTING, _CONNECTING, _CONNECTING, _CONNECTING, _CONNECTING, _CONNECTING, _MET),
+    Attempt.ENTER:      (_MET,        _MET,        _MET,        _MET,        _MET,        _MET,        _MET),
+    Attempt.END:        (_IDLE,       _IDLE,       _IDLE,       _IDLE,       _IDLE,       _IDLE,       _IDLE),
 }
 # fmt: on
 _COLUMNS = {stage: column for column, stage in enumerate(Meeting)}

@@ -34,9 +34,9 @@ from ..events import (
 )
 from ..headers import (
     HEADER_DETAILS,
-    HEADER_PREFIXES,
     HEADER_KEY,
     HEADER_MESH,
+    HEADER_PREFIXES,
     HEADER_TOPICS,
     HEADER_WIFI,
     MAX_GROUPS,

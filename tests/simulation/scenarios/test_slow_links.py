@@ -111,7 +111,9 @@ async def test_a_subscriber_that_cannot_connect_is_named_and_fails_the_command(w
     assert any("'other'" in warning for warning in warnings_in(caplog))
 
 
-@pytest.mark.parametrize(("pattern", "matches"), [("read", True), ("*", True), ("ready", False), (None, False)])
+@pytest.mark.parametrize(
+    ("pattern", "matches"), [("read", True), ("*", True), ("ready", False), (None, False)]
+)
 @simulated
 async def test_a_busy_member_fails_the_command_only_if_it_subscribes(world, pattern, matches):
     site = await Site.build(world, "same link", 0.021)
