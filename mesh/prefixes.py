@@ -13,7 +13,13 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.discovery.announce.census import fingerprint
-from covey.discovery.announce.wire import Notice, decode_reference, encode_reference
+from covey.discovery.announce.wire import (
+    KIND_PREFIX_ANSWER,
+    KIND_PREFIX_QUERY,
+    Notice,
+    decode_reference,
+    encode_reference,
+)
 from covey.errors import ProtocolError
 
 if TYPE_CHECKING:
@@ -21,8 +27,6 @@ if TYPE_CHECKING:
 
     from .peers.table import PeerTable
 
-KIND_PREFIX_QUERY = 11
-KIND_PREFIX_ANSWER = 12
 MAX_QUERIED = 8
 """Maximum number of members in one query."""
 _MAX_PREFIXES = 16

@@ -5,9 +5,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from covey import timeouts, timers
+from covey.errors import NoRoute
 
 if TYPE_CHECKING:
     from covey.mesh.catalog.catalog import Catalog
@@ -111,8 +113,7 @@ async def wait_for_announced(node: Node) -> None:
 
 def on_path(node: Node, seconds: float) -> float:
     """Return a timeout for a LAN, plus the round trips that a new connection to the most distant peer takes."""
-    table = node._running.connections.table
-    round_trip = max([table.seed_round_trip(), *map(table.round_trip, table.peers)])
+    round_trip = node._running.connections.table.longest_round_trip()
     return timeouts.SUBSCRIBE._replace(seconds=seconds).at(round_trip)
 
 
@@ -145,4 +146,11 @@ async def find_peer(node: Node, name: str, service: str, wait: float) -> Peer:
     from .main import VERBS
 
     suffix = rf"(-({'|'.join(VERBS)}))?-\d+"
-    return await node._running.services.find_provider(name, service, wait, patience=wait, suffix=suffix)
+    find = partial(node._running.services.find_provider, name, service, suffix=suffix)
+    with suppress(NoRoute):
+        return await find(wait, patience=wait)
+    # On a slow path, the seed or the peer may only just have been heard.
+    if not node.peers():
+        await node._running.discovery.wait_for_known()
+    await wait_for_announced(node)
+    return await find(0.0)

@@ -171,6 +171,10 @@ class PeerTable:
             return path.recent
         return max(path.recent, self.seed_round_trip())
 
+    def longest_round_trip(self) -> float:
+        """Return the seconds of a round trip to the most distant seed or node, which need not be a peer yet."""
+        return max([self.seed_round_trip(), *map(self.round_trip, self.records)])
+
     def is_alive(self, uuid: UUID) -> bool:
         """Whether a node is a peer and not evasive."""
         record = self.records.get(uuid)

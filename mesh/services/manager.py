@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
+from covey import timeouts
 from covey.errors import CallRefused, NoRoute, NoService, OptionError
 from covey.unexpected import run_until_one_ends
 
@@ -128,18 +129,24 @@ class Services:
     async def _find(
         self, service: str, peer: Peer | UUID | str | None, timeout: float | None
     ) -> tuple[Peer | None, float]:
-        """Wait for discovery if no provider is known. Return the chosen provider, if any, and the seconds waited."""
+        """Wait for discovery if no provider is known. Return the chosen provider, if any, and the seconds waited.
+
+        They do not count against the default timeout, which joining a mesh on a slow path would mostly use up.
+        """
         clock = asyncio.get_running_loop().time
         began = clock()
         providers = self._caller.providers
-        if peer is None:
-            if service not in providers:
-                await self._wait_for(lambda: service in providers, timeout)
-            return None, clock() - began
-        chosen = self._checked(await self.find_provider(peer, service, timeout), service)
+        chosen = None
+        if peer is not None:
+            chosen = self._checked(await self.find_provider(peer, service, timeout), service)
+        elif service not in providers:
+            await self._wait_for(lambda: service in providers, timeout)
         waited = clock() - began
-        if timeout and waited >= timeout and service not in chosen.services:
+        has_timed_out = bool(timeout and waited >= timeout)
+        if chosen is not None and has_timed_out and service not in chosen.services:
             raise NoService(service, chosen.name)
+        if isinstance(timeout, timeouts.Default) and not has_timed_out:
+            waited = 0.0
         return chosen, waited
 
     async def find_provider(

@@ -21,6 +21,10 @@ class Timeout(NamedTuple):
         return self.seconds + self.round_trips * round_trip
 
 
+class Default(float):
+    """The seconds of a timeout that the application has not chosen, and which may therefore follow the path."""
+
+
 DISTANT_ROUND_TRIP = 0.05
 """Seconds of a round trip from which the time to connect to a peer is noticeable."""
 
@@ -76,6 +80,8 @@ SERVICES = Timeout(0.3, 1)
 """The services of a peer that entered by a connection, which follow its HELLO."""
 FIRST_MESSAGE = Timeout(10.0, 24)
 """The age of the oldest message that a subscriber wants from a new publisher, which had to find it and be connected."""
+GET = Timeout(5.0, 24)
+"""The kept values of all peers, which a new node has to find and connect to."""
 ETCD_REQUEST = Timeout(5.0, 4)
 """The response of an etcd server, which may need a new connection with TLS."""
 ETCD_GOODBYE = Timeout(0.0, 3)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from functools import cached_property
 from math import inf
 from types import TracebackType
@@ -116,6 +116,28 @@ def timeout(seconds: float | None) -> asyncio.Timeout:
 def timeout_at(when: float | None) -> asyncio.Timeout:
     """Like `timeout`, with a loop time."""
     return _Timeout(when)
+
+
+@asynccontextmanager
+async def growing_timeout(seconds: Callable[[], float]) -> AsyncIterator[None]:
+    """Like `timeout`, but ask for its length again when it is about to expire."""
+    loop = asyncio.get_running_loop()
+    started_at = loop.time()
+
+    def check() -> None:
+        due = started_at + seconds()
+        if due > loop.time():
+            timer.set(due)
+        else:
+            limit.reschedule(due)
+
+    timer = EarliestTimer(check)
+    async with _Timeout(None) as limit:
+        try:
+            check()
+            yield
+        finally:
+            timer.cancel()
 
 
 async def wait_event(event: asyncio.Event, timeout: float | None) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 import covey
 from covey.tools.commands import pub
+from covey.tools.nodes import find_peer
 from tests.simulation import TCP, simulated
 
 LAYOUTS = ["seed", "public", "both behind NAT", "slow subscriber", "same link"]
@@ -97,7 +98,25 @@ async def test_pub_succeeds_on_a_slow_path(world, layout):
 async def test_a_first_call_succeeds_at_a_round_trip_of_two_seconds(world, layout):
     site = await Site.build(world, layout, 2.0)
     caller = await site.host.start_node(**site.options)
-    assert await caller.run(caller.node.call("echo", 1, timeout=60)) == 1
+    assert await caller.run(caller.node.call("echo", 1)) == 1
+
+
+@pytest.mark.parametrize("layout", ["both behind NAT", "same link"])
+@simulated
+async def test_commands_find_a_peer_by_its_name_on_a_slow_path(world, layout):
+    site = await Site.build(world, layout, 2.0)
+    caller = await site.host.start_node(**site.options)
+    assert (await caller.run(find_peer(caller.node, "base", "echo", 2.0))).name == "base"
+
+
+@simulated
+async def test_only_the_default_timeout_of_get_follows_the_path(world, caplog):
+    site = await Site.build(world, "both behind NAT", 2.0)
+    await site.running.run(site.running.node.publish("state", "docked", keep=True))
+    reader = await site.host.start_node(**site.options)
+    assert await reader.run(reader.node.get("state", timeout=5.0)) == []
+    assert "allow a longer timeout" in caplog.text
+    assert len(await reader.run(reader.node.get("state"))) == 1
 
 
 @simulated
@@ -242,7 +261,7 @@ async def test_a_new_node_hears_a_slow_link_whenever_it_starts(world, members, p
     await running[0].run(running[0].node.publish("state", "docked", keep=True))
     await asyncio.sleep(15 + phase)
     reader = await world.host("reader", link).start_node(secret=secret)
-    assert [message.value for message in await reader.run(reader.node.get("state", timeout=60))] == ["docked"]
+    assert [message.value for message in await reader.run(reader.node.get("state"))] == ["docked"]
 
 
 @pytest.mark.parametrize(
