@@ -13,6 +13,7 @@ import pytest
 
 import covey.blocking as covey
 from covey.blocking import logs, program
+from tests.blocking.test_blocking import run
 from tests.waiting import blocking_until
 
 NOTEBOOK = Path(__file__).parents[2] / "examples" / "notebook.ipynb"
@@ -109,6 +110,20 @@ def test_rerunning_a_cell_replaces_its_objects(cell: str) -> None:
                 pass
         client.wait_for_service("measure", timeout=60)
         assert {client.call("measure", timeout=60) for _ in range(4)} == {b"new"}
+
+
+@pytest.mark.needs("IPython")
+def test_the_history_of_ipython_keeps_no_node_open() -> None:
+    cell = NAMED + SERVICE.format(version="") + 'lab.subscribe("t").on_message(print)\nlab'
+    output = run(f"""
+import covey.blocking as covey
+from IPython.core.interactiveshell import InteractiveShell
+shell = InteractiveShell.instance(user_ns={{"covey": covey, "secret": covey.Secret.generate()}})
+for _ in range(3):
+    shell.run_cell({cell!r}, store_history=True)
+print([node._is_entered for node in shell.user_ns["Out"].values()])
+""")
+    assert output.endswith("[False, False, True]\n")
 
 
 @pytest.mark.parametrize("keep", ["other = lab", "others = {'a': [lab]}"])

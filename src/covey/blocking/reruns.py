@@ -9,6 +9,7 @@ from __future__ import annotations
 import dis
 import gc
 import logging
+import re
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -21,6 +22,9 @@ _MAX_LEFT_OPEN = 2
 """Nodes of earlier runs that may be open without a warning. The newest is about to close, and others may be garbage."""
 _MAX_DEPTH, _MAX_WIDTH = 6, 2000
 """Limits of the search for an object in a variable: levels, and objects that are opened on each."""
+_IPYTHON_HISTORY = re.compile(r"Out|_oh|_\d*|__.*")
+_OPAQUE_PACKAGES = ("covey.", "IPython.", "ipykernel.")
+"""A subscription is no reason to keep its replaced node, and IPython's shell refers to everything."""
 
 
 @dataclass
@@ -90,11 +94,10 @@ def _is_abandoned(wrapper: object, run: Run, earlier: Run) -> bool:
     if is_running or run.session != earlier.session:
         return False
     variables = list(run.frame.f_globals.items())
-    ignored = (run.variable, "Out")
     return not any(
         _contains(value, wrapper)
         for name, value in variables
-        if name not in ignored and not name.startswith("__") and name.strip("_0123456789")
+        if name != run.variable and not _IPYTHON_HISTORY.fullmatch(name)
     )
 
 
@@ -109,10 +112,10 @@ def _contains(value: object, wrapper: object) -> bool:
 
 
 def _is_container(value: object) -> bool:
-    """Return False for code, and for covey's objects. A subscription is no reason to keep its replaced node."""
+    """Return whether the program may keep its data in a value."""
     kind = type(value)
-    is_ours = str(kind.__module__).startswith("covey.")
-    return not is_ours and not issubclass(kind, (type, ModuleType, FunctionType, FrameType))
+    is_opaque = str(kind.__module__).startswith(_OPAQUE_PACKAGES)
+    return not is_opaque and not issubclass(kind, (type, ModuleType, FunctionType, FrameType))
 
 
 @dataclass
