@@ -8,7 +8,6 @@ import socket
 import pytest
 
 from covey.discovery.beacon.flood_filter import FloodFilter, build_filter
-from covey.discovery.beacon.linux import attach_filter
 from tests.marks import linux_only
 
 BATCH = ["10.0.0.9"] * 63 + ["10.0.0.1"]
@@ -80,6 +79,8 @@ def test_the_number_of_blocked_addresses_is_bounded() -> None:
 @pytest.mark.parametrize("others", [0, 7])
 @linux_only("only Linux has socket filters")
 def test_the_kernel_passes_one_in_64_from_blocked_addresses_and_all_others(family: int, others: int) -> None:
+    from covey.discovery.beacon.linux import attach_filter
+
     place, noisy, calm = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
     kind = socket.AF_INET
     if family == 6:

@@ -4,6 +4,7 @@ import asyncio
 import errno
 import logging
 import socket
+import sys
 from unittest.mock import Mock
 from uuid import UUID, uuid4
 
@@ -11,7 +12,6 @@ import pytest
 
 from covey.discovery.beacon import BeaconService, BeaconSettings
 from covey.discovery.beacon.codec import PORT
-from covey.discovery.beacon.linux import LinuxSocket
 from covey.discovery.beacon.routes import Mode, Route
 from covey.discovery.medium import Announcement
 from covey.errors import InterfaceError, ResourceError
@@ -97,10 +97,14 @@ async def test_a_port_that_is_not_shared_is_named(loopback: str) -> None:
 async def test_refused_sends_are_counted_logged_once_and_retried(
     loopback: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
+    if sys.platform == "linux":
+        from covey.discovery.beacon.linux import LinuxSocket as Socket
+    else:
+        from covey.discovery.beacon.udp import UdpSocket as Socket
     works = asyncio.Event()
-    send = LinuxSocket.send
+    send = Socket.send
 
-    def refuse_at_first(udp: LinuxSocket, datagram: bytes, route: Route) -> None:
+    def refuse_at_first(udp: Socket, datagram: bytes, route: Route) -> None:
         if len(errors) < 3:
             errors.append(OSError(errno.ENETDOWN, "Network is down"))
             raise errors[-1]
@@ -108,7 +112,7 @@ async def test_refused_sends_are_counted_logged_once_and_retried(
         works.set()
 
     errors: list[OSError] = []
-    monkeypatch.setattr(LinuxSocket, "send", refuse_at_first)
+    monkeypatch.setattr(Socket, "send", refuse_at_first)
     settings = BeaconSettings(burst=(0.01, 0.02, 0.03), answer_gap=0.001)
     with caplog.at_level(logging.WARNING):
         async with (
@@ -155,6 +159,8 @@ async def test_leaving_twice_is_harmless_and_entering_again_works(loopback: str)
 
 @linux_only("only Linux counts the datagrams that a socket drops")
 def test_kernel_buffer_overruns_are_counted() -> None:
+    from covey.discovery.beacon.linux import LinuxSocket
+
     hearing = LinuxSocket(4, PORT)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sending:
         for _ in range(5000):
