@@ -85,6 +85,17 @@ def test_values_are_converted_outside_the_lock(node, path):
     assert value == Reading(1)
 
 
+def test_properties_are_read_outside_the_lock(node):
+    class Properties(UserDict):
+        def __iter__(self):
+            return watched(*self.data)
+
+    conversions.clear()
+    node.publish("t", 1, properties=Properties(a="b"))
+    node.keep("t", 1, properties=Properties(a="b"))
+    assert conversions == [False, False]
+
+
 class Answer(Source):
     def __del__(self):
         conversions.append(Lock.is_any_held())

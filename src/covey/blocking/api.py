@@ -24,7 +24,7 @@ from covey.system import greenlets
 from covey.transports.authentication import with_authenticator
 
 from .iterators import Reader
-from .messages import FAST_PATHS
+from .messages import FAST_PATHS, as_dict
 from .program import Program, in_application_loop, in_threads, program
 from .reruns import Run, current_run
 from .signals import signals
@@ -477,6 +477,8 @@ def _with_code_outside_loop(
     def converting(
         self: Blocking, arguments: tuple[Any, ...], options: dict[str, Any], timeout: float | None
     ) -> Any:
+        if "properties" in options:
+            options["properties"] = as_dict(options["properties"])
         if role == "takes data":  # `_adapted` would be too slow for `Node.call`.
             arguments = conversions.encode_data(arguments, options)
         elif adapt is not None:

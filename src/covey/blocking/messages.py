@@ -107,6 +107,11 @@ def _call_socket(self: Any, function: Callable[[], T], timeout: float | None) ->
         self._program.check()
 
 
+def as_dict(properties: Any) -> Any:
+    """Copy a mapping, whose methods may be the application's. Other values are left for the method to refuse."""
+    return dict(properties) if isinstance(properties, Mapping) else properties
+
+
 def _make_publish() -> Callable[..., int]:
     # Programs with only sockets do not import this.
     from covey.mesh.topics.values import PLAIN_TYPES, Encoding, encode_value
@@ -143,6 +148,8 @@ def _make_publish() -> Callable[..., int]:
         elif not encoding and type(data) not in PLAIN_TYPES:
             kind, data = encode_value(data)  # This may call the application, so it happens outside the lock.
             encoding = names[kind]
+        if properties is not None:
+            properties = as_dict(properties)
         call = partial(node.publish, topic, data, keep, wait, encoding, properties)
         return program.call_quickly(call, timeout, can_wait=can_wait)  # type: ignore[no-any-return]
 

@@ -40,7 +40,12 @@ def watch_signals(loop: asyncio.AbstractEventLoop) -> None:
     global _pipe
     if sys.platform == "win32":
         return
-    if is_patched() or "trio" in sys.modules or not signals.enable_interrupts():
+    if is_patched() or "trio" in sys.modules:
+        return
+    try:
+        if not signals.enable_interrupts():
+            return
+    except ValueError:  # A subinterpreter, as in mod_wsgi, cannot handle signals.
         return
     if _pipe is None:
         _pipe = os.pipe()
