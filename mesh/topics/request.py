@@ -40,6 +40,7 @@ class SubscribeRequest(msgspec.Struct, omit_defaults=True):
         forgotten_since: it wants to know what was forgotten since this timestamp.
         is_keeper: it stores messages, and may serve them while the publisher is away.
         is_barrier: its catch-up ends only after the earlier frames of all other subscriptions.
+        wants_behind: it wants BEHIND frames, in order to merge its messages with those of other subscriptions.
         overtaken: the timestamps of messages that it got from keepers while it was away.
     """
 
@@ -59,6 +60,7 @@ class SubscribeRequest(msgspec.Struct, omit_defaults=True):
     forgotten_since: Count | None = None
     is_keeper: bool = False
     is_barrier: bool = False
+    wants_behind: bool = False
     overtaken: list[Count] = []
 
     def encode(self) -> bytes:

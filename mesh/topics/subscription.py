@@ -124,6 +124,9 @@ class Subscription(Generic[T]):
         that happened while this node was away. Set it before opening the subscription."""
         self.publisher_lost: Callable[[UUID], None] = lambda _uuid: None
         """Called with the UUID of a peer that was lost without a goodbye."""
+        self.behind_changed: Callable[[UUID, bool], None] | None = None
+        """Called with a publisher's UUID and True before its messages for other subscriptions overtake those for this
+        one, and with False once they no longer do. Set it before the subscription reaches its publishers."""
         is_deferred = type(kind) is DeferredType
         self._kind = kind.kind if is_deferred else kind
         self._converts = kind is not Any and not is_deferred

@@ -43,6 +43,7 @@ Frames marked + require `NUMBERS_PROPERTY`. Kinds 48 to 63 belong to multicast (
     PROBE+    69  time(8)                                       requests a RECEIPT
     EXPIRED+  71  subscription(4) count(8) topic                messages left out for `max_age`; 0 as for SKIPPED
     DETACHED+ 72  subscription(4) detached(1)                   whether it ignores frames that do not name it
+    BEHIND+   79  subscription(4) behind(1)                     whether later frames overtake those in its lane
     BYPASS+   73  frame                                         does not wait for a multicast feed
     ANSWER    81  version(8) time(8) invites(1)                 answers INTEREST (`interest.py`)
     END*      36                                                everything was sent or reported
@@ -179,6 +180,7 @@ class Kind(enum.IntEnum):
     EXPIRED = 71
     DETACHED = 72
     BYPASS = 73
+    BEHIND = 79
     LATE = 74
     INTEREST = 80
     ANSWER = 81
@@ -194,7 +196,7 @@ REPORT = Struct("!BIQ")
 """Kind, subscription and time."""
 SKIPPED_HEAD = Struct("!BIQ")
 """Kind, subscription and count."""
-DETACHED = Struct("!BI?")
+DETACHED = BEHIND = Struct("!BI?")
 WITH_NUMBER = Struct("!BI")
 WITH_LONG_NUMBER = Struct("!BQ")
 """A kind followed by a 4-byte or an 8-byte number."""

@@ -389,6 +389,11 @@ class Feeds:
             if any(candidate.has_max_age(load.topic.encoded) for load in loads):
                 interested.remove(candidate)
                 self._eligibility.explain(candidate, "it subscribes to a busy topic with max_age")
+            elif len(candidate.merged) > 1:
+                interested.remove(candidate)
+                self._eligibility.explain(
+                    candidate, "it is an MQTT broker that keeps several filters in order"
+                )
         links = self._eligibility.links(interested, behind, self._loop.time())
         audiences: defaultdict[Interface, list[tuple[set[TopicSubscriber], int]]] = defaultdict(list)
         for topic, size, _ in loads:

@@ -2,7 +2,7 @@
 
 Such a subscription is *detached*: it ignores the feed, and all other frames that do not name it. It keeps its lane, and
 its frames bypass the merging of feed and connection. Once these copies cost too much, it is attached instead, for as
-long as the node stays in the feed.
+long as the node stays in the feed. One with `max_age` stays detached, because only a lane leaves out what has expired.
 """
 
 from __future__ import annotations
@@ -69,7 +69,8 @@ class FeedBypass:
             self._period_ends_at = now + _PERIOD
             self._spent.clear()
         for lane in lanes:
-            self._spent[lane.number] += size + _COST_OF_WRITE
+            if not lane.max_age:
+                self._spent[lane.number] += size + _COST_OF_WRITE
         while self._spent.total() > _BUDGET:
             heaviest = max(self._spent, key=self._spent.__getitem__)
             del self._spent[heaviest]

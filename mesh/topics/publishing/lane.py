@@ -151,6 +151,7 @@ class Lane:
         sent: the bytes that it was charged for. The lane with the fewest goes next.
         passed: the bytes of all entries that have left it.
         has_turn: whether it is waiting for a turn.
+        is_overtaken: whether the subscriber was told that it is behind.
         is_full: whether it drops ordinary messages. A full lane has room again when half of it is free.
         overdraft: admits messages with `wait=True` while it is long.
         reserve: the room for kept values while it is full.
@@ -162,6 +163,7 @@ class Lane:
         "entries",
         "has_turn",
         "is_full",
+        "is_overtaken",
         "lost",
         "max_age",
         "number",
@@ -182,6 +184,7 @@ class Lane:
         self.passed = 0
         self.has_turn = False
         self.is_full = False
+        self.is_overtaken = False
         self.overdraft = Overdraft()
         self.reserve = Reserve()
         self.lost: dict[Topic | None, int] = {}

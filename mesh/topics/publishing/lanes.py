@@ -15,7 +15,7 @@ subscriber holds it until their turn recalls it. So each subscription keeps its 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from heapq import heappop, heappush
 from itertools import count
 from typing import Protocol
@@ -27,7 +27,8 @@ from covey.transports.link import Message, message_size
 from ...window import Window
 from ..pieces import MAX_HELD_BYTES, MAX_PIECE_BYTES, MAX_UNFINISHED_BYTES, OVERHEAD, address, recall
 from ..properties import KEEP, WAITED
-from ..wire import SKIPPED_HEAD, WITH_LONG_NUMBER, Kind, wrap
+from ..wire import BEHIND, SKIPPED_HEAD, WITH_LONG_NUMBER, Kind, wrap
+from .batch import Batch
 from .lane import Entry, Lane, scope_of
 from .topic import Topic
 
@@ -46,6 +47,8 @@ _MAX_CATCH_UPS = 10
 
 class Connection(Protocol):
     """The part of a `TopicSubscriber` that its lanes use."""
+
+    merged: set[int]
 
     def subscriptions_to(self, topic: bytes) -> Iterable[int]:
         """Return the numbers of the subscriptions that match a topic."""
@@ -228,9 +231,12 @@ class Lanes:
             for lane in lanes
         )
 
-    def add_bundle(self, lanes: Collection[Lane], frame: bytes, messages: int, *, waits: bool) -> None:
-        """Queue a BUNDLE of topics that all have these lanes."""
-        self._add_live(Entry(frame, messages, waits=waits), lanes, is_for_all=True)
+    def add_bundles(self, bundles: Mapping[tuple[Lane, ...], Batch], *, waits: bool) -> None:
+        """Queue the parts of a batch, each for the lanes of its topics. None is sent before all are queued."""
+        was_idle = not self._busy
+        for lanes, batch in bundles.items():
+            self._add(Entry(batch.bundle(), len(batch), waits=waits), lanes, is_for_all=True)
+        self.send(is_eager=was_idle)
 
     def add_newest(self, topic: Topic, frame: Message, skipped: int, flags: int) -> None:
         """Queue a MESSAGE for `latest` subscriptions, in place of an unsent one. It follows `skipped` others."""
@@ -491,6 +497,8 @@ class Lanes:
 
     def _deliver(self, entry: Entry, lanes: list[Lane], *, stays_held: bool) -> None:
         """Have the subscriber process an entry for the lanes in which it is first."""
+        if self._connection.merged and len(self._busy) > len(lanes):
+            self._announce_overtaking(lanes)
         frame = entry.frame
         if entry.is_held:
             frame = recall(entry.serial, entry.head, stays_held=stays_held)
@@ -509,6 +517,16 @@ class Lanes:
         self._write(frame, message_size(frame), entry.messages if is_last else 0)
         for lane in lanes:
             self._remove_first(lane)
+
+    def _announce_overtaking(self, served: list[Lane]) -> None:
+        for lane in self._busy:
+            is_news = lane.number in self._connection.merged and not lane.is_overtaken
+            if is_news and lane not in served:
+                self._set_overtaken(lane, is_overtaken=True)
+
+    def _set_overtaken(self, lane: Lane, *, is_overtaken: bool) -> None:
+        lane.is_overtaken = is_overtaken
+        self._write_control(BEHIND.pack(Kind.BEHIND, lane.number, is_overtaken))
 
     def _release(self, entry: Entry) -> None:
         if entry.is_held:
@@ -549,6 +567,8 @@ class Lanes:
             self._on_room()
         if not lane.entries:
             del self._busy[lane]
+            if lane.is_overtaken:
+                self._set_overtaken(lane, is_overtaken=False)
             self._on_room()
 
     def _expire(self, lane: Lane) -> None:

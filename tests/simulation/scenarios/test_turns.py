@@ -233,26 +233,74 @@ async def test_a_ping_returns_when_all_lanes_have_delivered_what_preceded_it(wor
     assert len(frames.messages) == 20
 
 
-@pytest.mark.parametrize("is_older", [True, False])
-@simulated
-async def test_mqtt_clients_get_each_alarm_once_when_an_overlapping_filter_ends(world, is_older):
-    """One of the broker's two subscriptions to the alarms is seconds behind the other."""
+async def start_devices(world, *filters):
+    """Return a publisher, a broker at the other end of its link, and a client for each list of filters."""
     lan = world.link()
-    robot, broker = await world.host("robot", lan).start_node(), await start_broker(world, lan, "broker")
+    robot = await world.host("robot", lan).start_node()
+    broker = await start_broker(world, lan, "broker")
     robot.host.interface.bandwidth = RATE
     await asyncio.sleep(3)
-    siren, recorder = [await broker.run(Device.connect(broker, name)) for name in ("siren", "recorder")]
-    subscriptions = [(siren, "alarm"), (recorder, "#")]
-    for device, name in subscriptions if is_older else reversed(subscriptions):
-        await broker.run(device.subscribe(name, qos=0))
+    devices = [await broker.run(Device.connect(broker, f"device{number}")) for number in range(len(filters))]
+    for device, names in zip(devices, filters, strict=True):
+        for name in names:
+            await broker.run(device.subscribe(name, qos=0))
     await asyncio.sleep(1)
-    robot.run(film(robot.node, frames=50))
-    await robot.run(raise_alarms(robot.node))
-    assert len(siren.payloads) == 20 or not is_older
-    await broker.run(siren.unsubscribe("alarm") if is_older else recorder.unsubscribe("#"))
-    await robot.run(raise_alarms(robot.node, 80))
-    remaining = recorder if is_older else siren
-    assert [int(payload) for payload in remaining.payloads if len(payload) < 9] == [*range(20), *range(80)]
+    return robot, broker, *devices
+
+
+def numbers_of(device):
+    return [int(payload[:8]) for payload in device.payloads]
+
+
+async def publish_numbered(node, numbers):
+    """Publish frames that overload the link. Each is followed by an alarm and two small messages."""
+    for number in numbers:
+        topic = ("cam/0", "alarm", "log", "cam/1")[number % 4]
+        await node.publish(topic, (b"%8d" % number).ljust(200_000 if topic == "cam/0" else 8))
+        await asyncio.sleep(0.04 if topic == "cam/1" else 0)
+
+
+@simulated
+async def test_mqtt_clients_take_turns_and_each_keeps_its_order(world):
+    robot, _, recorder, dashboard, siren = await start_devices(
+        world, ["#"], ["alarm", "cam/#"], ["alarm", "log"]
+    )
+    await robot.run(publish_numbered(robot.node, range(120)))
+    await asyncio.sleep(0.1)
+    assert numbers_of(siren) == [number for number in range(120) if number % 4 in (1, 2)]
+    assert 40 < len(recorder.payloads) < 80
+    assert 30 < len(dashboard.payloads) < 60
+    await asyncio.sleep(2)
+    assert numbers_of(recorder) == [*range(120)]
+    assert numbers_of(dashboard) == [number for number in range(120) if number % 4 != 2]
+
+
+@pytest.mark.parametrize("change", ["siren comes", "siren goes", "recorder goes", "camera goes", "reset"])
+@simulated
+async def test_mqtt_clients_get_each_alarm_once_when_overlapping_filters_change(world, change):
+    """One of the broker's subscriptions to the alarms is a second behind the other."""
+    siren_filters = [] if change == "siren comes" else ["alarm"]
+    robot, broker, recorder, siren = await start_devices(world, ["#"], siren_filters)
+    if change == "camera goes":
+        await broker.run(siren.subscribe("cam/#", qos=0))
+    await robot.run(publish_numbered(robot.node, range(80)))
+    if change == "siren comes":
+        await broker.run(siren.subscribe("alarm", qos=0))
+    elif change == "reset":
+        robot.host.reset_connections()
+    else:
+        device = recorder if change == "recorder goes" else siren
+        name = {"siren goes": "alarm", "recorder goes": "#", "camera goes": "cam/#"}[change]
+        await broker.run(device.unsubscribe(name))
+    await robot.run(publish_numbered(robot.node, range(80, 120)))
+    await asyncio.sleep(4)
+    if change != "recorder goes":
+        assert numbers_of(recorder) == [*range(120)]
+    alarms = [number for number in numbers_of(siren) if number % 4 == 1]
+    assert alarms == sorted(set(alarms))
+    assert set(alarms) >= {
+        *range(81 if change == "siren comes" else 1, 70 if change == "siren goes" else 120, 4)
+    }
 
 
 @simulated
@@ -393,6 +441,24 @@ async def test_an_overloaded_stream_with_max_age_stays_fresh_where_multicast_is_
     for frames in listeners:
         assert frames.messages[-1].sent > ended - 0.5
         assert frames.accounted == 60
+
+
+@simulated
+async def test_a_member_of_a_feed_gets_a_fresh_stream_when_it_subscribes_with_max_age(world):
+    robot, *stations = await start_nodes(world, stations=3, multicast=True)
+    for station in stations:
+        await Listener.start(station, "map")
+    await asyncio.sleep(0.5)
+    for _ in range(100):
+        await robot.run(robot.node.publish("map", bytes(10_000)))
+        await asyncio.sleep(0.01)
+    assert robot.node.statistics().multicast_subscribers == 3
+    frames = await Listener.start(stations[0], "cam/", max_age=0.5)
+    await asyncio.sleep(0.1)
+    await robot.run(film(robot.node, frames=60))
+    await asyncio.sleep(0.6)
+    assert frames.size > 0.85 * RATE * 2.4
+    assert frames.accounted == 60
 
 
 @simulated

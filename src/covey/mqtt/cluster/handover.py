@@ -206,6 +206,7 @@ class Handover:
         session = self._suspend(call)
         if session is None:
             return encode(None)
+        self._exchange.feed.release(session)
         state = SessionState.of(session, with_messages=True)
         self._exchange.accounts.dropped += session.discard() - state.message_count
         if stalled:

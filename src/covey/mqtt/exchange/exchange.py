@@ -77,6 +77,7 @@ class Exchange:
         wants_retained = asks_for_retained and not options.group
         subscription = Subscription(session, name, options, wants_retained=wants_retained)
         is_new_filter = self.router.add(request.name, subscription)
+        self.feed.subscriptions_changed(session)
         if options.group and is_new:
             self._brokers.groups_changed()
         if name.startswith(RESERVED):
@@ -97,6 +98,7 @@ class Exchange:
         if subscription is None:
             return False
         was_last = self.router.remove(name, subscription)
+        self.feed.subscriptions_changed(session)
         if subscription.filter.startswith(RESERVED):
             self.services.subscribers_changed(subscription.filter)
         elif was_last:

@@ -1,13 +1,12 @@
 """The single stream of messages from the mesh to a broker's clients.
 
-Any number of client filters share a few node subscriptions, called *covers*. A filter joins a cover that
-includes it, or becomes a cover itself; when there are too many, the two most similar ones are replaced by a wider
-one. The router discards what no client asked for.
+Any number of client filters share a few node subscriptions, called *covers*. Each filter becomes a cover, so that it
+has its own turn on a busy link. When there are too many, it joins one that includes it, or the two most similar ones are
+replaced by a wider one. The router discards what no client asked for.
 
-The feed drains all covers in one step and merges their messages by publication time, so their order holds across topics
-unless a busy link makes covers take turns. Where covers overlap, the oldest one is responsible for a topic. The others
-may be ahead of it or behind it, so they hold back what it has not routed yet, and skip what it has. A replaced cover
-stays open until it has everything from before its successor. So nothing is lost or repeated.
+The feed drains all covers in one step and merges their messages by publication time, so their order holds across
+topics; `order.py` keeps it while covers take turns. Where covers overlap, the first copy of a message is routed. A
+replaced cover stays open until it has everything from before its successor. So nothing is lost or repeated.
 """
 
 from __future__ import annotations
@@ -16,10 +15,10 @@ import asyncio
 import heapq
 import math
 import time
-from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from itertools import combinations
+from functools import partial
+from itertools import combinations, groupby
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
@@ -43,10 +42,13 @@ from ..protocol.filters import (
     includes,
     pattern_of,
 )
+from ..protocol.messages import Batch
 from ..protocol.packets import PacketRefused
 from ..protocol.properties import batch_from_mesh
 from ..sessions.accounting import Accounts
 from ..sessions.router import Router
+from ..sessions.session import ClientSession
+from .order import ClientOrder
 from .retention import Brokers, Retention
 
 if TYPE_CHECKING:
@@ -57,11 +59,10 @@ MAX_COVERS = 32
 _MAX_COVER_LEVELS, _MAX_COVER_LEVEL_LENGTH = 8, 100
 """Longer filters are truncated, which bounds the cost of comparing them."""
 _OVERLAP = 5.0
-"""Seconds for which a replaced cover stays open."""
+"""Seconds for which a replaced cover stays open, and a closed one is remembered."""
 _MAX_LAG = 300.0
 """Seconds by which a cover may be behind an overlapping one, and still hand over without a loss."""
-_MAX_AHEAD = 20_000
-"""The messages by which a cover may be ahead of the responsible one. Publishers queue about half as many."""
+_MAX_PUBLISHERS = 10_000
 _MAX_REPLACED = 100
 _MAX_REASSIGNED = 1000
 """A cover that has become wider than necessary is only replaced if it has at most this many filters."""
@@ -88,7 +89,8 @@ class _Cover:
     Attributes:
         subscription: None if the node's certificate permits no such topic.
         lost: messages that the subscription had lost at the last count.
-        ahead: its messages that an older cover is responsible for, and has not received yet.
+        spans: by publisher, the timestamps from its first message to its last.
+        closed_at: the monotonic time at which it was closed.
         retirement: closes it, once it was replaced.
     """
 
@@ -98,7 +100,8 @@ class _Cover:
         self.filters: set[str] = set()
         self.task: asyncio.Task[None] | None = None
         self.lost = 0
-        self.ahead: deque[_Message] = deque(maxlen=_MAX_AHEAD)
+        self.spans: BoundedTable[UUID, range] = BoundedTable(_MAX_PUBLISHERS)
+        self.closed_at = math.inf
         self.retirement: asyncio.Task[None] | None = None
 
 
@@ -134,9 +137,12 @@ class BrokerFeed:
         self._active: list[_Cover] = []
         self._cover_of: dict[str, _Cover] = {}
         self._owners: dict[str, list[_Cover]] = {}
-        """A cache of the covers that include a topic, the responsible one first."""
-        self._routed: BoundedTable[int, int] = BoundedTable(_MAX_AHEAD)
-        """By publisher and topic, the timestamp of the last message that was routed while covers overlapped."""
+        """A cache of the covers that include a topic, the oldest open one first."""
+        self._closed: list[_Cover] = []
+        """Covers whose messages may still arrive through others."""
+        self._clients: dict[_Cover, set[ClientSession]] = {}
+        """A cache of the sessions that rely on a cover."""
+        self._order = ClientOrder(self._clients_of)
         self._tasks: set[asyncio.Task[None]] = set()
         self._to_look_up: set[str] = set()
         self._wake = asyncio.Event()
@@ -151,11 +157,13 @@ class BrokerFeed:
     def add(self, name: str) -> bool:
         """Follow a new filter; return whether the kept values for it will arrive without `look_up`."""
         levels = _shortened(name)
-        for cover in self._active:
-            if includes(cover.levels, levels):
-                self._assign([name], cover)
-                return False
-        if len(self._active) >= MAX_COVERS:
+        including = [cover for cover in self._active if includes(cover.levels, levels)]
+        is_full = len(self._active) >= MAX_COVERS
+        suitable = including if is_full else [cover for cover in including if cover.levels == levels]
+        if suitable:
+            self._assign([name], max(suitable, key=lambda cover: _specificity(cover.levels)))
+            return False
+        if is_full:
             candidates = [levels, *(active.levels for active in self._active)]
             wider = max((generalize(*pair) for pair in combinations(candidates, 2)), key=_specificity)
             merged = [active for active in self._active if includes(wider, active.levels)]
@@ -186,10 +194,27 @@ class BrokerFeed:
             for topic_filter in cover.filters:
                 self.add(topic_filter)
 
+    def subscriptions_changed(self, session: ClientSession) -> None:
+        """Note that a session has subscribed or unsubscribed."""
+        self._clients.clear()
+        if not session.subscriptions:
+            self.release(session)
+
+    def release(self, session: ClientSession) -> None:
+        """Give a session the messages that wait for earlier ones, because it ends or moves."""
+        self._order.release(session)
+
+    def _clients_of(self, cover: _Cover) -> set[ClientSession]:
+        if cover not in self._clients:
+            subscribers = self._router.subscribers
+            self._clients[cover] = {one.session for name in cover.filters for one in subscribers(name)}
+        return self._clients[cover]
+
     def _assign(self, names: Iterable[str], cover: _Cover) -> None:
         for name in names:
             cover.filters.add(name)
             self._cover_of[name] = cover
+        self._clients.clear()
 
     def _subscribe(self, levels: Levels) -> _Cover:
         pattern = self._permitted_pattern("/".join(levels))
@@ -201,6 +226,7 @@ class BrokerFeed:
                 cover.subscription = aiter(subscription)
         if cover.subscription is not None:
             cover.subscription.publisher_lost = self._publisher_lost
+            cover.subscription.behind_changed = partial(self._behind_changed, cover)
             cover.task = asyncio.create_task(self._follow(cover, cover.subscription), name="MQTT feed")
             self._track(cover.task)
         self._open.append(cover)
@@ -240,11 +266,17 @@ class BrokerFeed:
         if cover not in self._open:
             return
         if len(self._open) > 1:
-            self._drain()  # Another cover takes over its topics at a well-defined point in the stream.
+            self._drain()
+        if cover not in self._open:  # A delivery has ended a session.
+            return
         self._open.remove(cover)
+        cover.closed_at = time.monotonic()
+        if cover.spans:
+            self._closed = [*self._closed[-_MAX_REPLACED:], cover]
         self._owners.clear()
-        if any(other.ahead for other in self._open):
-            self._drain(is_handover=True)
+        for publisher in [*self._order.behind]:
+            self._order.catch_up(publisher, cover)
+            self._write()
         if cover.retirement is not None:
             cover.retirement.cancel()
         if cover.task is not None and cover.subscription is not None:
@@ -271,11 +303,10 @@ class BrokerFeed:
                 return
             self._drain(cover, messages)
 
-    def _drain(
-        self, woken: _Cover | None = None, arrived: Iterable[_Message] = (), *, is_handover: bool = False
-    ) -> None:
-        """Route all messages that have arrived for any cover. After a handover, some that were held back are due."""
+    def _drain(self, woken: _Cover | None = None, arrived: Iterable[_Message] = ()) -> None:
+        """Route all messages that have arrived for any cover."""
         with contained("messages for MQTT clients"):
+            self._forget_closed()
             kept: list[_Message] = []
             streams: list[list[_Message]] = []
             for cover in self._open:
@@ -283,10 +314,6 @@ class BrokerFeed:
                 if subscription is None:
                     continue
                 messages = [*arrived, *subscription.take_all()] if cover is woken else subscription.take_all()
-                if is_handover:
-                    messages = [*cover.ahead, *messages]
-                    cover.ahead.clear()
-                self._prune(cover)
                 if not messages:
                     continue
                 lost = subscription.missed + subscription.dropped
@@ -297,16 +324,45 @@ class BrokerFeed:
                 # A new node also gets messages from shortly before it subscribed, which MQTT clients must not see.
                 began = subscription.began if subscription.lookback else -math.inf
                 messages = [message for message in messages if not message.kept and message.sent >= began]
-                if len(self._open) > 1 or self._routed:
-                    messages = [message for message in messages if self._claim(cover, message)]
+                self._advance(cover, messages)
+                if len(self._open) > 1 or self._closed:
+                    messages = [message for message in messages if self._is_first_copy(cover, message)]
                 if messages:
                     streams.append(messages)
             if kept:
                 self._offer(kept)
             if streams:
                 self._route(streams[0] if len(streams) == 1 else _merge(streams))
+            self._order.deliver_due()
         self._lost.clear()
         self._write()
+
+    def _forget_closed(self) -> None:
+        if (
+            self._closed
+            and not self._order.behind
+            and time.monotonic() > self._closed[0].closed_at + _OVERLAP
+        ):
+            del self._closed[0]
+            self._owners.clear()
+
+    def _advance(self, cover: _Cover, messages: list[_Message]) -> None:
+        """Extend the spans of a cover to its new messages."""
+        for sender, group in groupby(messages, attrgetter("sender")):
+            times = [message.published for message in group if message._died is None]
+            if not times:
+                continue
+            span = cover.spans.get(sender.uuid, range(times[0], times[0]))
+            cover.spans[sender.uuid] = range(span.start, max(span.stop, times[-1] + 1))
+            self._order.advance(sender.uuid, cover, times[-1])
+
+    def _behind_changed(self, cover: _Cover, publisher: UUID, is_behind: bool, /) -> None:
+        if is_behind and cover in self._open:
+            self._order.fall_behind(publisher, cover)
+        elif cover in self._order.behind.get(publisher, ()):
+            self._drain()
+            self._order.catch_up(publisher, cover)
+            self._write()
 
     def _publisher_lost(self, publisher: UUID) -> None:
         """Note that the queued messages of a publisher end with its last words."""
@@ -324,43 +380,24 @@ class BrokerFeed:
         self._drain()
         return stalled
 
-    def _claim(self, cover: _Cover, message: _Message) -> bool:
-        """Return whether a cover routes a message now. If it may have to do so later, hold the message back."""
+    def _is_first_copy(self, cover: _Cover, message: _Message) -> bool:
+        """Return whether no other cover has brought a message."""
         owners = self._owners_of(message.topic)
         if cover not in owners:  # A pattern also brings topics that its cover does not include.
             return False
-        is_responsible = cover is owners[0]
-        if message._died is not None:  # Last words reach all covers at once, and have an old timestamp.
-            return is_responsible
-        key = _key_of(message)
-        if message.published <= self._routed.get(key, 0):
-            return False
-        if not is_responsible:
-            cover.ahead.append(message)
-        elif len(owners) > 1:
-            self._routed[key] = message.published
-        else:
-            self._routed.pop(key, None)
-        return is_responsible
-
-    def _prune(self, cover: _Cover) -> None:
-        """Forget the held messages that the responsible cover has routed, or will not get any more."""
-        ahead = cover.ahead
-        if ahead and self._lost:
-            ahead = cover.ahead = deque(
-                (one for one in ahead if one.sender.uuid not in self._lost), _MAX_AHEAD
-            )
-        while ahead:
-            is_routed = ahead[0].published <= self._routed.get(_key_of(ahead[0]), 0)
-            if not is_routed and ahead[0].sent > time.time() - _MAX_LAG:
-                return
-            ahead.popleft()
+        # Last words have an old timestamp, and messages of plain sockets have none. Both reach all covers at once.
+        if len(owners) == 1 or message._died is not None or not message.published:
+            return cover is owners[0]
+        publisher = message.sender.uuid
+        others = (other for other in owners if other is not cover)
+        return not any(message.published in other.spans.get(publisher, ()) for other in others)
 
     def _owners_of(self, topic: str) -> list[_Cover]:
         if topic in self._owners:
             return self._owners[topic]
         levels = tuple(topic.split("/"))
-        owners = [cover for cover in self._open if cover.subscription and includes(cover.levels, levels)]
+        covers = (*self._open, *self._closed)
+        owners = [cover for cover in covers if cover.subscription and includes(cover.levels, levels)]
         if len(self._owners) >= _MAX_CACHED_OWNERS:
             self._owners.clear()
         if len(topic) <= _MAX_CACHED_TOPIC:
@@ -374,7 +411,8 @@ class BrokerFeed:
             head = messages[start]
             end = start + 1
             # The brokers decide for each individual message which of them serves a shared subscription.
-            if not (head.keep or self._router.is_shared(head.topic)):
+            is_single = head.keep or self._router.is_shared(head.topic)
+            if not (is_single or self._order.behind):
                 end = _end_of_run(messages, start)
             try:
                 self._route_run(messages[start:end])
@@ -391,11 +429,32 @@ class BrokerFeed:
         publisher = head.sender.uuid
         if batch.will_of and self._retention.has_moved_from(batch.will_of, publisher):
             return
-        self._router.route(batch)
+        if self._may_overtake(head):
+            self._route_in_order(head, batch)
+        else:
+            self._router.route(batch)
         if batch.retain:
             self._retention.note_published(batch, publisher, head.sent)
         elif self._lost and publisher in self._lost and not batch.will_of:
             self._retention.note_last_words(batch, publisher)
+
+    def _may_overtake(self, message: _Message) -> bool:
+        return bool(self._order.behind) and message.sender.uuid in self._order.behind
+
+    def _route_in_order(self, message: _Message, batch: Batch) -> None:
+        publisher = message.sender.uuid
+        # A cover that is behind also brings messages from before newer ones began, whose clients have had later ones.
+        owners = self._owners_of(message.topic)
+        newer = [cover for cover in owners if cover.spans.get(publisher, range(0)).start > message.published]
+        older = [cover for cover in owners if cover not in newer]
+        for part, route in self._router.deliveries(batch):
+            is_too_old = self._relies_on(route.session, newer) and not self._relies_on(route.session, older)
+            if not is_too_old:
+                self._order.deliver(publisher, message.published, part, route)
+        batch.clear_cache()
+
+    def _relies_on(self, session: ClientSession, covers: list[_Cover]) -> bool:
+        return any(session in self._clients_of(cover) for cover in covers)
 
     # -- kept values
 
@@ -494,10 +553,6 @@ def _end_of_run(messages: list[_Message], start: int) -> int:
         if size > _MAX_BATCH_BYTES or all_properties(message) != properties:
             return end
     return stop
-
-
-def _key_of(message: _Message) -> int:
-    return hash((message.sender.uuid, message.topic))
 
 
 def _merge(streams: list[list[_Message]]) -> list[_Message]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from covey.security.trust.patterns import Patterns
@@ -154,14 +154,19 @@ class Router:
 
     def route(self, batch: Batch) -> None:
         """Deliver new messages to the subscribers of their topic."""
+        for part, route in self.deliveries(batch):
+            route.session.deliver(part, route)
+        if batch.holders:
+            batch.clear_cache()
+
+    def deliveries(self, batch: Batch) -> Iterator[tuple[Batch, Route]]:
+        """Yield the routes of new messages, each with the messages that take it."""
         direct, shared = self._cache.get(batch.topic) or self._routes(batch.topic)
         for route in direct:
             if not (route.no_local and route.session.key == batch.sender):
-                route.session.deliver(batch, route)
+                yield batch, route
         for key, routes in shared.items():
-            self._share(key, routes, batch)
-        if batch.holders:
-            batch.clear_cache()
+            yield from self._share(key, routes, batch)
 
     def route_to(self, session: ClientSession, batch: Batch) -> None:
         """Deliver a message to a single session, if that session subscribes to its topic."""
@@ -194,7 +199,9 @@ class Router:
         batch.clear_cache()
         return has_subscribers
 
-    def _share(self, key: tuple[str, str], routes: list[Route], batch: Batch) -> None:
+    def _share(
+        self, key: tuple[str, str], routes: list[Route], batch: Batch
+    ) -> Iterator[tuple[Batch, Route]]:
         """Distribute messages round-robin within a group; to offline members only if none is connected."""
         group = self._groups.get(key)  # An earlier delivery may have ended its last member's connection.
         connected = [member for member in routes if member.session.outlet is not None]
@@ -205,8 +212,7 @@ class Router:
         for payload in batch.payloads:
             group.turn += 1
             route = candidates[group.turn % len(candidates)]
-            single = batch.with_payloads([payload])
-            route.session.deliver(single, route)
+            yield batch.with_payloads([payload]), route
 
     def _routes(self, topic: str) -> _Routes:
         found = self._cache.get(topic)

@@ -1,0 +1,101 @@
+"""Keeps one publisher's messages in order for each client, while the broker's covers take turns on a busy link. No I/O.
+
+A publisher says when a cover is *behind*: it has messages waiting that those of other covers overtake. A client that
+relies on such a cover gets later messages only when that has reached them. All other clients get them at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Hashable
+from heapq import heappop, heappush
+from itertools import count
+from math import inf
+from typing import Generic, NamedTuple, TypeVar
+from uuid import UUID
+
+from ..protocol.messages import Batch
+from ..sessions.session import ClientSession, Route
+
+_MAX_HELD_BYTES = 128 << 20
+"""Beyond this, the held messages are delivered ahead of their turn. Each counts once for every client."""
+
+Cover = TypeVar("Cover", bound=Hashable)
+
+
+class _Held(NamedTuple):
+    published: int
+    serial: int
+    batch: Batch
+    route: Route
+
+
+class ClientOrder(Generic[Cover]):
+    """Holds back messages for the clients whose covers are behind.
+
+    Args:
+        clients_of: returns the sessions that rely on a cover.
+
+    Attributes:
+        behind: by publisher, the covers that are behind, with the timestamp of the last message of each.
+    """
+
+    def __init__(self, clients_of: Callable[[Cover], Collection[ClientSession]]) -> None:
+        self._clients_of = clients_of
+        self.behind: dict[UUID, dict[Cover, int]] = {}
+        self._held: dict[tuple[UUID, ClientSession], list[_Held]] = {}
+        """A heap for each publisher and client."""
+        self._size = 0
+        self._serials = count()
+
+    def fall_behind(self, publisher: UUID, cover: Cover) -> None:
+        """Note that a publisher's next messages may overtake those for a cover."""
+        self.behind.setdefault(publisher, {})[cover] = 0
+
+    def advance(self, publisher: UUID, cover: Cover, published: int) -> None:
+        """Note that a cover has got a publisher's messages up to a timestamp."""
+        if cover in self.behind.get(publisher, ()):
+            self.behind[publisher][cover] = published
+
+    def catch_up(self, publisher: UUID, cover: Cover) -> None:
+        """Stop waiting for a cover. All its messages must have been routed."""
+        covers = self.behind.get(publisher, {})
+        covers.pop(cover, None)
+        if not covers:
+            self.behind.pop(publisher, None)
+        self.deliver_due()
+
+    def deliver(self, publisher: UUID, published: int, batch: Batch, route: Route) -> None:
+        """Deliver a message, or hold it back until `deliver_due` if an earlier one may still come for its client."""
+        key = publisher, route.session
+        if key not in self._held and self._due_until(*key) == inf:
+            route.session.deliver(batch, route)
+            return
+        heappush(self._held.setdefault(key, []), _Held(published, next(self._serials), batch, route))
+        self._size += batch.memory
+
+    def deliver_due(self) -> None:
+        """Deliver the held messages that no earlier one can follow any more."""
+        for key in [*self._held]:
+            self._deliver_until(key, self._due_until(*key))
+        if self._size > _MAX_HELD_BYTES:
+            for key in [*self._held]:
+                self._deliver_until(key, inf)
+
+    def release(self, session: ClientSession) -> None:
+        """Deliver all that is held for a session, because it ends or moves."""
+        for publisher in self.behind.copy():
+            self._deliver_until((publisher, session), inf)
+
+    def _due_until(self, publisher: UUID, session: ClientSession) -> float:
+        covers = self.behind.get(publisher, {})
+        return min((at for cover, at in covers.items() if session in self._clients_of(cover)), default=inf)
+
+    def _deliver_until(self, key: tuple[UUID, ClientSession], until: float) -> None:
+        heap = self._held.get(key, [])
+        while heap and heap[0].published <= until:
+            _, _, batch, route = heappop(heap)
+            self._size -= batch.memory
+            route.session.deliver(batch, route)
+            batch.clear_cache()
+        if not heap:
+            self._held.pop(key, None)
