@@ -23,8 +23,6 @@ _BURST_SHARE = 0.1
 """Acknowledgements form a burst if they all arrive within this fraction of the silence before them."""
 _BURSTS_PER_WINDOW = 3
 """A loop that is blocked again and again reads an acknowledgement up to this many iterations after its piece."""
-_IDLE_TIME = 1.0
-"""Seconds without data in flight after which the base round-trip time is measured anew: the path may have changed."""
 _MIN_WINDOW = 32 << 10
 _FIRST_WINDOW = 64 << 10
 _MAX_WINDOW = 16 << 20
@@ -81,10 +79,12 @@ class Window:
 
     def add(self, serial: int, size: int, now: float, *, may_grow: bool = True) -> None:
         """Record a piece that is being sent. Without `may_grow`, its acknowledgement cannot enlarge the window."""
-        if not self._sent and now - self._acknowledged_at > _IDLE_TIME:
-            self._base_rtt = inf
         self._sent.append(_Sent(serial, size, now, self.delivered, may_grow))
         self.in_flight += size
+
+    def forget_path(self) -> None:
+        """Measure the base round-trip time anew. Nothing may be in flight, or its delay would count as the base."""
+        self._base_rtt = inf
 
     def acknowledge(self, serial: int, now: float) -> None:
         """Record that all pieces up to one have arrived, and adapt the size."""

@@ -119,6 +119,8 @@ class Splitter:
             head = transfer.head
             self._finish(transfer)
         self._serial += 1
+        if not window.in_flight:  # The peer may be on another connection by now.
+            window.forget_path()
         window.add(self._serial, self._bypassed + len(data) + len(head), now)
         self._bypassed = 0
         return Piece(*transfer.lane, self._serial, start, data, head)

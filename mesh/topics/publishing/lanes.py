@@ -609,8 +609,11 @@ class Lanes:
 
     def _probe_if_due(self) -> None:
         probes = _PIECES_PER_WINDOW if self._busy else _IDLE_PROBES_PER_WINDOW
-        if self._unprobed < self.window.size // probes or self._ignores_window:
-            return
+        if self._unprobed >= self.window.size // probes and not self._ignores_window:
+            self.probe()
+
+    def probe(self) -> None:
+        """Ask for a receipt. The first one measures the round trip before any data is queued on the path."""
         serial = self._now()
         # Light traffic says nothing about the link, and must not let the next burst fill its queues.
         self.window.add(serial, self._unprobed, self._clock(), may_grow=bool(self._busy))

@@ -294,7 +294,9 @@ async def test_mqtt_clients_get_each_alarm_once_when_overlapping_filters_change(
         await broker.run(device.unsubscribe(name))
     await robot.run(publish_numbered(robot.node, range(80, 120)))
     await asyncio.sleep(4)
-    if change != "recorder goes":
+    if change == "reset":  # The replay may lack the oldest frames, and follows the alarms that were held.
+        assert 110 < len(set(numbers_of(recorder))) == len(recorder.payloads)
+    elif change != "recorder goes":
         assert numbers_of(recorder) == [*range(120)]
     alarms = [number for number in numbers_of(siren) if number % 4 == 1]
     assert alarms == sorted(set(alarms))

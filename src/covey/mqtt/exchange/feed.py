@@ -1,8 +1,8 @@
 """The single stream of messages from the mesh to a broker's clients.
 
 Any number of client filters share a few node subscriptions, called *covers*. Each filter becomes a cover, so that it
-has its own turn on a busy link. When there are too many, it joins one that includes it, or the two most similar ones are
-replaced by a wider one. The router discards what no client asked for.
+has its own turn on a busy link. When there are too many, it joins one that includes it, or the two most similar ones
+are replaced by a wider one. The router discards what no client asked for.
 
 The feed drains all covers in one step and merges their messages by publication time, so their order holds across
 topics; `order.py` keeps it while covers take turns. Where covers overlap, the first copy of a message is routed. A
@@ -356,7 +356,7 @@ class BrokerFeed:
             cover.spans[sender.uuid] = range(span.start, max(span.stop, times[-1] + 1))
             self._order.advance(sender.uuid, cover, times[-1])
 
-    def _behind_changed(self, cover: _Cover, publisher: UUID, is_behind: bool, /) -> None:
+    def _behind_changed(self, cover: _Cover, publisher: UUID, is_behind: bool) -> None:  # noqa: FBT001
         if is_behind and cover in self._open:
             self._order.fall_behind(publisher, cover)
         elif cover in self._order.behind.get(publisher, ()):
