@@ -14,15 +14,19 @@ _TARGET_DELAY = 0.02
 """Seconds that the pieces in flight may add to the round-trip time."""
 _TARGET_SHARE = 0.5
 """On a long path they may add this fraction of it instead. With less, the window would grow far slower than TCP's."""
-_JITTER_FACTOR = 4
-_MAX_JITTER_DELAY = 0.06
+_JITTER_FACTOR = 7
+_MAX_JITTER_DELAY = 0.09
 """On a path with jitter, such as Wi-Fi, they may add this multiple of it, up to this many seconds. With less, the
 window would take jitter for a queue, and leave the link idle."""
 _JITTER_SAMPLES = 32
 _BURST_SHARE = 0.1
 """Acknowledgements form a burst if they all arrive within this fraction of the silence before them."""
-_BURSTS_PER_WINDOW = 3
-"""A loop that is blocked again and again reads an acknowledgement up to this many iterations after its piece."""
+_BURSTS_PER_WINDOW = 4
+"""A loop that is blocked again and again reads an acknowledgement up to three iterations after its piece."""
+_MIN_STALL = 0.06
+_STALL_INTERVAL = 1.5
+"""On a slow link, the window grows only for a stall that ends within this multiple of its length after the last one.
+After a single stall, a larger window would only delay other messages."""
 _MIN_WINDOW = 32 << 10
 _FIRST_WINDOW = 64 << 10
 _MAX_WINDOW = 16 << 20
@@ -73,6 +77,8 @@ class Window:
         self._sent: deque[_Sent] = deque()
         self._base_rtt = inf
         self._acknowledged_at = -inf
+        self._stalled_at = -inf
+        self._is_often_stalled = False
         self._burst = _Burst(-inf, 0.0, 0, 0, 0, inf, has_seen_queue=False)
         self._jitter = 0.0
         """The mean difference between consecutive round trips."""
@@ -117,7 +123,12 @@ class Window:
         self.has_seen_queue = burst.has_seen_queue
         self._base_rtt = min(self._base_rtt, burst.base_rtt)
         self.size = max(self.size, burst.size)
-        if piece.may_grow and burst.silence > _MAX_JITTER_DELAY:
+        if burst.silence < _MIN_STALL:
+            return
+        if burst.time > self._stalled_at:
+            self._is_often_stalled = burst.time - self._stalled_at < _STALL_INTERVAL * burst.silence
+            self._stalled_at = burst.time
+        if piece.may_grow and (self._is_often_stalled or not self.has_seen_queue):
             # On a slow link, each piece follows a silence, so a single one counts for less.
             self.size = max(self.size, min(needed - piece.size, _MAX_WINDOW))
 
@@ -140,7 +151,7 @@ class Window:
             self.size = max(min(self.size, ideal_size), self.size - piece.size // 2)
         else:
             self.size = _MIN_WINDOW
-            if flight - piece.size <= _MIN_WINDOW:
+            if max(flight - piece.size, self.in_flight) <= _MIN_WINDOW:
                 # Other traffic or a longer path causes this delay, and yielding to it would starve the transfer.
                 self._base_rtt = rtt
 

@@ -37,7 +37,7 @@ _MAX_BYTES = 256 << 20
 _ENTRY_BYTES = 300
 """The memory that an entry takes in addition to its frame."""
 _PIECES_PER_WINDOW = 8
-_IDLE_PROBES_PER_WINDOW = 4
+_IDLE_PROBES_PER_WINDOW = 2
 _MAX_UNMEASURED_BYTES = 2 << 20
 """Until the link has proved slow, new messages may exceed the window up to this many bytes in flight."""
 _MAX_CACHED_TOPICS = 10_000
@@ -605,18 +605,18 @@ class Lanes:
     def _write(self, frame: Message, size: int, messages: int) -> None:
         self._unprobed += size
         self._queue(frame, messages)
-        self._probe_if_due()
+        self._probe_if_due(size)
 
-    def _probe_if_due(self) -> None:
+    def _probe_if_due(self, frame_size: int = 0) -> None:
         probes = _PIECES_PER_WINDOW if self._busy else _IDLE_PROBES_PER_WINDOW
         if self._unprobed >= self.window.size // probes and not self._ignores_window:
-            self.probe()
+            # Light traffic says nothing about the link, and must not let the next burst fill its queues.
+            self.probe(may_grow=bool(self._busy) or frame_size > self._piece_size)
 
-    def probe(self) -> None:
+    def probe(self, *, may_grow: bool = False) -> None:
         """Ask for a receipt. The first one measures the round trip before any data is queued on the path."""
         serial = self._now()
-        # Light traffic says nothing about the link, and must not let the next burst fill its queues.
-        self.window.add(serial, self._unprobed, self._clock(), may_grow=bool(self._busy))
+        self.window.add(serial, self._unprobed, self._clock(), may_grow=may_grow)
         self._unprobed = 0
         self._queue(WITH_LONG_NUMBER.pack(Kind.PROBE, serial), 0)
 
