@@ -65,3 +65,13 @@ def test_the_benchmark_of_a_full_link_runs_both_programs() -> None:
     command = [sys.executable, "-m", "benchmarks.full_link", "covey", "zenoh", "--rounds=1", "--seconds=1"]
     rows = subprocess.check_output(command, text=True, cwd=Path(__file__).parents[1]).splitlines()[2:]
     assert [row.split()[1] for row in rows] == ["covey", "zenoh"]
+
+
+@pytest.mark.slow
+@pytest.mark.lan
+@pytest.mark.needs("zenoh")
+def test_the_fleet_benchmark_runs_every_program() -> None:
+    command = [sys.executable, "-m", "benchmarks.fleet", "--nodes=3", "--settle=0", "--rest=0.1"]
+    rows = subprocess.check_output(command, text=True, cwd=Path(__file__).parents[1]).splitlines()
+    assert rows[0] == "| 3 nodes | covey, idle | covey | zenoh |"
+    assert all(int(count) > 0 for count in rows[2].strip("|").split("|")[2:])

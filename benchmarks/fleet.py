@@ -1,0 +1,227 @@
+"""Measures what a working fleet costs, with covey and with zenoh's peers.
+
+Each robot publishes its telemetry and subscribes to its commands. A dashboard subscribes to all telemetry, and sends
+each robot a command. That needs two connections for each robot. The column "covey, idle" is the floor: the same nodes
+only meet. Each node is a forked process on its own host of a test network, which no packet can leave. covey's mesh has
+a secret; zenoh's is not encrypted.
+
+The start lasts until every node has its peers and its messages, and five seconds more, in which covey closes the
+connections that it made while the mesh was small. The exit status is 1 if a program does not get that far.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import os
+import select
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from importlib import import_module
+from pathlib import Path
+from statistics import median
+
+import covey
+from covey.mesh import preload
+from covey.system.limits import raise_file_limit
+from tests.lan import Host, Lan, LanUnavailable, isolate
+
+from .cluster.network import SUBNET, Network
+from .cluster.programs import Process, fork
+
+_READY = b"ready\n"
+_ESTABLISHED = "01"
+"""The state of a connection in /proc/net/tcp."""
+_REPEAT_INTERVAL = 0.25
+_Program = Callable[[int, int, Host], None]
+"""Runs a node, given its number, the size of the fleet and its host. The first node is the dashboard."""
+
+
+async def _work(node: covey.Node, number: int, size: int) -> None:
+    if number:
+        commands = await node.subscribe(f"robot/{number}/command", exact=True).__aenter__()
+        await node.publish(f"robot/{number}/telemetry", {"battery": 0.9}, keep=True)
+        await anext(commands)
+        return
+    telemetry = await node.subscribe("robot/*/telemetry").__aenter__()
+    for _ in range(1, size):
+        await anext(telemetry)
+    for robot in range(1, size):
+        await node.publish(f"robot/{robot}/command", "go")
+
+
+def _run_covey(secret: covey.Secret, number: int, size: int, _host: Host, *, works: bool) -> None:
+    async def run() -> None:
+        async with covey.Node(f"node{number}", secret=secret, discover="beacon") as node:
+            if works:
+                await _work(node, number, size)
+            await node.wait_for_peers(size - 1)
+            os.write(1, _READY)
+            await asyncio.Event().wait()
+
+    asyncio.run(run())
+
+
+def _run_zenoh(number: int, size: int, host: Host) -> None:
+    """Run a peer. zenoh keeps no values, so it repeats its messages until SIGUSR1 says that all nodes are ready."""
+    import zenoh
+
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+    config = zenoh.Config()
+    config.insert_json5("listen/endpoints", json.dumps([f"tcp/{host.address}:0"]))
+    config.insert_json5("transport/shared_memory/enabled", "false")
+    pattern = f"robot/{number}/command" if number else "robot/*/telemetry"
+    topics = [f"robot/{number}/telemetry"] if number else [f"robot/{one}/command" for one in range(1, size)]
+    heard: set[str] = set()
+    is_ready = False
+    with zenoh.open(config) as session:
+        session.declare_subscriber(pattern, lambda sample: heard.add(str(sample.key_expr)))
+        while signal.sigtimedwait([signal.SIGUSR1], _REPEAT_INTERVAL) is None:
+            for topic in topics:
+                session.put(topic, b"1")
+            has_messages = len(heard) >= (1 if number else size - 1)
+            if has_messages and not is_ready and len(session.info.peers_zid()) >= size - 1:
+                is_ready = True
+                os.write(1, _READY)
+        signal.pause()
+
+
+def _start(program: _Program, number: int, size: int, host: Host) -> Process:
+    def main() -> None:
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)
+        with host.inside():
+            program(number, size, host)
+
+    return fork(main)
+
+
+def _wait_until_ready(processes: Sequence[Process], timeout: float) -> None:
+    deadline = time.monotonic() + timeout
+    for number, process in enumerate(processes):
+        output = b""
+        while _READY not in output:
+            is_readable = select.select([process.output], [], [], max(0.0, deadline - time.monotonic()))[0]
+            if not is_readable or not (data := os.read(process.output, 1 << 16)):
+                sys.exit(f"node {number} lacks peers or messages. {output.decode(errors='replace')}")
+            output += data
+
+
+def _cpu_time(processes: Sequence[Process]) -> float:
+    # This is the id of a process's CPU clock, as `clock_getcpuclockid` computes it.
+    return sum(time.clock_gettime(~process.pid << 3 | 2) for process in processes)
+
+
+def _packets(network: Network) -> int:
+    return sum(traffic.packets_sent for traffic in network.traffic().values())
+
+
+def _count_connections(process: Process) -> int:
+    tables = (Path(f"/proc/{process.pid}/net/{name}") for name in ("tcp", "tcp6"))
+    rows = [line.split() for table in tables if table.exists() for line in table.read_text().splitlines()]
+    return sum(row[3] == _ESTABLISHED for row in rows)
+
+
+def _measure(program: _Program, network: Network, arguments: argparse.Namespace) -> dict[str, float]:
+    """Run a fleet, and return its column of the table."""
+    size = arguments.nodes
+    packets_before = _packets(network)
+    processes: list[Process] = []
+    try:
+        for number, host in enumerate(network.hosts):
+            processes.append(_start(program, number, size, host))
+            time.sleep(1 / size)
+        _wait_until_ready(processes, arguments.timeout)
+        for process in processes:
+            process.send_signal(signal.SIGUSR1)
+        time.sleep(arguments.settle)
+        start_cpu = _cpu_time(processes)
+        packets_started = _packets(network)
+        time.sleep(arguments.rest)
+        node_seconds = size * arguments.rest
+        return {
+            "connections": sum(map(_count_connections, processes)) // 2,
+            "open files of the median node": median(
+                len(os.listdir(f"/proc/{one.pid}/fd")) for one in processes
+            ),
+            "start: CPU time, s": start_cpu,
+            "start: packets per pair": (packets_started - packets_before) / (size * (size - 1) / 2),
+            "at rest: packets per node and second": (_packets(network) - packets_started) / node_seconds,
+            "at rest: CPU time of a node, ms/s": 1000 * (_cpu_time(processes) - start_cpu) / node_seconds,
+        }
+    finally:
+        for process in processes:
+            process.send_signal(signal.SIGKILL)
+        for process in processes:
+            os.waitpid(process.pid, 0)
+            os.close(process.output)
+
+
+def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks.fleet",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("--nodes", type=int, default=50, help="the robots and the dashboard (default: %(default)s)")
+    add("--no-zenoh", action="store_true", help="run only covey")
+    add("--settle", type=float, default=5, help="further seconds of the start (default: %(default)s)")
+    add("--rest", type=float, default=10, help="seconds for the figures at rest (default: %(default)s)")
+    add("--timeout", type=float, default=120, help="seconds to wait for the start (default: %(default)s)")
+    arguments = parser.parse_args(argv)
+    if not 2 <= arguments.nodes <= 1000:  # A Linux bridge has at most 1023 ports.
+        parser.error("--nodes must be between 2 and 1000")
+    if arguments.rest <= 0 or arguments.settle < 0:
+        parser.error("--rest must be positive, and --settle must not be negative")
+    return arguments
+
+
+def _run(arguments: argparse.Namespace) -> dict[str, dict[str, float]]:
+    secret = covey.Secret.generate()
+    programs: dict[str, _Program] = {
+        "covey, idle": partial(_run_covey, secret, works=False),
+        "covey": partial(_run_covey, secret, works=True),
+    }
+    modules = ["covey.mesh.runtime", *preload.CONNECTING, *preload.PROTECTED]
+    if not arguments.no_zenoh:
+        programs["zenoh"] = _run_zenoh
+        modules.append("zenoh")
+    for module in modules:
+        import_module(module)
+    with tempfile.TemporaryDirectory() as folder, Lan(arguments.nodes + 1, SUBNET) as lan:
+        for name in [name for name in os.environ if name.startswith("COVEY_") and "TEST" not in name]:
+            del os.environ[name]
+        os.environ["COVEY_STATE_DIR"] = folder
+        network = Network(lan, is_routed=False)
+        return {name: _measure(program, network, arguments) for name, program in programs.items()}
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run the benchmark, print the table, and return the exit status."""
+    arguments = _parse(argv)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    raise_file_limit()
+    try:
+        isolate()
+        columns = _run(arguments)
+    except LanUnavailable as error:
+        sys.exit(str(error))
+    except ModuleNotFoundError:
+        sys.exit("zenoh is not installed: run `pip install eclipse-zenoh`, or use --no-zenoh")
+    except KeyboardInterrupt:
+        return 130
+    print(f"| {arguments.nodes} nodes | {' | '.join(columns)} |")
+    print("| --- |" + " ---: |" * len(columns))
+    for row in columns["covey"]:
+        figures = (f"{round(column[row], 1):g}" for column in columns.values())
+        print(f"| {row} | {' | '.join(figures)} |")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
