@@ -14,7 +14,7 @@ from msgspec import Struct
 from ..sighting import Place, Sighting, announces, udp_place
 from .announcer import Announcer
 
-_STAGGER_ABOVE = 100
+_STAGGER_ABOVE = 16
 """A node with at most this many peers queries immediately."""
 _STAGGER = 0.005
 """Maximum seconds of delay for each further peer, so that a newcomer is not flooded. Usually it queries first."""
