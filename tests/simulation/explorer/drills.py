@@ -175,6 +175,22 @@ class Drills:
         interest.check_wills(self._scenario)
 
     @_drill
+    async def strangers(self):
+        """In a large mesh, members without a common topic have no connection, also after a subscription has closed."""
+        inboxes = [[programs.go_online, interest.read_inbox(member)] for member in self._members]
+        usual, self._scenario.small_meshes = self._scenario.small_meshes, (0,)
+        runs = await self._start(*inboxes)
+        self._scenario.small_meshes = usual
+        reading = runs[0].add(programs.subscribe("k/**"))
+        await self._settle()
+        reading.cancel()
+        await self._settle()
+        for first, second in itertools.permutations(runs, 2):
+            ends = [remote for _, remote in first.host.connections]
+            count = sum(second.host.owns(address) for address, _ in ends if not first.host.owns(address))
+            self._expect(f"the connections of {first.name} to {second.name}", count, 0)
+
+    @_drill
     async def upheaval(self):
         """After a few faults on a slow path, the members meet and call each other again."""
         if not self._scenario.layout.is_slow:

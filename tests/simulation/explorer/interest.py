@@ -67,10 +67,9 @@ def check_order(run, topic):
 
 
 async def leave_will(run, member):
-    """Set last words on a new topic. The subscriber must get them, even if the run is killed soon afterwards."""
+    """Set last words on a new topic. The subscriber must get them, even if the run is killed right afterwards."""
     await run.node.last_words(topic := f"{inbox_of(member)}will", run.name, always=True)
     run.will_readers = _settled_subscriptions(run, topic, run.scenario.now)
-    await asyncio.sleep(run.scenario.invariants.order_time)
 
 
 def check_wills(scenario):
@@ -81,6 +80,20 @@ def check_wills(scenario):
                 scenario.timeline.violation(
                     "new topics", f"{stream} has {count} last words of {run.name}, not 1"
                 )
+
+
+def check_connections(scenario, runs):
+    """Check that no subscriber of a large mesh stays connected to a publisher that has nothing for it."""
+    since = scenario.now - scenario.invariants.meeting_time
+    for reader, publisher in itertools.permutations(runs, 2):
+        if reader.small_mesh >= len(runs) or reader.is_keeper or publisher.is_keeper:
+            continue
+        topics = [*publisher.published, *publisher.unnumbered_topics]
+        streams = [stream for stream in reader.all_streams if stream.closed_at > since]
+        is_interested = any(stream.matches(topic) for stream in streams for topic in topics)
+        # The connection may have been opened by either side, or run through a seed, so no socket identifies it.
+        if streams and not is_interested and publisher.uuid in reader.node._running.topics._reader._sources:
+            scenario.timeline.violation("interest", f"{reader.name} stays connected to {publisher.name}")
 
 
 def _settled_subscriptions(run, topic, since):

@@ -12,6 +12,7 @@
 | ending | the last burst of a publisher that leaves is delivered, or without `wait=True` counted as missed | topics |
 | readings | a short program with `wait=True` reaches every running subscriber, or logs a warning | topics |
 | new topics | `publish` counts every subscriber, and the first message and last words reach it | topics |
+| interest | in a large mesh, no subscriber stays connected to a publisher without a matching topic | topics |
 | replay | nothing is missed in an outage that the replay buffer covers | topics |
 | keepers | a keeper serves the kept values of departed publishers | keepers |
 | last words | last words arrive once, and only if a node was lost, has failed, or has left after `always` | topics |

@@ -8,6 +8,7 @@ from collections import Counter, defaultdict
 from math import inf
 
 import covey
+from tests.mesh.timings import with_small_mesh
 
 from .requests import Requests
 from .security import MESH
@@ -60,6 +61,8 @@ class Run:
         has_lost_output: whether its machine failed with data that it had sent, even after it had left.
         waits_at_end: whether it has published its last burst with `wait=True`.
         published: by topic, the time and size of each message; the index is the message's number.
+        unnumbered_topics: the other topics that it has used.
+        small_mesh: the size of the mesh above which its subscriptions connect by interest.
         present: the names of the peers that have entered and not exited.
         entries: by name, when each peer last entered.
         exits, exit_counts: by name, when each peer last exited, and how often.
@@ -84,6 +87,8 @@ class Run:
         self.killed_at, self.has_vanished, self.has_lost_output = inf, False, False
         self.died_at, self.is_keeper, self.waits_at_end = inf, False, False
         self.published = defaultdict(list)
+        self.unnumbered_topics = set()
+        self.small_mesh = self.random.choice(self.scenario.small_meshes)
         self.connected_at_end = set()
         """The nodes to which it could say goodbye over a connection."""
         self.present, self.entries, self.exits, self.exit_counts = set(), {}, {}, Counter()
@@ -181,7 +186,7 @@ class Run:
             credentials = self.scenario.security.credentials(member.name)
             node = covey.Node(self.name, mesh=MESH, discover="beacon", **credentials, **self.options)
             self.uuid = node.uuid
-            async with node:
+            async with with_small_mesh(node, self.small_mesh):
                 self.node = node
                 await self._run_programs()
         except ProgramFailure:

@@ -190,6 +190,27 @@ def flush_needs_no_acknowledgement():
     _replace("covey.mesh.topics.publishing.publisher:TopicPublisher.flush", only_write)
 
 
+@_bug("turns", "--drills turns")
+def subscriptions_take_no_turns():
+    _disable("covey.mesh.topics.publishing.lanes:Lanes._has_room", True)
+
+
+@_bug("age", "--drills max-age")
+def max_age_is_ignored():
+    _disable("covey.mesh.topics.subscription:Subscription.has_expired", False)
+    _disable("covey.mesh.topics.publishing.lanes:Lanes._expire")
+
+
+@_bug("current", "--drills current-value")
+def last_value_to_arrive_is_current():
+    _disable("covey.mesh.topics.ledger:is_outdated", False)
+
+
+@_bug("strangers", "--drills strangers")
+def unneeded_connections_stay_open():
+    _disable("covey.mesh.topics.subscribing.reader:TopicReader._review")
+
+
 # Services
 
 

@@ -56,6 +56,7 @@ async def echo(run):
 
 async def go_online(run):
     topic = f"k/{run.member.name}/online"
+    run.unnumbered_topics.add(topic)
     await run.node.last_words(topic, "offline", always=run.always_has_last_words)
     await run.node.publish(topic, "online", keep=True)
 
@@ -158,6 +159,7 @@ async def read(run, stream, subscription, delay=0.0):
 
 async def keep_and_forget(run):
     topic = f"s/{run.member.name}/note"
+    run.unnumbered_topics.add(topic)
     for number in itertools.count():
         if run.scenario.is_healed:
             return
@@ -201,6 +203,7 @@ async def subscribe_briefly(run):
             with suppress(TimeoutError):
                 async with asyncio.timeout(run.random.uniform(0.1, 10)):
                     await read(run, stream, subscription)
+        stream.closed_at = run.scenario.now
         run.scenario.signal("unsubscribed", run)
         if run.random.random() < 0.5:
             await run.pause(4)

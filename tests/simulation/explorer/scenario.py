@@ -8,6 +8,8 @@ import time
 from collections import defaultdict
 from math import inf
 
+from covey.mesh.config import SMALL_MESH
+
 from ..world.network import TCP
 from . import interest, programs
 from .drills import DRILLS, Drills
@@ -20,6 +22,8 @@ from .sensors import Sensor
 from .trials import Trial
 
 _MODES = ("open", "secret", "pinned", "authority", "open", "secret", "open")
+_BY_INTEREST, _MIXED, _USUAL = (0,), (0, 2, 3, SMALL_MESH), (SMALL_MESH,)
+"""The sizes of the mesh above which nodes connect by interest. Mixed meshes cross them as members come and go."""
 _FAULT_TIME = 30.0
 _LONG_OUTAGE, _LONG_OUTAGE_EVERY = 3600.0, 100
 """Every hundredth seed has an outage of an hour, in a small mesh."""
@@ -45,6 +49,7 @@ class Scenario:
         drills: the names of the drills that it consists of, if any.
         is_brief: whether it only tests that a mesh without topics heals after a few faults, and then detects a death.
         has_fixed_ports: whether a member that restarts takes the ports of its previous run, as a service does.
+        small_meshes: the values from which each run takes its `small_mesh`.
         has_disjoint_topics: whether most subscriptions concern one member, and topics appear late.
         sensor: runs short-lived publishers beside the members, if there are any.
         is_healed: whether all faults have ended.
@@ -72,7 +77,9 @@ class Scenario:
         self.mode = _MODES[self.seed % len(_MODES)]
         self.has_tight_limits = self.random.random() < 0.5
         self.has_fixed_ports = random.Random(f"ports {self.seed}").random() < 0.25
-        self.has_disjoint_topics = self.random.random() < 0.5 and not (drills or is_brief)
+        self.small_meshes = self.random.choices((_BY_INTEREST, _MIXED, _USUAL), (0.5, 0.15, 0.35))[0]
+        share = 0.3 if self.small_meshes is _USUAL else 0.7
+        self.has_disjoint_topics = self.random.random() < share and not (drills or is_brief)
         self.faults = Faults(self, random.Random(f"faults {self.seed}"), faults)
         self.invariants = Invariants(self)
         self.security, self.sensor, self.has_relays = None, None, False
@@ -85,6 +92,8 @@ class Scenario:
         size = "drills" if self.drills else f"{self.size} nodes"
         features = {
             "tight limits": self.has_tight_limits,
+            "by interest": self.small_meshes is _BY_INTEREST,
+            "partly by interest": self.small_meshes is _MIXED,
             "disjoint topics": self.has_disjoint_topics,
             "sensor": self.layout.sensor_host is not None,
         }
@@ -183,6 +192,7 @@ class Scenario:
         await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(self.invariants.healing_time))
         watching.cancel()
         self.timeline.note("CHECK")
+        interest.check_connections(self, [member.run for member in self.members if member.revoked_at == inf])
         await self.invariants.check_recovery()
 
     async def _roam(self):

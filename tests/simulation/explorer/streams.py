@@ -46,7 +46,7 @@ class Stream:
         self._label = f"{run.name} {subscription.pattern!r}{' latest' * subscription.latest}"
         self._reported, self._total_reported = Counter(), 0
         self._counting, self._repeated_at = set(), {}
-        self._met_at, self.opened_at = {}, run.scenario.now
+        self._met_at, self.opened_at, self.closed_at = {}, run.scenario.now, inf
         run.all_streams.append(self)
         self._scenario.timeline.note(f"{self._label} subscribes")
 
