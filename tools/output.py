@@ -7,6 +7,7 @@ command prints therefore goes through these functions, and everything that it dr
 from __future__ import annotations
 
 import asyncio
+import errno
 import io
 import os
 import signal
@@ -106,8 +107,11 @@ def write_progress(text: str) -> None:
 
 def _print(stream: TextIO, lines: Sequence[str]) -> None:
     write_progress("")
-    stream.write("".join(f"{_one_line(line)}\n" for line in lines))
-    stream.flush()
+    try:
+        stream.write("".join(f"{_one_line(line)}\n" for line in lines))
+        stream.flush()
+    except OSError as error:
+        raise _as_broken_pipe(error) from None
 
 
 def _one_line(text: str) -> str:
@@ -223,7 +227,7 @@ class LineWriter:
                         self._size -= written
                     self._loop.call_soon_threadsafe(self._printed.set)
             except OSError as error:
-                self._error = error
+                self._error = _as_broken_pipe(error)
                 with suppress(RuntimeError):  # The loop may have closed while the write was blocked.
                     self._loop.call_soon_threadsafe(self._failed)
                 return
@@ -234,6 +238,12 @@ class LineWriter:
         self._printed.set()
         if self._owner is not None:
             self._has_cancelled = self._owner.cancel()
+
+
+def _as_broken_pipe(error: OSError) -> OSError:
+    """Return the usual error for a write to a pipe whose reader has left, which Windows reports as EINVAL."""
+    is_closed_pipe = os.name == "nt" and error.errno == errno.EINVAL
+    return BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE)) if is_closed_pipe else error
 
 
 def data_text(data: bytes) -> str:

@@ -12,6 +12,7 @@ import covey
 from covey.recording.chunks import Chunk
 from covey.recording.mcap_file import McapFile
 from covey.recording.writer import RecordingWriter
+from tests.marks import not_on_windows
 from tests.recording.doctor import complaints
 from tests.recording.messages import BEGIN, message
 from tests.tools.fakes import peer
@@ -140,6 +141,7 @@ def test_values_that_are_kept_later_are_repeated_too(tmp_path: Path) -> None:
     assert (first.topic, first.value, first.kept, first.sent) == ("state", "on", True, BEGIN + 1)
 
 
+@not_on_windows("Windows cannot remove an open file")
 def test_a_recording_continues_when_its_file_is_removed(tmp_path: Path) -> None:
     notices: list[str] = []
     writer = RecordingWriter(tmp_path / "run.mcap", notice=notices.append)

@@ -61,7 +61,7 @@ def test_replacing_an_open_file_is_retried_on_windows(
 
 def test_files_are_written_in_place_without_pwritev(tmp_path: Path) -> None:
     descriptor = os.open(tmp_path / "f", os.O_RDWR | os.O_CREAT | files.BINARY)
-    assert files.write_at(descriptor, [b"0123", b"45\n"], 0) == 7
+    assert files.write_at(descriptor, [b"012345\n"], 0) == 7
     assert files._write_first(descriptor, [b"ab", b"c"], 2) == 2
     os.close(descriptor)
     assert (tmp_path / "f").read_bytes() == b"01ab45\n"

@@ -149,6 +149,7 @@ async def test_an_interrupted_command_does_not_wait_for_its_reader(monkeypatch: 
 
 
 @pytest.mark.parametrize("is_loop_closed", [False, True])
+@not_on_windows("before Python 3.12, a pipe cannot be made non-blocking there")
 def test_a_write_that_fails_after_the_writer_has_closed_is_ignored(monkeypatch, is_loop_closed):
     reading, writing = os.pipe()
     # The pipe starts full, so that the blocked write fails instead of returning a partial count.
