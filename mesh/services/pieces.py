@@ -25,6 +25,8 @@ from .messages import Piece
 
 _MAX_PIECE_SIZE = 512 << 10
 _PIECES_PER_WINDOW = 4
+_FAST_ROUND_TRIP = 0.02
+"""After a round trip of more seconds than this, the window needs the acknowledgements of small pieces to adapt."""
 _MAX_UNFINISHED = 2 * MAX_FRAME_SIZE
 """Bytes of incomplete messages that a receiver holds for one peer."""
 _OVERHEAD = 1024
@@ -110,7 +112,9 @@ class Splitter:
             return None
         transfer = self._choose()
         start = transfer.offset
-        data = transfer.data[start : start + self._piece_size]
+        data = (
+            transfer.data if self._goes_whole(transfer) else transfer.data[start : start + self._piece_size]
+        )
         transfer.offset += len(data)
         if transfer.offset and not start:
             self._unfinished += transfer.size + _OVERHEAD
@@ -124,6 +128,13 @@ class Splitter:
         window.add(self._serial, self._bypassed + len(data) + len(head), now)
         self._bypassed = 0
         return Piece(*transfer.lane, self._serial, start, data, head)
+
+    def _goes_whole(self, transfer: _Transfer) -> bool:
+        """Return whether a message is one piece, because a fast path would get all its pieces at once anyway."""
+        window = self.window
+        is_alone = self.queued == transfer.size and len(self.lanes) == 1
+        fits = window.in_flight + transfer.size <= window.size
+        return not transfer.offset and is_alone and fits and window.rtt < _FAST_ROUND_TRIP
 
     def _choose(self) -> _Transfer:
         oldest = next(iter(self.lanes.values()))[0]

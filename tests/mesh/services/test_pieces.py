@@ -47,3 +47,15 @@ def test_a_message_that_lacks_a_piece_or_exceeds_the_limit_is_refused(monkeypatc
         assert joiner.add(Piece(1, False, 1, 0, b"abc", b"")) is None
         with pytest.raises(ProtocolError):
             joiner.add(Piece(1, False, 2, offset, data, b"head"))
+
+
+@pytest.mark.parametrize(("rtt", "size", "is_whole"), [(0.001, 3, True), (0.001, 5, False), (0.1, 3, False)])
+def test_a_lone_message_that_fits_into_the_window_of_a_fast_path_is_one_piece(rtt, size, is_whole):
+    splitter, joiner, data = Splitter(), Joiner(), bytes(size << 20)
+    splitter.window.size, splitter.window.rtt = 4 << 20, rtt
+    splitter.add((1, False), b"head", data)
+    results = []
+    while (piece := splitter.next_piece(0.0)) is not None:
+        results.append(joiner.add(piece))
+        splitter.window.clear()
+    assert (len(results) == 1, results[-1]) == (is_whole, data)
